@@ -1,12 +1,13 @@
 """Adds the versions of another registry with their ids, for a mirror (rule 67).
 
-No id and no version that is here ever gets other content. Modes and compatibility do not restrict an import: the source
-has checked its schemas, and records name them. For the same reason a text that this registry cannot parse is stored as
-it is. Every step may be repeated, also by two mirrors at once.
+No id that is here ever gets other content. A version does only if it was copied, the registry is locked, and the source
+has used its number again. Modes and compatibility do not restrict an import: the source has checked its schemas, and
+records name them. For the same reason a text that this registry cannot parse is stored as it is. Every step may be
+repeated, also by two mirrors at once.
 """
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Protocol
 
 from penstock.internal.v1 import controller_pb2
@@ -25,7 +26,12 @@ from penstock.raft.metadata import apply_schemas
 from penstock.raft.metadata.command import FRAME_BYTES, MIRROR_LEVEL, CommandRefused, check_level
 from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import MetadataImage
-from penstock.raft.metadata.schemas import SchemaRegistryImage, fingerprint_for_id, is_same_content
+from penstock.raft.metadata.schemas import (
+    SchemaRegistryImage,
+    fingerprint_for_id,
+    is_same_content,
+    replaced_subject,
+)
 from penstock.v1 import schema_service_pb2 as pb
 from penstock.v1.record_pb2 import COMPRESSION_ZSTD
 
@@ -73,8 +79,9 @@ class ClusterRegistry:
 class TrialRegistry:
     """The `ImportDestination` of `validate_only`: commands are applied to a copy of the metadata."""
 
-    def __init__(self, image: MetadataImage) -> None:
+    def __init__(self, image: MetadataImage, change: metadata.SchemaMirrorChange) -> None:
         self._draft = MetadataImageBuilder(image)
+        self._draft.schemas = apply_schemas.after_mirror_change(image.schemas, change)
         self._index = image.version + 1
 
     @property
@@ -104,15 +111,18 @@ class SchemaImporter:
         _check_form(request)
         await self._registrar.catch_up()
         check_level(self._registrar.image, MIRROR_LEVEL)
+        change = metadata.SchemaMirrorChange(
+            lock=request.lock,
+            lock_again=request.lock_again,
+            release_epoch=request.release_epoch,
+            last_schema_id=request.last_id,
+        )
         if request.validate_only:
-            outcomes = await self._add_all(TrialRegistry(self._registrar.image), request.versions, None)
+            outcomes = await self._add_all(TrialRegistry(self._registrar.image, change), request, None)
         else:
-            change = metadata.SchemaMirrorChange(
-                lock=request.lock, release_epoch=request.release_epoch, last_schema_id=request.last_id
-            )
             await self._change(change, timeout_s)
             await self._set_levels(request.compatibility, timeout_s)
-            outcomes = await self._add_all(ClusterRegistry(self._registrar, timeout_s), request.versions, timeout_s)
+            outcomes = await self._add_all(ClusterRegistry(self._registrar, timeout_s), request, timeout_s)
             for version, imported in reversed(list(zip(request.versions, outcomes, strict=True))):
                 if imported.outcome == _PRESENT and self._registrar.registry.locked:
                     await self._follow_deletion(version, timeout_s)
@@ -152,18 +162,18 @@ class SchemaImporter:
                         raise
 
     async def _add_all(
-        self, into: ImportDestination, versions: Sequence[pb.SchemaVersion], timeout_s: float | None
+        self, into: ImportDestination, request: pb.ImportSchemasRequest, timeout_s: float | None
     ) -> list[pb.ImportedVersion]:
         """`timeout_s`: for deleting what arrives as deleted. None: nothing is changed."""
         outcomes: list[pb.ImportedVersion] = []
         in_conflict: set[tuple[str, int]] = set()
-        for version in versions:
+        for version in request.versions:
             used = next((ref for ref in version.schema.references if (ref.subject, ref.version) in in_conflict), None)
             if used is not None:
                 detail = f"it refers to version {used.version} of subject {used.subject!r}, which cannot be copied"
                 imported = pb.ImportedVersion(outcome=_CONFLICT, detail=detail)
             else:
-                imported = await self._add(into, version)
+                imported = await self._add(into, version, request.last_versions.get(version.subject, 0))
             if imported.outcome == _CONFLICT:
                 in_conflict.add((version.subject, version.version))
             if imported.outcome == _ADDED and timeout_s is not None:
@@ -172,14 +182,15 @@ class SchemaImporter:
             await asyncio.sleep(0)
         return outcomes
 
-    async def _add(self, into: ImportDestination, version: pb.SchemaVersion) -> pb.ImportedVersion:
+    async def _add(self, into: ImportDestination, version: pb.SchemaVersion, last_version: int) -> pb.ImportedVersion:
         for _ in range(ATTEMPTS):
             try:
-                command, flaw = await self._command_for(into.registry, version)
+                registry = into.registry
+                command, flaw = await self._command_for(registry, version, last_version)
                 if command is None:
                     return pb.ImportedVersion(outcome=_PRESENT)
                 if await into.register(command):
-                    return pb.ImportedVersion(outcome=_ADDED, detail=flaw)
+                    return pb.ImportedVersion(outcome=_ADDED, detail=flaw, replaced_in=_keeper(registry, command))
             except ContentConflictError as error:
                 return pb.ImportedVersion(outcome=_CONFLICT, detail=error.message)
             except SchemaRegistryError as error:
@@ -189,13 +200,12 @@ class SchemaImporter:
         raise PenstockError(Reason.OVERLOADED, "others change the schemas all the time; try again")
 
     async def _command_for(
-        self, registry: SchemaRegistryImage, version: pb.SchemaVersion
+        self, registry: SchemaRegistryImage, version: pb.SchemaVersion, last_version: int
     ) -> tuple[metadata.RegisterSchema | None, str]:
         """Return the command that adds a version (None: it is there), and why its text cannot be parsed."""
         subject = registry.subjects.get(version.subject)
         present = subject.version(version.version) if subject is not None else None
-        if present is not None and present.schema_id != version.id:
-            raise ContentConflictError(f"this version has schema {present.schema_id} here")
+        replaced = _replaced_by(registry, version, last_version)
         if version.id in registry.schemas:
             await self._check_same(registry, version)
             stored, flaw = registry.schemas[version.id].stored, ""
@@ -203,7 +213,7 @@ class SchemaImporter:
             stored, flaw = await self._stored(registry, draft_of(version.schema))
             if stored.fingerprint in registry.schema_ids:
                 stored.fingerprint = fingerprint_for_id(stored.fingerprint, version.id)
-        if present is not None:
+        if present is not None and not replaced:
             return None, ""
         check_subject(version.subject)
         command = metadata.RegisterSchema(
@@ -213,6 +223,8 @@ class SchemaImporter:
             config_epoch=registry.config_epoch,
             schema_id=version.id,
             version=version.version,
+            copied=True,
+            replaced=replaced,
         )
         if command.ByteSize() > MAX_COMMAND_BYTES - FRAME_BYTES:
             raise SchemaRegistryError(RegistryErrorKind.TOO_LARGE, "it is too large, even when it is compressed")
@@ -222,9 +234,12 @@ class SchemaImporter:
         """Check that the schema which has the version's id here is the version's. It is parsed only if need be."""
         known, draft = registry.schemas[version.id], draft_of(version.schema)
         try:
-            verbatim = fingerprint(draft.type, draft.text, _references(registry, draft))
-            if is_same_content(known.fingerprint, verbatim):
+            references = _references(registry, draft)
+            if is_same_content(known.fingerprint, fingerprint(draft.type, draft.text, references)):
                 return
+            uses_same = [(r.name, r.schema_id) for r in references] == [(r.name, r.schema_id) for r in known.references]
+            if references and uses_same and (known.type, known.text) == (draft.type, draft.text):
+                return  # what it refers to was replaced, and has moved
             if known.normalized == (await self._stored(registry, draft))[0].normalized:
                 return
         except SchemaRegistryError:
@@ -270,6 +285,30 @@ class ContentConflictError(SchemaRegistryError):
         super().__init__(RegistryErrorKind.ID_TAKEN, message)
 
 
+def _replaced_by(registry: SchemaRegistryImage, version: pb.SchemaVersion, last_version: int) -> list[int]:
+    """Return the versions that must leave for this one. Raises ContentConflictError if the one in its place may not."""
+    subject = registry.subjects.get(version.subject)
+    present = subject.version(version.version) if subject is not None else None
+    if subject is None or present is None:
+        return []
+    may_leave = registry.locked and present.version in subject.copied
+    if present.schema_id == version.id:
+        if version.deleted or not present.deleted or not may_leave:
+            return []
+    elif not may_leave:
+        why = "" if present.version in subject.copied else ", which was not copied"
+        raise ContentConflictError(f"this version has schema {present.schema_id} here{why}")
+    later = [number for number in subject.copied if last_version and number > max(last_version, present.version)]
+    return [present.version, *sorted(later)]
+
+
+def _keeper(registry: SchemaRegistryImage, command: metadata.RegisterSchema) -> str:
+    """Return the subject to which a command moves schemas. Empty: it moves none."""
+    versions = registry.subjects[command.subject].versions if command.replaced else ()
+    moves = any(one.version in command.replaced and one[:2] != (command.version, command.schema_id) for one in versions)
+    return replaced_subject(command.subject) if moves else ""
+
+
 def _references(registry: SchemaRegistryImage, draft: SubmittedSchema) -> list[metadata.StoredReference]:
     """Return the references of a schema that can be stored. Raises SchemaRegistryError for another one."""
     if draft.type not in NAMES or not 0 < len(draft.text.encode()) <= MAX_SCHEMA_BYTES:
@@ -280,7 +319,7 @@ def _references(registry: SchemaRegistryImage, draft: SubmittedSchema) -> list[m
 
 def _check_form(request: pb.ImportSchemasRequest) -> None:
     most = apply_schemas.MAX_SCHEMA_ID
-    if max(len(request.versions), len(request.compatibility)) > MAX_SCHEMA_IMPORTS:
+    if max(len(request.versions), len(request.compatibility), len(request.last_versions)) > MAX_SCHEMA_IMPORTS:
         text = f"the request has more than {MAX_SCHEMA_IMPORTS} versions or levels: send several requests"
     elif request.last_id > most or not all(0 < one.id <= most and 0 < one.version <= most for one in request.versions):
         text = f"an id or a version is not from 1 to {most}"

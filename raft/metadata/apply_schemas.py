@@ -8,6 +8,7 @@ deleted.
 """
 
 from dataclasses import replace
+from hashlib import sha256
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.count_limits import CountLimit
@@ -28,6 +29,7 @@ from penstock.raft.metadata.schemas import (
     SubjectAndVersion,
     SubjectInfo,
     SubjectVersionInfo,
+    replaced_subject,
     schema_of,
 )
 
@@ -51,6 +53,8 @@ def register_schema(draft: MetadataImageBuilder, command: pb.RegisterSchema, ind
         if same and command.version in {0, present.version}:
             return pb.MetadataResult(schema_id=known_id, schema_version=present.version)
     _check_current(registry, subject, command)
+    if command.replaced:
+        registry, subject = _without_replaced(registry, subject, command, index)
     schema_id = _id_for(registry, command, known_id)
     version = command.version or subject.last_version + 1
     if subject.version(version) is not None:
@@ -58,6 +62,8 @@ def register_schema(draft: MetadataImageBuilder, command: pb.RegisterSchema, ind
     command.schema.schema_id = schema_id
     schema = registry.schemas.get(schema_id) or schema_of(command.schema)
     _check_limits(registry, subject, schema)
+    if command.copied:
+        subject = replace(subject, copied=subject.copied | {version})
     draft.schemas = _with_version(registry, subject, schema, version, index)
     return pb.MetadataResult(schema_id=schema_id, schema_version=version)
 
@@ -143,6 +149,74 @@ def _with_version(
     )
 
 
+def _without_replaced(
+    registry: SchemaRegistryImage, subject: SubjectInfo, command: pb.RegisterSchema, index: int
+) -> tuple[SchemaRegistryImage, SubjectInfo]:
+    """Take versions from a subject whose source has used their numbers again. Records may still name their ids."""
+    numbers = set(command.replaced)
+    is_used = any(ref.subject == subject.name and ref.version in numbers for ref in command.schema.references)
+    if not registry.locked or not numbers <= subject.copied or is_used:
+        raise CommandRefused(pb.REFUSAL_INVALID, f"these versions of subject {subject.name!r} cannot be replaced")
+    for version in (one for one in subject.versions if one.version in numbers):
+        if version[:2] != (command.version, command.schema_id):  # else a deleted one comes back
+            registry = _with_replaced(registry, subject.name, version, index)
+    registry = _without(registry, registry.subjects[subject.name], numbers, index)
+    left = tuple(one for one in subject.versions if one.version not in numbers)
+    return registry, replace(subject, versions=left, copied=subject.copied - numbers)
+
+
+def _with_replaced(
+    registry: SchemaRegistryImage, name: str, version: SubjectVersionInfo, index: int
+) -> SchemaRegistryImage:
+    """Give a version's schema a second place, to which all refer that have referred to the version.
+
+    It is a deleted version whose number is the schema's id, so every copy of the registry chooses the same.
+    """
+    place = SubjectAndVersion(replaced_subject(name), version.schema_id)
+    keeper = registry.subjects.get(place.subject) or SubjectInfo(place.subject, subject_epoch=0)
+    present = keeper.version(place.version)
+    if place.subject == name or (present is not None and present.schema_id != version.schema_id):
+        raise CommandRefused(pb.REFUSAL_INVALID, f"subject {place.subject!r} cannot keep schema {version.schema_id}")
+    if present is None:
+        if len(keeper.versions) >= MAX_SUBJECT_VERSIONS:
+            registry = _without_oldest(registry, keeper, index)
+            keeper = registry.subjects[keeper.name]
+        schema = registry.schemas[version.schema_id]
+        _check_limits(registry, keeper, schema)
+        registry = _with_version(registry, keeper, schema, place.version, index)
+        keeper = registry.subjects[keeper.name]
+        versions = tuple(one._replace(deleted=one.deleted or one.version == place.version) for one in keeper.versions)
+        keeper = replace(keeper, versions=versions, copied=keeper.copied | {place.version})
+        registry = replace(registry, subjects={**registry.subjects, keeper.name: keeper})
+    return _with_moved_references(registry, SubjectAndVersion(name, version.version), place)
+
+
+def _without_oldest(registry: SchemaRegistryImage, subject: SubjectInfo, index: int) -> SchemaRegistryImage:
+    """Remove the first version that is copied and deleted, and to which nothing refers, if there is one."""
+    users = registry.referring(subject.name, subject.copied)
+    free = subject.copied - {ref.version for user in users for ref in user.references if ref.subject == subject.name}
+    oldest = [one.version for one in subject.versions if one.deleted and one.version in free][:1]
+    return _without(registry, subject, set(oldest), index)
+
+
+def _with_moved_references(
+    registry: SchemaRegistryImage, old: SubjectAndVersion, new: SubjectAndVersion
+) -> SchemaRegistryImage:
+    """They get other fingerprints: the same text with the same references now means another schema."""
+    schemas, schema_ids, stored_bytes = dict(registry.schemas), dict(registry.schema_ids), registry.stored_bytes
+    for user in registry.referring(old.subject, {old.version}):
+        stored = user.stored
+        for ref in stored.references:
+            if (ref.subject, ref.version) == old:
+                ref.subject, ref.version = new
+        stored.fingerprint = sha256(user.fingerprint + user.schema_id.to_bytes(4, "big")).digest()
+        stored.normalized = b""
+        schema_ids[stored.fingerprint] = schema_ids.pop(user.fingerprint)
+        schemas[user.schema_id] = schema_of(stored, user.places)
+        stored_bytes += len(schemas[user.schema_id].record) - len(user.record)
+    return replace(registry, schemas=schemas, schema_ids=schema_ids, stored_bytes=stored_bytes)
+
+
 def delete_schemas(draft: MetadataImageBuilder, command: pb.DeleteSchemas, index: int) -> pb.MetadataResult:
     """Delete versions, or delete them for good. Those that others refer to stay."""
     if len(command.schema_ids) != len(command.versions):
@@ -194,7 +268,7 @@ def _without(
             stored_bytes -= len(schema.record)
     left = tuple(version for version in subject.versions if version.version not in versions)
     if left:
-        subjects[subject.name] = replace(subject, subject_epoch=index, versions=left)
+        subjects[subject.name] = replace(subject, subject_epoch=index, versions=left, copied=subject.copied - versions)
     else:
         del subjects[subject.name]
     return replace(
@@ -244,6 +318,7 @@ def after_mirror_change(registry: SchemaRegistryImage, change: pb.SchemaMirrorCh
         last_id = max(last_id, min(change.last_schema_id, MAX_SCHEMA_ID))
         if change.lock and (not epoch or change.release_epoch > epoch):
             locked, epoch = True, change.release_epoch
+        locked = locked or change.lock_again
     elif locked or not epoch:
         locked, epoch = False, min(epoch + 1, _MAX_RELEASE_EPOCH)
         last_id += min(RELEASE_GAP, (MAX_SCHEMA_ID - last_id) // 2)

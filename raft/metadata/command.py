@@ -130,6 +130,8 @@ def level_of(command: pb.MetadataCommand) -> int:
         known = _level_of_config(getattr(command, kind).config)
     if kind == "configure_schemas" and command.configure_schemas.HasField("mirror"):
         known = MIRROR_LEVEL
+    if kind == "register_schema" and (command.register_schema.copied or command.register_schema.replaced):
+        known = MIRROR_LEVEL
     return max(known, command.feature_level)
 
 

@@ -3,7 +3,8 @@
 Invariants (kept by `apply_schemas`): a schema (type, text and references) has one id, whatever subjects have it. An id
 is never used for another schema, and neither is a version of a subject as long as the subject exists. A schema exists
 while a version has it, deleted or not. What a schema refers to exists. Only a mirror brings a second id for a
-schema, because its source has two; that one has a fingerprint of its own (`fingerprint_for_id`).
+schema, because its source has two; that one has a fingerprint of its own (`fingerprint_for_id`). And only a mirror
+gives a version another schema, because its source has; the former one moves to another subject (`replaced_subject`).
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -12,11 +13,13 @@ from typing import NamedTuple
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.compression import decompress
+from penstock.protocol.limits import MAX_SUBJECT_NAME
 from penstock.protocol.record_set import varint
 from penstock.v1.record_pb2 import COMPRESSION_ZSTD
 
 _CONTENT_BYTES = 28
 """Of a fingerprint: those that depend on the content alone."""
+_REPLACED = ".replaced"
 
 
 def fingerprint_for_id(fingerprint: bytes, schema_id: int) -> bytes:
@@ -27,6 +30,11 @@ def fingerprint_for_id(fingerprint: bytes, schema_id: int) -> bytes:
 def is_same_content(fingerprint: bytes, other: bytes) -> bool:
     """Return whether two fingerprints are of the same type, text and references."""
     return fingerprint[:_CONTENT_BYTES] == other[:_CONTENT_BYTES]
+
+
+def replaced_subject(subject: str) -> str:
+    """Return the subject that keeps the schemas of a subject's replaced versions. Stored data depends on it."""
+    return subject[: MAX_SUBJECT_NAME - len(_REPLACED)] + _REPLACED
 
 
 class SubjectAndVersion(NamedTuple):
@@ -99,6 +107,8 @@ class SubjectInfo:
     """v1.Compatibility. 0: that of the registry."""
     mode: int = 0
     """SchemaMode. 0: that of the registry."""
+    copied: frozenset[int] = frozenset()
+    """Those of the versions that a mirror has added."""
 
     def version(self, number: int) -> SubjectVersionInfo | None:
         """Return a version, deleted or not."""
@@ -200,6 +210,7 @@ def _subject_record(subject: SubjectInfo) -> pb.SubjectRecord:
         versions=[version.version for version in subject.versions],
         schema_ids=[version.schema_id for version in subject.versions],
         deleted=[version.version for version in subject.versions if version.deleted],
+        copied=sorted(subject.copied),
     )
 
 
@@ -211,6 +222,7 @@ def _subject_of(record: pb.SubjectRecord) -> SubjectInfo:
         last_version=record.last_version,
         compatibility=record.compatibility,
         mode=record.mode,
+        copied=frozenset(record.copied),
         versions=tuple(
             SubjectVersionInfo(version, schema_id, version in deleted)
             for version, schema_id in zip(record.versions, record.schema_ids, strict=True)

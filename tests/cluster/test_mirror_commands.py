@@ -169,6 +169,21 @@ def test_schemas_and_acls_come_along_and_a_late_record_is_told(sites, monkeypatc
         assert admin.register_schema("words", '"string"', format="avro").id > schema_id
 
 
+def test_a_registry_that_is_locked_again_is_promoted_only_with_its_source(sites):
+    topic, source = sites.filled_topic(1), f"--from-kafka {sites.source.bootstrap}"
+    sites.text("promote --schemas --force --yes")
+    assert "would be locked" in sites.text("lock-schemas --dry-run")
+    assert [sites.json("lock-schemas")["was_locked"] for _ in range(2)] == [False, True]
+    with sites.mirror(f"{source} --topics {topic}") as mirror:
+        assert "--schema-registry URL" in read_until(mirror, "following")
+    for what in (topic, f"{topic} --schemas", "--schemas", f"{topic} --dry-run"):
+        [reason] = sites.json(f"promote {what} {source} --quiet-time 0", code=1)["reasons"]
+        assert "--schema-registry URL" in reason
+    assert sites.json(f"promote {topic} {source} --quiet-time 0 --no-schemas")["ends"] == {topic: [1, 0]}
+    assert sites.json("promote --schemas --force --yes")["schemas_released"]
+    assert "was not locked" in sites.text(f"promote --schemas {source}")
+
+
 @pytest.mark.parametrize("how", ["--quiet-time 0", "--force --yes"])
 def test_a_promotion_shows_its_ends_even_if_the_cluster_fails_right_after_it(sites, how, monkeypatch):
     """A second call could not show them: the topic is no longer mirrored."""

@@ -8,6 +8,7 @@ import typer
 from penstock.client import InvalidRequestError
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, say, show_json
 from penstock.client.cli.mirror.clusters import OpenSource, open_source, with_target
+from penstock.client.cli.mirror.lock_schemas import NO_REGISTRY, lacks_registry
 from penstock.client.cli.mirror.preview_text import show_preview
 from penstock.client.cli.mirror.progress import show_progress
 from penstock.client.cli.mirror.source_options import GivenSource, with_source
@@ -90,6 +91,8 @@ def run(  # noqa: PLR0913  the options of the command
     async def work(target: MirrorTarget) -> int:
         async with open_source(settings, source_options, target, with_schemas=schemas) as source:
             chosen = replace(options, topics=_within_one_cluster(selection)) if source.is_target else options
+            if schemas and await lacks_registry(source, target):
+                say(NO_REGISTRY)
             if settings.dry_run:
                 preview = await preview_mirror(source.records, target, chosen, source.schemas, with_acls=acls)
                 show_preview(settings, preview, source_options)

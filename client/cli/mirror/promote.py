@@ -20,6 +20,7 @@ from penstock.client.cli.common.output import (
     table_lines,
 )
 from penstock.client.cli.mirror.clusters import open_source, with_target
+from penstock.client.cli.mirror.lock_schemas import NO_REGISTRY, lacks_registry
 from penstock.client.cli.mirror.loss_text import loss_document, loss_statement, loss_table
 from penstock.client.cli.mirror.move_group import ClientAddresses
 from penstock.client.cli.mirror.preview_text import listed
@@ -117,6 +118,9 @@ async def _promote(
     async with open_source(settings, given, target, with_schemas=choice.schemas is not False) as source:
         job = PromotionJob(source.records, target, options, say, source.schemas)
         try:
+            if choice.schemas is not False and await lacks_registry(source, target):
+                gone = ". If that registry is gone, run `penstock mirror promote --schemas --force` first"
+                raise PromotionRefusedError([NO_REGISTRY + gone])
             if choice.schemas and source.schemas is not None and not settings.dry_run:
                 await source.schemas.copy()  # without topics, the job copies none
             await job.run(names)

@@ -3,6 +3,14 @@
 from penstock.client.mirror.schemas.from_penstock import PenstockSchemaCopier
 from penstock.client.mirror.schemas.from_registry import RegistrySchemaCopier
 from penstock.client.mirror.schemas.registry_settings import RegistrySettings
-from penstock.client.mirror.schemas.writer import SchemaPlan, release_schemas
+from penstock.client.mirror.schemas.writer import SchemaPlan, is_locked, lock_schemas, release_schemas
 
-__all__ = ["PenstockSchemaCopier", "RegistrySchemaCopier", "RegistrySettings", "SchemaPlan", "release_schemas"]
+__all__ = [
+    "PenstockSchemaCopier",
+    "RegistrySchemaCopier",
+    "RegistrySettings",
+    "SchemaPlan",
+    "is_locked",
+    "lock_schemas",
+    "release_schemas",
+]

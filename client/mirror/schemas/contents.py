@@ -41,10 +41,15 @@ class RegistryContents:
     notes: dict[str, None] = field(default_factory=dict)
     """Sentences about what cannot move as it is."""
     size: int = 0
+    is_outdated: bool = False
+    """The source has used a version's number again. It must be read anew: what it has deleted for good would hide its
+    latest version, and would refer to the wrong schema."""
 
     def put(self, version: pb.SchemaVersion) -> None:
         """Add or replace a version. Raises MirrorError above the limits."""
         former = self.versions.get(key_of(version))
+        if former is not None and (former.id != version.id or (former.deleted and not version.deleted)):
+            self.is_outdated = True
         self.size += version.ByteSize() - (former.ByteSize() if former is not None else 0)
         self.versions[key_of(version)] = version
         self.last_id = max(self.last_id, version.id)

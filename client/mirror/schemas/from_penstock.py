@@ -52,6 +52,9 @@ class PenstockSchemaCopier:
     async def _read(self) -> None:
         try:
             await self._read_changes()
+            if self._contents.is_outdated:
+                self._contents, self._version = RegistryContents(), 0
+                await self._read_changes()
         except PenstockError as error:
             if error.reason is not Reason.UNSUPPORTED:
                 raise _source_error(error) from error

@@ -91,6 +91,8 @@ class RegistrySchemaCopier:
         self._read_in_background(contents)
         if not await self._read_new_ids(contents):
             await self._read_all(contents)
+        if contents.is_outdated:
+            return await self._read_all(RegistryContents(last_id=contents.last_id))
         return contents
 
     # ---- the probe
@@ -119,6 +121,11 @@ class RegistrySchemaCopier:
         used = {key_of(one) for version in found.versions.values() for one in version.schema.references}
         if not used <= contents.versions.keys() | found.versions.keys():
             return False
+        for key in sorted(used - found.versions.keys()):  # its number may have been used again, with a known id
+            now = RegistryContents()
+            await self._reader.add_version(key, now)
+            if key not in now.versions or now.versions[key].id != contents.versions[key].id:
+                return False
         if found.versions:
             self._merge(found, contents)
         self._awaited = {

@@ -79,6 +79,11 @@ class RegistryReader:
                     is_found = True
         return is_found
 
+    async def add_version(self, key: VersionKey, into: RegistryContents) -> None:
+        """Add a version, if the registry has it."""
+        if (listed := await self._version(key)) is not None:
+            self._put(listed, into)
+
     async def subjects(self) -> list[str]:
         """Return all subjects, the deleted ones included."""
         answer = await self._http.get("/subjects?deleted=true")
@@ -153,8 +158,7 @@ class RegistryReader:
                 f"subject {subject!r} has more than {MAX_SUBJECT_VERSIONS} versions: delete some for good"
             )
         for number in numbers or ():
-            if (listed := await self._version(VersionKey(subject, number_of(number, "a version")))) is not None:
-                self._put(listed, into)
+            await self.add_version(VersionKey(subject, number_of(number, "a version")), into)
 
     async def _version(self, key: VersionKey) -> ListedVersion | None:
         path = f"/subjects/{quote(key.subject, safe='')}/versions/{key.version}"

@@ -26,6 +26,10 @@ log = logging.getLogger("penstock.client")
 
 NAMED_CONFLICTS = 3
 """In the message of an error."""
+_PROMOTED = (
+    "the registry here was promoted: it gives out its own ids, and takes only new versions from the source. If this "
+    "cluster stands by, run `penstock mirror lock-schemas` and start the mirror again"
+)
 _Outcomes = dict[VersionKey, pb.ImportedVersion]
 
 
@@ -53,6 +57,16 @@ async def release_schemas(target: BackupAdmin) -> bool:
     Raises PenstockError.
     """
     return await target.release_schemas()
+
+
+async def lock_schemas(target: BackupAdmin) -> None:
+    """Lock the target's registry, even if it was released. It may be repeated. Raises PenstockError."""
+    await target.import_schemas(pb.ImportSchemasRequest(lock_again=True))
+
+
+async def is_locked(target: BackupAdmin) -> bool:
+    """Return whether the target's registry is a mirror of another one. Raises PenstockError."""
+    return (await target.import_schemas(pb.ImportSchemasRequest(validate_only=True))).locked
 
 
 class SchemaWriter:
@@ -84,6 +98,7 @@ class SchemaWriter:
 
     async def write(self, source: RegistryContents) -> None:
         """Give the target what it lacks. Raises PenstockError, and MirrorError after copying what has no conflict."""
+        self._versions = {key: version for key, version in self._versions.items() if key in source.versions}
         changed = sorted(key for key, version in source.versions.items() if self._versions.get(key) != version)
         judged, target = await self._judge(changed, source)
         conflicts = _conflicts(judged, source)
@@ -93,7 +108,8 @@ class SchemaWriter:
         await self._write_settings(source, blocked)
         allowed = [key for key in changed if key.subject not in blocked]
         outcomes = await self._write_versions(allowed, _usable(source, judged, blocked), source)
-        for note in (*source.notes, *_notes(outcomes, source)):
+        promoted = [_PROMOTED] if target is not None and _stays_promoted(source, target) else []
+        for note in (*promoted, *source.notes, *_notes(outcomes, source)):
             if note not in self._told:
                 self._told.add(note)
                 self._tell(printable(note))
@@ -106,9 +122,10 @@ class SchemaWriter:
         """Return what would become of these versions, and the last answer."""
         outcomes: _Outcomes = {}
         answer = None
-        for portion in portions(keys, source.versions):
-            answer = await self._target.import_schemas(pb.ImportSchemasRequest(versions=portion, validate_only=True))
-            outcomes.update(zip(map(key_of, portion), answer.versions, strict=True))
+        for request in _requests(portions(keys, source.versions), source):
+            request.validate_only, request.lock, request.release_epoch = True, True, source.release_epoch
+            answer = await self._target.import_schemas(request)
+            outcomes.update(zip(map(key_of, request.versions), answer.versions, strict=True))
         return outcomes, answer
 
     async def _write_settings(self, source: RegistryContents, blocked: Collection[str]) -> None:
@@ -132,13 +149,21 @@ class SchemaWriter:
     ) -> _Outcomes:
         outcomes: _Outcomes = {}
         whole = [key for key in keys if all(one in usable for one in with_references(key, source.versions, set()))]
-        for portion in portions(whole, usable):
-            answer = await self._target.import_schemas(pb.ImportSchemasRequest(versions=portion))
-            for version, imported in zip(portion, answer.versions, strict=True):
-                outcomes.setdefault(key_of(version), imported)
+        for request in _requests(portions(whole, usable), source):
+            answer = await self._target.import_schemas(request)
+            for key, imported in zip(map(key_of, request.versions), answer.versions, strict=True):
+                outcomes.setdefault(key, imported)
                 if imported.outcome != pb.IMPORT_OUTCOME_CONFLICT:
-                    self._versions[key_of(version)] = version
+                    self._versions[key] = usable[key]
         return outcomes
+
+
+def _requests(
+    parts: Iterable[Sequence[pb.SchemaVersion]], source: RegistryContents
+) -> Iterable[pb.ImportSchemasRequest]:
+    last = dict(sorted(source.versions))
+    for part in parts:
+        yield pb.ImportSchemasRequest(versions=part, last_versions={one.subject: last[one.subject] for one in part})
 
 
 def _usable(
@@ -176,6 +201,11 @@ def _conflict_error(conflicts: Collection[str]) -> MirrorError:
 
 def _notes(outcomes: _Outcomes, source: RegistryContents) -> Iterable[str]:
     for key, imported in outcomes.items():
+        if imported.replaced_in:
+            yield (
+                f"the source has deleted versions of subject {key.subject!r} for good, and used their numbers again. "
+                f"Their schemas stay readable here, in subject {imported.replaced_in!r}"
+            )
         if imported.outcome == pb.IMPORT_OUTCOME_LEFT_OUT:
             yield f"{_name(key, source)} is left out, so readers here may not find its id: {imported.detail}"
         elif imported.outcome == pb.IMPORT_OUTCOME_ADDED and imported.detail:
@@ -185,9 +215,13 @@ def _notes(outcomes: _Outcomes, source: RegistryContents) -> Iterable[str]:
             )
 
 
+def _stays_promoted(source: RegistryContents, target: pb.ImportSchemasResponse) -> bool:
+    return not target.locked and 0 < target.release_epoch >= source.release_epoch
+
+
 def _registry_notes(source: RegistryContents, target: pb.ImportSchemasResponse) -> Iterable[str]:
-    if not target.locked and 0 < target.release_epoch >= source.release_epoch:
-        yield "the registry here was promoted: it gives out its own ids, and takes only new versions from the source"
+    if _stays_promoted(source, target):
+        yield _PROMOTED
         return
     yield "the registry here takes no new schemas from programs until `penstock mirror promote --schemas`"
     level = source.compatibility.get("", target.compatibility)

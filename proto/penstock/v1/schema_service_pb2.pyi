@@ -755,12 +755,34 @@ class ImportSchemasRequest(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class LastVersionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     VERSIONS_FIELD_NUMBER: _builtins.int
     COMPATIBILITY_FIELD_NUMBER: _builtins.int
     LOCK_FIELD_NUMBER: _builtins.int
     RELEASE_EPOCH_FIELD_NUMBER: _builtins.int
     LAST_ID_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    LOCK_AGAIN_FIELD_NUMBER: _builtins.int
+    LAST_VERSIONS_FIELD_NUMBER: _builtins.int
     lock: _builtins.bool
     """First of all, lock the registry: it takes no other new versions than those of this call. After ReleaseSchemas this has an
     effect only with a higher release_epoch than the registry's: the source has taken over from it since.
@@ -770,15 +792,21 @@ class ImportSchemasRequest(_message.Message):
     last_id: _builtins.int
     """ids up to this one are never given out here"""
     validate_only: _builtins.bool
+    lock_again: _builtins.bool
+    """as `lock`, whatever the epochs are"""
     @_builtins.property
     def versions(self) -> _containers.RepeatedCompositeFieldContainer[Global___SchemaVersion]:
         """Each after those to which it refers. A deletion of a version that is here already is followed only while the registry is
-        locked.
+        locked. Only then, too, a version replaces one that was imported with another id; that id stays readable.
         """
 
     @_builtins.property
     def compatibility(self) -> _containers.ScalarMap[_builtins.str, Global___Compatibility.ValueType]:
         """By subject; the empty name is the cluster. Unless the registry is locked, only subjects that are new here get theirs."""
+
+    @_builtins.property
+    def last_versions(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """By subject: the source's highest version. When a version is replaced, the imported ones above this leave with it."""
 
     def __init__(
         self,
@@ -789,10 +817,12 @@ class ImportSchemasRequest(_message.Message):
         release_epoch: _builtins.int = ...,
         last_id: _builtins.int = ...,
         validate_only: _builtins.bool = ...,
+        lock_again: _builtins.bool = ...,
+        last_versions: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compatibility", b"compatibility", "last_id", b"last_id", "lock", b"lock", "release_epoch", b"release_epoch", "validate_only", b"validate_only", "versions", b"versions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compatibility", b"compatibility", "last_id", b"last_id", "last_versions", b"last_versions", "lock", b"lock", "lock_again", b"lock_again", "release_epoch", b"release_epoch", "validate_only", b"validate_only", "versions", b"versions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -836,18 +866,22 @@ class ImportedVersion(_message.Message):
 
     OUTCOME_FIELD_NUMBER: _builtins.int
     DETAIL_FIELD_NUMBER: _builtins.int
+    REPLACED_IN_FIELD_NUMBER: _builtins.int
     outcome: Global___ImportOutcome.ValueType
     detail: _builtins.str
     """why; with ADDED: what is wrong with a schema that was stored nevertheless"""
+    replaced_in: _builtins.str
+    """with ADDED: the subject that now has the schemas of the versions which this one has replaced"""
     def __init__(
         self,
         *,
         outcome: Global___ImportOutcome.ValueType = ...,
         detail: _builtins.str = ...,
+        replaced_in: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "outcome", b"outcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "outcome", b"outcome", "replaced_in", b"replaced_in"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

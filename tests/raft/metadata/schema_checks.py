@@ -1,6 +1,6 @@
 """What holds in every schema registry, and between one and the next."""
 
-from penstock.raft.metadata.schemas import SchemaRegistryImage, SubjectAndVersion
+from penstock.raft.metadata.schemas import SchemaRegistryImage, SubjectAndVersion, replaced_subject
 
 
 def check_registry(registry: SchemaRegistryImage) -> None:
@@ -12,6 +12,7 @@ def check_registry(registry: SchemaRegistryImage) -> None:
         assert numbers == sorted(set(numbers))
         assert max(numbers, default=0) <= subject.last_version
         assert subject.versions or subject.compatibility or subject.mode
+        assert subject.copied <= set(numbers)
         live = [version.schema_id for version in subject.live]
         assert len(set(live)) == len(live), f"{name} has a schema twice"
         for version in subject.versions:
@@ -32,10 +33,18 @@ def check_step(old: SchemaRegistryImage, new: SchemaRegistryImage) -> None:
     """An id always means the same schema, and new ones are above all earlier ones or chosen by an import."""
     assert new.last_schema_id >= old.last_schema_id
     for schema_id in old.schemas.keys() & new.schemas.keys():
-        assert old.schemas[schema_id].fingerprint == new.schemas[schema_id].fingerprint
+        was, now = old.schemas[schema_id], new.schemas[schema_id]
+        if was.references == now.references:
+            assert was.fingerprint == now.fingerprint
+        else:  # a mirror has replaced a version to which it refers
+            assert (old.locked, was.type, was.text) == (True, now.type, now.text)
+            assert [(r.name, r.schema_id) for r in was.references] == [(r.name, r.schema_id) for r in now.references]
     for name in old.subjects.keys() & new.subjects.keys():
         before, after = old.subjects[name], new.subjects[name]
         assert after.subject_epoch > before.subject_epoch or after == before
         kept = {version.version: version.schema_id for version in before.versions}
         for version in after.versions:
-            assert kept.get(version.version, version.schema_id) == version.schema_id
+            if (former := kept.get(version.version, version.schema_id)) != version.schema_id:
+                assert old.locked
+                assert version.version in before.copied
+                assert (replaced_subject(name), former) in new.schemas[former].places

@@ -1494,6 +1494,8 @@ class RegisterSchema(_message.Message):
     CONFIG_EPOCH_FIELD_NUMBER: _builtins.int
     SCHEMA_ID_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    COPIED_FIELD_NUMBER: _builtins.int
+    REPLACED_FIELD_NUMBER: _builtins.int
     subject: _builtins.str
     subject_epoch: _builtins.int
     """of the subject with which it was found compatible; 0: there was none"""
@@ -1503,9 +1505,17 @@ class RegisterSchema(_message.Message):
     """0: the next one"""
     version: _builtins.int
     """0: the next one"""
+    copied: _builtins.bool
+    """Feature level 14.
+    by a mirror
+    """
     @_builtins.property
     def schema(self) -> Global___StoredSchema:
         """without its id"""
+
+    @_builtins.property
+    def replaced(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Copied versions that the source no longer has. They leave the subject first, and their schemas stay. Only while locked."""
 
     def __init__(
         self,
@@ -1516,10 +1526,12 @@ class RegisterSchema(_message.Message):
         config_epoch: _builtins.int = ...,
         schema_id: _builtins.int = ...,
         version: _builtins.int = ...,
+        copied: _builtins.bool = ...,
+        replaced: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["schema", b"schema"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_epoch", b"config_epoch", "schema", b"schema", "schema_id", b"schema_id", "subject", b"subject", "subject_epoch", b"subject_epoch", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_epoch", b"config_epoch", "copied", b"copied", "replaced", b"replaced", "schema", b"schema", "schema_id", b"schema_id", "subject", b"subject", "subject_epoch", b"subject_epoch", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1685,6 +1697,7 @@ class SchemaMirrorChange(_message.Message):
     RELEASE_EPOCH_FIELD_NUMBER: _builtins.int
     LAST_SCHEMA_ID_FIELD_NUMBER: _builtins.int
     RELEASE_FIELD_NUMBER: _builtins.int
+    LOCK_AGAIN_FIELD_NUMBER: _builtins.int
     lock: _builtins.bool
     """unless it was released, and the source's release_epoch is not above its own"""
     release_epoch: _builtins.int
@@ -1693,6 +1706,8 @@ class SchemaMirrorChange(_message.Message):
     """raises the registry's to this one"""
     release: _builtins.bool
     """instead of the others"""
+    lock_again: _builtins.bool
+    """even if it was released"""
     def __init__(
         self,
         *,
@@ -1700,10 +1715,11 @@ class SchemaMirrorChange(_message.Message):
         release_epoch: _builtins.int = ...,
         last_schema_id: _builtins.int = ...,
         release: _builtins.bool = ...,
+        lock_again: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["last_schema_id", b"last_schema_id", "lock", b"lock", "release", b"release", "release_epoch", b"release_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["last_schema_id", b"last_schema_id", "lock", b"lock", "lock_again", b"lock_again", "release", b"release", "release_epoch", b"release_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1771,6 +1787,7 @@ class SubjectRecord(_message.Message):
     VERSIONS_FIELD_NUMBER: _builtins.int
     SCHEMA_IDS_FIELD_NUMBER: _builtins.int
     DELETED_FIELD_NUMBER: _builtins.int
+    COPIED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     subject_epoch: _builtins.int
     """index of the last change"""
@@ -1791,6 +1808,10 @@ class SubjectRecord(_message.Message):
     def deleted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """those of the versions that are deleted, but not for good"""
 
+    @_builtins.property
+    def copied(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """those of the versions that a mirror has added, ascending"""
+
     def __init__(
         self,
         *,
@@ -1802,10 +1823,11 @@ class SubjectRecord(_message.Message):
         versions: _abc.Iterable[_builtins.int] | None = ...,
         schema_ids: _abc.Iterable[_builtins.int] | None = ...,
         deleted: _abc.Iterable[_builtins.int] | None = ...,
+        copied: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compatibility", b"compatibility", "deleted", b"deleted", "last_version", b"last_version", "mode", b"mode", "name", b"name", "schema_ids", b"schema_ids", "subject_epoch", b"subject_epoch", "versions", b"versions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compatibility", b"compatibility", "copied", b"copied", "deleted", b"deleted", "last_version", b"last_version", "mode", b"mode", "name", b"name", "schema_ids", b"schema_ids", "subject_epoch", b"subject_epoch", "versions", b"versions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,46 @@
+"""`penstock mirror lock-schemas`, and what other commands say of a locked registry whose source is not named."""
+
+import typer
+
+from penstock.client.cli.common.output import EXIT_OK, show
+from penstock.client.cli.mirror.clusters import OpenSource, with_target
+from penstock.client.cli.settings import Settings, command
+from penstock.client.mirror import schemas
+from penstock.client.mirror.target import MirrorTarget
+
+NO_REGISTRY = (
+    "the schema registry here is a mirror, but no registry of the source is named, so records could arrive without "
+    "their schemas. Name it with --schema-registry URL, or use --no-schemas if these topics need none"
+)
+
+
+async def lacks_registry(source: OpenSource, target: MirrorTarget) -> bool:
+    """Return whether schemas are mirrored to the target, and this source cannot give them."""
+    return source.schemas is None and not source.is_target and await schemas.is_locked(target)
+
+
+def lock_schemas(settings: Settings) -> int:
+    """Let a promoted schema registry follow its source again, as after a drill.
+
+    It takes no new schemas from programs until the next `promote --schemas`. Start `run` afterwards.
+    """
+
+    async def work(target: MirrorTarget) -> int:
+        was_locked = await schemas.is_locked(target)
+        if not settings.dry_run:
+            await schemas.lock_schemas(target)
+        if was_locked:
+            text = "The schema registry is locked already."
+        elif settings.dry_run:
+            text = "Nothing was changed; the schema registry would be locked."
+        else:
+            text = "The schema registry is locked. Start `penstock mirror run` now, or again if it runs."
+        show(settings, {"was_locked": was_locked, "dry_run": settings.dry_run}, text)
+        return EXIT_OK
+
+    return with_target(settings, work)
+
+
+def register(app: typer.Typer) -> None:
+    """Add the command to `penstock mirror`."""
+    command(app, "lock-schemas", "bootstrap", "timeout", "dry_run")(lock_schemas)
