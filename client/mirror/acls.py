@@ -1,7 +1,8 @@
 """Copies the ACLs of a mirror's source, once. Nobody may do more with the mirrored topics here than at the source.
 
 ACLs of topics follow the mirror's names, and those of topics that are not mirrored are left out. An ACL that denies is
-never left out while one that it limits is copied. Nothing is removed here, and nobody becomes an administrator.
+never left out while one that it limits is copied. Nothing is removed here, nobody becomes an administrator, and
+nobody gets a right to another topic that is here.
 """
 
 import ipaddress
@@ -53,7 +54,7 @@ async def copy_acls(source: MirrorSource, target: Admin, names: Mapping[str, str
     `names`: the mirrored topics of the source, and their names here. With `validate_only` nothing is changed.
     """
     found, without_equal = await source.acls()
-    plan = plan_acls(found, names)
+    plan = plan_acls(found, names, [topic.name for topic in await target.list_topics()])
     here = set(await target.list_acls())
     new = [acl for acl in plan.acls if acl not in here]
     if new and len(here) + len(new) > MAX_ACLS:
@@ -88,11 +89,17 @@ async def _target_notes(target: Admin, acls: Sequence[Acl]) -> list[str]:
 # ---- Which ACLs the target needs. Pure.
 
 
-def plan_acls(found: Iterable[Acl], names: Mapping[str, str]) -> AclPlan:
-    """Return the ACLs that give everybody the same rights to the mirrored topics under their names here."""
+def plan_acls(found: Iterable[Acl], names: Mapping[str, str], present: Iterable[str] = ()) -> AclPlan:
+    """Return the ACLs that give everybody the same rights to the mirrored topics under their names here.
+
+    `present`: the topics of the target.
+    """
     source, renaming = sorted(set(found), key=astuple), TopicRenaming(names)
     withheld = {acl: why for acl in source if not acl.denies and (why := _why_not_allowed(acl))}
     allowing = {acl: renaming.allowing(acl) for acl in source if not acl.denies and acl not in withheld}
+    others = set(present) - set(names.values())
+    too_wide = {acl: met for acl, made in allowing.items() if (met := _topics_met(made, others))}
+    allowing |= {acl: renaming.one_by_one(acl) for acl in too_wide}
     patterns = {one for made in allowing.values() for one in made if _is_pattern(one)}
     denying = {acl: renaming.denying(acl, patterns) for acl in source if acl.denies}
     for acl, made in denying.items():
@@ -107,7 +114,12 @@ def plan_acls(found: Iterable[Acl], names: Mapping[str, str]) -> AclPlan:
     notes = [
         *_fence_notes(copied, names),
         *(f"{_text(acl)} is not copied: {why}" for acl, why in withheld.items()),
-        *_other_notes(copied, [acl for acl in source if acl not in copied and acl not in withheld], renaming),
+        *_pattern_notes(copied, too_wide),
+        *_other_notes(
+            copied.keys() - too_wide.keys(),
+            [acl for acl in source if acl not in copied and acl not in withheld],
+            renaming,
+        ),
     ]
     return AclPlan(acls, len(source) - len(copied), notes)
 
@@ -134,7 +146,12 @@ class TopicRenaming:
             return [self._with_prefix(acl)]
         if meant and meant == {here for here in self._names_here if _concerns(acl, here)}:
             return [acl]
-        return [replace(acl, resource_name=here, prefixed=False) for here in sorted(meant)]
+        return self.one_by_one(acl)
+
+    def one_by_one(self, acl: Acl) -> list[Acl]:
+        """Return an ACL for each mirrored topic that a pattern concerns at the source."""
+        meant = sorted(here for name, here in self._names.items() if _concerns(acl, name))
+        return [replace(acl, resource_name=here, prefixed=False) for here in meant]
 
     def denying(self, acl: Acl, allowed: Collection[Acl]) -> list[Acl]:
         """Return the same, and what limits the `allowed` patterns, which also concern topics that are not mirrored."""
@@ -160,6 +177,11 @@ def _is_pattern(acl: Acl) -> bool:
 
 def _concerns(acl: Acl, name: str) -> bool:
     return name.startswith(acl.resource_name) if acl.prefixed else acl.resource_name in {name, ANY}
+
+
+def _topics_met(acls: Iterable[Acl], topics: Collection[str]) -> set[str]:
+    patterns = [acl for acl in acls if acl.resource_type == "topic" and _is_pattern(acl)]
+    return {name for acl in patterns for name in topics if _concerns(acl, name)}
 
 
 def _limits(denying: Acl, allowing: Acl) -> bool:
@@ -224,6 +246,18 @@ def _fence_notes(copied: Mapping[Acl, Sequence[Acl]], names: Mapping[str, str]) 
                 f"{_text(acl)} is copied, so it stops these producers here too{too}. If it was meant to stop them "
                 f"only at the source, run `{command}` here{more}"
             )
+
+
+def _pattern_notes(copied: Mapping[Acl, Sequence[Acl]], too_wide: Mapping[Acl, Collection[str]]) -> Iterator[str]:
+    if narrowed := too_wide.keys() & copied.keys():
+        patterns = _some(acl.resource_name + ANY * acl.prefixed for acl in narrowed)
+        yield (
+            f"ACLs that allow {patterns} are copied for each mirrored topic, and not for later ones. As patterns they "
+            f"would open other topics of this cluster: {_some(name for acl in narrowed for name in too_wide[acl])}"
+        )
+    allowing = [one for made in copied.values() for one in made if one.resource_type == "topic" and not one.denies]
+    if prefixes := [one.resource_name + ANY for one in allowing if one.prefixed]:
+        yield f"ACLs for these patterns also open topics that are created here later: {_some(prefixes)}"
 
 
 def _other_notes(copied: Collection[Acl], unrelated: Sequence[Acl], renaming: TopicRenaming) -> Iterator[str]:

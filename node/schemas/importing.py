@@ -19,7 +19,7 @@ from penstock.node.schemas.registrar import ATTEMPTS, SchemaRegistrar
 from penstock.node.schemas.registry import SubmittedSchema, UnresolvedSchemaReference, check_subject, resolve
 from penstock.protocol.compression import compress
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.limits import MAX_SCHEMA_BYTES, MAX_SCHEMA_IMPORTS
+from penstock.protocol.limits import MAX_SCHEMA_BYTES, MAX_SCHEMA_IMPORTS, MAX_SCHEMAS_BYTES
 from penstock.protocol.reasons import Reason
 from penstock.raft.machine import MAX_COMMAND_BYTES
 from penstock.raft.metadata import apply_schemas
@@ -130,6 +130,7 @@ class SchemaImporter:
         return pb.ImportSchemasResponse(
             versions=outcomes,
             locked=registry.locked,
+            free_bytes=max(0, MAX_SCHEMAS_BYTES - registry.stored_bytes),
             release_epoch=registry.release_epoch,
             compatibility=registry.compatibility or pb.COMPATIBILITY_BACKWARD,  # type: ignore[arg-type]  # an enum's number
         )
@@ -190,13 +191,16 @@ class SchemaImporter:
                 if command is None:
                     return pb.ImportedVersion(outcome=_PRESENT)
                 if await into.register(command):
-                    return pb.ImportedVersion(outcome=_ADDED, detail=flaw, replaced_in=_keeper(registry, command))
+                    added = None if version.id in registry.schemas else into.registry.schemas.get(version.id)
+                    size, keeper = len(added.record) if added else 0, _keeper(registry, command)
+                    return pb.ImportedVersion(outcome=_ADDED, detail=flaw, replaced_in=keeper, stored_bytes=size)
             except ContentConflictError as error:
                 return pb.ImportedVersion(outcome=_CONFLICT, detail=error.message)
             except SchemaRegistryError as error:
                 if error.refusal is not RegistryErrorKind.ID_TAKEN:  # that was taken meanwhile: look by what
-                    outcome = _CONFLICT if error.refusal is RegistryErrorKind.FULL else _LEFT_OUT
-                    return pb.ImportedVersion(outcome=outcome, detail=error.message)
+                    is_full = error.refusal is RegistryErrorKind.FULL
+                    outcome = _CONFLICT if is_full else _LEFT_OUT
+                    return pb.ImportedVersion(outcome=outcome, detail=error.message, is_full=is_full)
         raise PenstockError(Reason.OVERLOADED, "others change the schemas all the time; try again")
 
     async def _command_for(

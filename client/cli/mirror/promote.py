@@ -19,7 +19,7 @@ from penstock.client.cli.common.output import (
     show_json,
     table_lines,
 )
-from penstock.client.cli.mirror.clusters import open_source, with_target
+from penstock.client.cli.mirror.clusters import OpenSource, open_source, with_target
 from penstock.client.cli.mirror.lock_schemas import NO_REGISTRY, lacks_registry
 from penstock.client.cli.mirror.loss_text import loss_document, loss_statement, loss_table
 from penstock.client.cli.mirror.move_group import ClientAddresses
@@ -118,9 +118,8 @@ async def _promote(
     async with open_source(settings, given, target, with_schemas=choice.schemas is not False) as source:
         job = PromotionJob(source.records, target, options, say, source.schemas)
         try:
-            if choice.schemas is not False and await lacks_registry(source, target):
-                gone = ". If that registry is gone, run `penstock mirror promote --schemas --force` first"
-                raise PromotionRefusedError([NO_REGISTRY + gone])
+            if choice.schemas is not False:
+                await _check_registry(source, target)
             if choice.schemas and source.schemas is not None and not settings.dry_run:
                 await source.schemas.copy()  # without topics, the job copies none
             await job.run(names)
@@ -142,6 +141,13 @@ async def _promote(
         raise
     _show_promotion(settings, result, promoted, registry, here)
     return EXIT_UNHEALTHY if result.late else EXIT_OK
+
+
+async def _check_registry(source: OpenSource, target: MirrorTarget) -> None:
+    """Rule 67: the last records may name schemas that are not here yet."""
+    if await lacks_registry(source, target):
+        gone = "If that registry is gone, run `penstock mirror promote --schemas --force` first"
+        raise PromotionRefusedError([f"{NO_REGISTRY}. {gone}"])
 
 
 async def _not_copied(source: MirrorSource, known: Collection[str]) -> list[str]:

@@ -26,10 +26,13 @@ log = logging.getLogger("penstock.client")
 
 NAMED_CONFLICTS = 3
 """In the message of an error."""
+IDS_OF_EMPTY_SOURCE = 1_000_000
+"""Left to a source that has no schemas yet. The registry here is not locked, and must not give out its first ids."""
 _PROMOTED = (
     "the registry here was promoted: it gives out its own ids, and takes only new versions from the source. If this "
     "cluster stands by, run `penstock mirror lock-schemas` and start the mirror again"
 )
+_MAKE_ROOM = "Delete versions for good that no record needs, at the source and here"
 _Outcomes = dict[VersionKey, pb.ImportedVersion]
 
 
@@ -85,14 +88,16 @@ class SchemaWriter:
         """Return what `write` would do. Changes nothing."""
         outcomes, target = await self._judge(sorted(source.versions), source)
         notes = [*source.notes, *_notes(outcomes, source)]
+        conflicts = list(_conflicts(outcomes, source).values())
         if target is not None:
             notes += _registry_notes(source, target)
+            conflicts += _lack_of_room(outcomes, source, target)
         return SchemaPlan(
             subjects=len({key.subject for key in source.versions}),
             versions=len(source.versions),
             schemas=len({version.id for version in source.versions.values()}),
             new_versions=sum(one.outcome == pb.IMPORT_OUTCOME_ADDED for one in outcomes.values()),
-            conflicts=tuple(_conflicts(outcomes, source).values()),
+            conflicts=tuple(conflicts),
             notes=tuple(map(printable, notes)),
         )
 
@@ -103,7 +108,7 @@ class SchemaWriter:
         judged, target = await self._judge(changed, source)
         conflicts = _conflicts(judged, source)
         if conflicts and target is not None and not (target.locked or target.release_epoch):
-            raise _conflict_error(conflicts.values())
+            raise _conflict_error(conflicts.values(), judged)
         blocked = {key.subject for key in conflicts}
         await self._write_settings(source, blocked)
         allowed = [key for key in changed if key.subject not in blocked]
@@ -114,7 +119,7 @@ class SchemaWriter:
                 self._told.add(note)
                 self._tell(printable(note))
         if conflicts := conflicts | _conflicts(outcomes, source):
-            raise _conflict_error(conflicts.values())
+            raise _conflict_error(conflicts.values(), judged | outcomes)
 
     async def _judge(
         self, keys: Iterable[VersionKey], source: RegistryContents
@@ -133,6 +138,8 @@ class SchemaWriter:
         header = pb.ImportSchemasRequest(last_id=source.last_id)
         if source.versions:
             header.lock, header.release_epoch = True, source.release_epoch
+        else:
+            header.last_id = max(source.last_id, IDS_OF_EMPTY_SOURCE)
         if header != self._header:
             await self._target.import_schemas(header)
             self._header = header
@@ -190,9 +197,21 @@ def _conflicts(outcomes: _Outcomes, source: RegistryContents) -> dict[VersionKey
     }
 
 
-def _conflict_error(conflicts: Collection[str]) -> MirrorError:
+def _lack_of_room(outcomes: _Outcomes, source: RegistryContents, target: pb.ImportSchemasResponse) -> list[str]:
+    """The target judges each portion as if it were the only one."""
+    sizes = {source.versions[key].id: one.stored_bytes for key, one in outcomes.items() if one.stored_bytes}
+    needed = sum(sizes.values())
+    if needed <= target.free_bytes:
+        return []
+    room = f"the registry here has room for {target.free_bytes:,}"
+    return [f"the source's new schemas have {needed:,} bytes after compression, and {room}. {_MAKE_ROOM}"]
+
+
+def _conflict_error(conflicts: Collection[str], outcomes: _Outcomes) -> MirrorError:
     more = len(conflicts) - NAMED_CONFLICTS
     named = "; ".join(islice(conflicts, NAMED_CONFLICTS)) + (f"; and {more} more" if more > 0 else "")
+    if any(one.is_full for one in outcomes.values()):
+        return MirrorError(f"{named}. The registry here is full. {_MAKE_ROOM}")
     return SchemaConflictError(
         f"{named}. If no record here needs what is in the way, remove it with `penstock schema delete`, then again "
         "with `--permanent`, and start the mirror again. Otherwise mirror into a cluster that has no schemas"

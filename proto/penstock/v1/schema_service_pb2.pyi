@@ -836,10 +836,13 @@ class ImportSchemasResponse(_message.Message):
     LOCKED_FIELD_NUMBER: _builtins.int
     RELEASE_EPOCH_FIELD_NUMBER: _builtins.int
     COMPATIBILITY_FIELD_NUMBER: _builtins.int
+    FREE_BYTES_FIELD_NUMBER: _builtins.int
     locked: _builtins.bool
     release_epoch: _builtins.int
     compatibility: Global___Compatibility.ValueType
     """of the cluster"""
+    free_bytes: _builtins.int
+    """for more schemas, as they are stored"""
     @_builtins.property
     def versions(self) -> _containers.RepeatedCompositeFieldContainer[Global___ImportedVersion]:
         """one for each of the request"""
@@ -851,10 +854,11 @@ class ImportSchemasResponse(_message.Message):
         locked: _builtins.bool = ...,
         release_epoch: _builtins.int = ...,
         compatibility: Global___Compatibility.ValueType = ...,
+        free_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compatibility", b"compatibility", "locked", b"locked", "release_epoch", b"release_epoch", "versions", b"versions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compatibility", b"compatibility", "free_bytes", b"free_bytes", "locked", b"locked", "release_epoch", b"release_epoch", "versions", b"versions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -867,21 +871,29 @@ class ImportedVersion(_message.Message):
     OUTCOME_FIELD_NUMBER: _builtins.int
     DETAIL_FIELD_NUMBER: _builtins.int
     REPLACED_IN_FIELD_NUMBER: _builtins.int
+    STORED_BYTES_FIELD_NUMBER: _builtins.int
+    IS_FULL_FIELD_NUMBER: _builtins.int
     outcome: Global___ImportOutcome.ValueType
     detail: _builtins.str
     """why; with ADDED: what is wrong with a schema that was stored nevertheless"""
     replaced_in: _builtins.str
     """with ADDED: the subject that now has the schemas of the versions which this one has replaced"""
+    stored_bytes: _builtins.int
+    """with ADDED: of its schema, if that is new here"""
+    is_full: _builtins.bool
+    """with CONFLICT: a limit of the registry is in the way"""
     def __init__(
         self,
         *,
         outcome: Global___ImportOutcome.ValueType = ...,
         detail: _builtins.str = ...,
         replaced_in: _builtins.str = ...,
+        stored_bytes: _builtins.int = ...,
+        is_full: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "outcome", b"outcome", "replaced_in", b"replaced_in"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "is_full", b"is_full", "outcome", b"outcome", "replaced_in", b"replaced_in", "stored_bytes", b"stored_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -68,7 +68,7 @@ def test_patterns_stay_patterns_within_the_prefix_of_the_mirror():
         ("eu.ord", True),
         ("billing", False),
     }
-    assert (plan.left_out, plan.notes) == (1, ["ACLs of topics that are not mirrored are left out: 'elsewhere'"])
+    assert (plan.left_out, plan.notes[-1]) == (1, "ACLs of topics that are not mirrored are left out: 'elsewhere'")
 
 
 @pytest.mark.parametrize("operation", ["all", "alter"])
@@ -122,3 +122,21 @@ def test_kafkas_deny_of_a_group_of_users_holds_back_what_it_limits():
     topic = SimpleNamespace(resource_type=2, pattern_type=3, resource_name="orders")
     entry = SimpleNamespace(principal="Group:guests", host="*", operation=3, permission_type=2)
     assert plan_acls([inventory._acl(topic, entry), Acl("User:*", "read", "topic", "orders")], ORDERS).acls == []
+
+
+@given(st.lists(ACLS, max_size=6), NAMES, st.lists(st.sampled_from([*TOPICS, "x.own"])))
+def test_nobody_gets_a_right_to_another_topic_of_the_target(acls, names, present):
+    made = plan_acls(acls, names, present).acls
+    for operation in ("read", "describe", "write"):
+        assert not any(may(made, operation, name) for name in set(present) - set(names.values()))
+        for name, here in names.items():
+            assert may(made, operation, here) == may(plan_acls(acls, names).acls, operation, here), name
+
+
+def test_the_operator_is_told_what_has_become_of_a_pattern():
+    acls, names = [Acl("User:ann", "all", "topic", "*")], {"orders": "prod-orders"}
+    narrowed = plan_acls(acls, names, ["prod-orders", "prod-pay"])
+    assert narrowed.acls == [Acl("User:ann", "all", "topic", "prod-orders")]
+    assert "'prod-pay'" in narrowed.notes[0]
+    [note] = plan_acls(acls, names, ["other"]).notes
+    assert "created here later: 'prod-*'" in note

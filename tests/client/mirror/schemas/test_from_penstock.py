@@ -8,11 +8,12 @@ import pytest
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.schemas import PenstockSchemaCopier, contents, release_schemas
 from penstock.internal.v1 import metadata_pb2 as metadata
-from penstock.node.schemas import exporting
+from penstock.node.schemas import exporting, importing
 from penstock.node.services.admin import schema_service
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.errors import SubmitRefused
+from penstock.raft.metadata import apply_schemas
 from penstock.raft.metadata.apply_schemas import MAX_SCHEMA_ID, RELEASE_GAP
 from penstock.raft.metadata.command import MIRROR_LEVEL, level_of
 from penstock.raft.metadata.records import decode_image, encode_image
@@ -138,15 +139,29 @@ async def test_a_schema_that_was_checked_before_the_lock_gets_no_id(source, targ
     await assert_locked(target)
 
 
-async def test_a_source_without_schemas_locks_nothing_and_its_ids_are_not_used_again(target):
+async def test_a_source_without_schemas_locks_nothing_and_ids_are_left_to_it(target):
     source = Registry()
     copier = PenstockSchemaCopier(source, target)
     await copier.copy()
-    assert target.calls == []
+    assert await target.register("own", fixed(2)) == (RELEASE_GAP + 1, 1)
     await source.register("gone", fixed(1))
     await source.delete("gone", for_good=True)
     await copier.copy()
-    assert await target.register("own", fixed(2)) == (2, 1)
+    assert not target.image.locked
+    await source.register("first", fixed(3))
+    await copier.copy()
+    assert target.versions["first"] == [(1, 2, False)]
+
+
+async def test_a_plan_adds_up_what_does_not_fit_and_a_full_registry_has_its_own_advice(source, target, monkeypatch):
+    monkeypatch.setattr(contents, "PORTION_VERSIONS", 1)
+    for missing in (0, 1):
+        for module in (apply_schemas, importing):
+            monkeypatch.setattr(module, "MAX_SCHEMAS_BYTES", source.image.stored_bytes - missing)
+        conflicts = (await PenstockSchemaCopier(source, target).plan()).conflicts
+        assert ["has room for" in one for one in conflicts] == [True] * missing
+    with pytest.raises(MirrorError, match="registry here is full"):
+        await PenstockSchemaCopier(source, target).copy()
 
 
 async def test_a_registry_in_use_stays_as_it_is_if_there_is_a_conflict(source, target):
