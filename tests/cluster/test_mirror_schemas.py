@@ -75,6 +75,13 @@ async def test_programs_move_with_their_schemas(clusters, by):
         with pytest.raises(PenstockError, match="promote --schemas"):
             await target.register_schema("orders-value", changed)
 
+        for permanent in (False, True):
+            await source.delete_schemas("orders-value", permanent=permanent)
+        newer = await asyncio.to_thread(write, old, ORDER.replace('"long"', '"int"'))
+        await copier.copy()
+        assert newer != data
+        assert [await asyncio.to_thread(read, new, one) for one in (data, newer)] == [{"id": 7}] * 2
+
         assert await release_schemas(target)
         late = await source.register_schema("late", '"int"')
         assert (await target.register_schema("orders-value", changed)).id > late.id
@@ -98,6 +105,6 @@ async def test_acls_decide_the_same_under_the_new_names(clusters):
         assert await target.list_acls() == []
         first, again = [await copy_acls(Source(), target, names, validate_only=False) for _ in range(2)]
         assert (first.added, first.present, again.added, again.present) == (2, 0, 0, 2)
-        assert "do not exist here: 'User:ann'" in first.notes[0]
+        assert "do not exist here: 'User:ann'" in first.notes[-2]
         checks = [await target.check_access("read", "topic", name, user="ann") for name in (*names.values(), "own")]
         assert [check.decided_by and not check.decided_by.denies for check in checks] == [True, False, None]
