@@ -9,7 +9,7 @@ import pytest
 from penstock.client import Consumer, NewRecord, PenstockError, Producer, TopicPartition
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.mirror import runner as runners
-from penstock.client.mirror.copier import CopyOptions
+from penstock.client.mirror.copier import CopyOptions, RecordCopier
 from penstock.client.mirror.errors import (
     MirrorError,
     MirrorReplacedError,
@@ -25,6 +25,7 @@ from penstock.client.mirror.promotion import PromotionJob, PromotionOptions, clo
 from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import TopicSelection
+from penstock.client.mirror.waiting import background_tasks
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.v1 import mirror_service_pb2 as pb
 from penstock.v1.topic_service_pb2 import TopicConfig
@@ -474,3 +475,15 @@ async def test_a_refusal_does_not_end_a_mirror_that_has_started(sites, monkeypat
     monkeypatch.setattr(PenstockSource, "describe", guarded)
     with pytest.raises(MirrorError, match="for good"):
         await outlast()
+
+
+async def test_rule_68_holds_for_a_topic_whose_settings_cannot_be_read(sites):
+    name = f"{sites.name}-compacted"
+    await sites.admin.create_topic(name, 1, config={"cleanup_policy": "compact", "delete_retention_ms": 123_000})
+    async with sites.mirror(renames={name: name}):
+        present = (await sites.target.topics())[name]
+    async with sites.source() as source, background_tasks() as tasks:
+        topic = (await source.describe({name}.__contains__)).topics[name]
+        copier = RecordCopier(source, sites.target, None, CopyOptions(), tasks)
+        copier.hold(present, replace(topic, config=TopicConfig(), problem="no permission"))
+        assert [one.core.tombstone_retention_ms for one in copier.partitions()] == [123_000]
