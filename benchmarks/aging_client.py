@@ -62,7 +62,7 @@ class Client:
 
     def replicate(self, topic: str, partition: int) -> None:
         """Make node 2 a replica of a partition of node 1, and wait until it is in sync."""
-        import kafka  # type: ignore[import-untyped]  # noqa: PLC0415  only for this call, which librdkafka lacks
+        import kafka  # noqa: PLC0415  only for this call, which librdkafka lacks
 
         admin = kafka.KafkaAdminClient(bootstrap_servers=self._bootstrap)
         try:

@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import grpc
-from kafka import KafkaAdminClient  # type: ignore[import-untyped]  # it has no types
+from kafka import KafkaAdminClient
 
 from benchmarks import watched_node
 from benchmarks.scale import several

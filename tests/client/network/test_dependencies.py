@@ -25,8 +25,9 @@ OF_THE_MACHINE = {
     "network/forks.py",
     "security/probe.py",
     "uwsgi.py",
+    "mirror/port_probe.py",
 }
-"""The modules with the real dependencies, and what looks after forks and exits."""
+"""The modules with the real dependencies, what probes ports, and what looks after forks and exits."""
 BESIDE_THE_LOOP = (
     "backup/folder_store.py",
     "backup/s3_store.py",
@@ -36,8 +37,11 @@ BESIDE_THE_LOOP = (
     "blocking/",
     "cli/",
     "local/",
+    "mirror/kafka/",
+    "mirror/schemas/registry_",
 )
-"""These use threads and processes: folders of backups, the deduplication store, the blocking clients, and programs."""
+"""These use threads, processes or sockets: folders of backups, the deduplication store, the blocking clients, programs,
+and what a mirror reads of other systems."""
 FORBIDDEN = (
     "time.",
     "random.",

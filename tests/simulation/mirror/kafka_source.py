@@ -124,7 +124,7 @@ class BrokerAnswers:
                     data.error_code = refusal.args[0]
                 size += len(data.records)
                 responses[-1].partitions.append(data)
-        return Message(error_code=0, responses=responses)
+        return Message(error_code=0, throttle_time_ms=0, responses=responses)
 
     def _read(self, name, asked, data, room, *, is_first):
         if name is None:
