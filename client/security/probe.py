@@ -16,5 +16,5 @@ async def uses_tls(address: str) -> bool:
             _, writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=context)
     except OSError:  # a TimeoutError is one, and so are the errors of ssl
         return False
-    writer.close()
+    writer.transport.abort()  # TLS's orderly end waits for the broker, and the program may end before that
     return True
