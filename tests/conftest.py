@@ -24,7 +24,7 @@ from tests import scheduling, tiers
 from tests.refusing import REFUSING
 from tests.systems import needs
 
-pytest_plugins = ["tests.nodes"]
+pytest_plugins = ["tests.garbage", "tests.nodes"]
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A job that a script starts in the background ignores SIGINT, and so would every program that the tests interrupt.

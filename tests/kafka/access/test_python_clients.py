@@ -1,7 +1,6 @@
 """Python's clients of Kafka log in, write and read; with a wrong password they fail at once and say why."""
 
 import asyncio
-import gc
 import logging
 import time
 from typing import Any
@@ -15,12 +14,13 @@ from confluent_kafka.admin import AdminClient
 
 from penstock.node.guard.access.call_rules import GROUP, READ, TOPIC, TRANSACTIONAL_ID, WRITE
 from tests.access.provider import Provider
+from tests.garbage import LEAVES_SOCKETS_OPEN
 from tests.kafka.access.users import PASSWORD, Users
 from tests.kafka.clients.python_clients import kafka_python
 
 TIMEOUT_S = 60.0
 MECHANISMS = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"]
-pytestmark = pytest.mark.filterwarnings("ignore:::kafka")
+pytestmark = [pytest.mark.filterwarnings("ignore:::kafka"), LEAVES_SOCKETS_OPEN]
 logging.getLogger("kafka").setLevel(logging.CRITICAL)  # pytest keeps records, and these would keep open sockets
 
 
@@ -111,12 +111,10 @@ def test_kafka_python(users: Users, alice: str, mechanism: str) -> None:
     consumer.close()
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_kafka_python_with_a_wrong_password(users: Users, alice: str) -> None:
     """It tries again until its own time is over. Only its log says why."""
     with pytest.raises(kafka_python.errors.KafkaError):
         kafka_python.KafkaProducer(bootstrap_timeout_ms=500, **for_python(users, "PLAIN", "wrong"))
-    gc.collect()  # it leaves sockets open, which must not be blamed on the next test
 
 
 def test_librdkafka_with_a_json_web_token(users: Users, alice: str, provider: Provider) -> None:

@@ -1,7 +1,6 @@
 """Logins over TLS, and users by their certificates, at a node that serves clients with TLS and without."""
 
 import asyncio
-import gc
 import logging
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,6 +15,7 @@ from confluent_kafka.admin import AdminClient
 from penstock.client.local.cluster import DevCluster
 from penstock.node.guard.access.call_rules import DESCRIBE, GROUP, READ, TOPIC, WRITE
 from tests.certificates import Authority
+from tests.garbage import LEAVES_SOCKETS_OPEN
 from tests.kafka.access.node import secured_node
 from tests.kafka.access.users import PASSWORD, Users
 from tests.kafka.clients import programs
@@ -24,7 +24,7 @@ from tests.kafka.clients.python_clients import kafka_python
 
 TIMEOUT_S = 60.0
 SUBJECT = "CN=eve,OU=Tests,O=Acme"
-pytestmark = pytest.mark.filterwarnings("ignore:::kafka")
+pytestmark = [pytest.mark.filterwarnings("ignore:::kafka"), LEAVES_SOCKETS_OPEN]
 
 
 @pytest.fixture(scope="module")
@@ -195,7 +195,6 @@ async def use_aiokafka(topic: str, settings: dict[str, Any], password: str) -> b
 
 
 @pytest.mark.long
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_aiokafka(users: Users, owner: str, authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
     settings: dict[str, Any] = {
         "bootstrap_servers": users.bootstrap,
@@ -208,4 +207,3 @@ def test_aiokafka(users: Users, owner: str, authority: Authority, caplog: pytest
     with caplog.at_level(logging.ERROR), pytest.raises(KafkaConnectionError):
         asyncio.run(use_aiokafka(owner, settings, "wrong"))
     assert refusal(owner) in caplog.text
-    gc.collect()  # it does not wait until its connections are closed, which must not be blamed on the next test

@@ -1,7 +1,6 @@
 """Groups whose members are real clients of every kind, on real nodes."""
 
 import asyncio
-import gc
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from typing import Any
@@ -11,6 +10,7 @@ import pytest
 from penstock.client import Admin, TopicPartition
 from penstock.client.local.cluster import DevCluster
 from tests.cluster.reading import POLL_S, create_topic, until
+from tests.garbage import LEAVES_SOCKETS_OPEN
 from tests.kafka.groups.members import KINDS, KafkaPython, Librdkafka, Member, SelfAssigning, Share, confluent_kafka
 from tests.kafka.groups.members import kafka as kafka_python
 
@@ -18,16 +18,9 @@ PARTITIONS = 8
 MOVING = {"NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE", "COORDINATOR_LOAD_IN_PROGRESS"}
 
 pytestmark = [
-    pytest.mark.filterwarnings("ignore::ResourceWarning"),
+    LEAVES_SOCKETS_OPEN,
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
-
-
-@pytest.fixture(autouse=True)
-def _open_sockets() -> Iterator[None]:
-    """kafka-python leaves the sockets of failed connections open: close them before other tests get the blame."""
-    yield
-    gc.collect()
 
 
 async def answer_of(ask: Callable[[], Any]) -> Any:
