@@ -242,7 +242,7 @@ class Partition:
 
     def _check_divergence(self, offset: int, last_epoch: int) -> None:
         """Check that the record which the consumer read last is in this log (rule 3, KIP-320)."""
-        found = self.shell.leading().log.epochs.end_of(last_epoch)
+        found = self.shell.leading().log.epochs.end_for_consumer(last_epoch)
         if found is None or (found.leader_epoch == last_epoch and offset <= found.end_offset):
             return
         end = min(offset, found.end_offset)

@@ -1,8 +1,8 @@
 """Asks leaders where earlier leader epochs end, and so whether their logs still continue what was read (rule 61).
 
-Consume has no request for that. But it refuses an offset above every log with DIVERGED, which names the epoch's end,
-or with OFFSET_ABOVE_END if the log has only later epochs. No record is sent. A log is not cut while its leadership
-lasts, so one question is enough for each leadership.
+Consume has no request for that. But it refuses an offset above every log with DIVERGED, which names the epoch's end.
+Nodes before 0.12 answer OFFSET_ABOVE_END if the log has only later epochs. No record is sent. A log is not cut while
+its leadership lasts, so one question is enough for each leadership.
 """
 
 import asyncio

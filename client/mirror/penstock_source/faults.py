@@ -30,8 +30,8 @@ def divergence(position: SourcePosition, end: EpochEnd) -> SourceFault | None:
     """Return the fault if the log does not have the position's epoch up to its offset (rule 61).
 
     A log remembers the epoch of the record before its start. So if it has only later epochs, the records below a
-    position at its start or above are not those that were read. A node lets such a position pass. Below the start
-    nothing is left to compare, and the position is refused for that.
+    position at its start or above are not those that were read. Nodes before 0.12 let such a position pass. Below
+    the start nothing is left to compare, and the position is refused for that.
     """
     if end.found_epoch is None:
         if position.offset < end.end_offset:

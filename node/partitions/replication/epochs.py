@@ -44,6 +44,15 @@ class LeaderEpochCache:
         end = self._starts[i + 1] if i + 1 < len(self._starts) else self.log_end_offset
         return LeaderEpochEnd(self._epochs[i], end)
 
+    def end_for_consumer(self, asked: int) -> LeaderEpochEnd | None:
+        """Like `end_of`, but an epoch before all of this log ends where the first one begins, as in Kafka (rule 3).
+
+        None: `asked` is no epoch.
+        """
+        if asked < 0:
+            return None
+        return self.end_of(asked) or LeaderEpochEnd(asked, self._starts[0] if self._starts else self.log_end_offset)
+
     def epoch_below(self, offset: int) -> int:
         """Return the leader epoch of the last record below `offset`, or -1."""
         if self._starts and offset > self._starts[-1]:  # nearly always

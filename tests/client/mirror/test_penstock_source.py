@@ -208,7 +208,7 @@ async def test_divergence_is_told_from_retention(cluster, world):
         ("all", 13, third): DIVERGED,
         ("holed", 2, second): DIVERGED,
         ("late", 2, first): DIVERGED,
-        ("late", 0, first): DIVERGED,
+        ("late", 0, first): None,
         ("trimmed", 3, first): BELOW_START,
         ("trimmed", 9, third): BELOW_START,
         ("trimmed", 3, None): BELOW_START,

@@ -123,7 +123,7 @@ def _epoch_end(name: str, asked: OffsetForLeaderPartition, context: RequestConte
     if asked.current_leader_epoch > partition.leader_epoch:
         return EpochEndOffset(ErrorCode.UNKNOWN_LEADER_EPOCH, asked.partition)
     partition.earliest(asked.current_leader_epoch if asked.current_leader_epoch >= 0 else None)  # is it current?
-    found = partition.shell.leading().log.epochs.end_of(asked.leader_epoch)
+    found = partition.shell.leading().log.epochs.end_for_consumer(asked.leader_epoch)
     if found is None:
         return EpochEndOffset(ErrorCode.NONE, asked.partition)
     return EpochEndOffset(ErrorCode.NONE, asked.partition, found.leader_epoch, found.end_offset)

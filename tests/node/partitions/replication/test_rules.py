@@ -123,6 +123,14 @@ def test_rule_2_the_lookup_answers_with_the_largest_epoch_not_above(asked: int, 
     assert LeaderEpochCache(((1, 0), (3, 4)), 9).end_of(asked) == answer
 
 
+@pytest.mark.parametrize(
+    ("starts", "asked", "answer"),
+    [([(2, 4)], 1, (1, 4)), ([], 1, (1, 9)), ([(2, 4)], 3, (2, 9)), ([(2, 4)], -1, None)],
+)
+def test_rule_3_an_epoch_before_all_ends_where_the_first_begins(starts, asked, answer):
+    assert LeaderEpochCache(starts, 9).end_for_consumer(asked) == answer
+
+
 def test_rule_2_cuts_to_the_lesser_end_and_asks_again() -> None:
     log = bounds(8, starts=((2, 0), (4, 5)))
     follower, _ = following(log)
