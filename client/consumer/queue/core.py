@@ -114,8 +114,7 @@ class WorkerCore:
 
     def wanted(self, free: int, most_held: int, now_ms: int) -> int:
         """Return how many jobs to take now for so many free handlers. The call carries the unsent settlements."""
-        suspect = self._suspect
-        if suspect is not None and now_ms < self._pause_until_ms and not (suspect.is_settled or suspect.is_lost):
+        if now_ms < self._pause_until_ms and self._holds_suspect(now_ms):
             self.due_ms = min(self.due_ms, self._pause_until_ms)
             return 0
         ahead = min(self.ahead(now_ms), most_held, MAX_TAKEN_JOBS)
@@ -126,9 +125,21 @@ class WorkerCore:
             return 0
         return max(0, min(lacking, most_held - self.held + len(self._unsent), MAX_TAKEN_JOBS))
 
-    def pause_for(self, suspect: Lease, now_ms: int) -> None:
-        """Take no jobs until this one is settled, or has run for a while."""
-        self._suspect, self._pause_until_ms = suspect, now_ms + PAUSE_MS
+    def add_suspect(self, job: Job, size: int, now_ms: int) -> None:
+        """Take a job that may kill its worker, and no others until it is settled or has run for a while.
+
+        While the worker holds another such, this one goes back untouched: either would cost both their last delivery.
+        """
+        if self._holds_suspect(now_ms):
+            self.settle(job.lease, UNTOUCHED, now_ms)
+        else:
+            self._suspect = job.lease
+            self.add([job], size, now_ms)
+        self._pause_until_ms = now_ms + PAUSE_MS
+
+    def _holds_suspect(self, now_ms: int) -> bool:
+        lease = self._suspect
+        return lease is not None and now_ms < lease.until_ms and not (lease.is_settled or lease.is_lost)
 
     def add(self, jobs: Sequence[Job], size: int, now_ms: int) -> None:
         """Take the jobs of an answer, which has so many bytes."""

@@ -431,8 +431,9 @@ class QueueReader:
         if owner == self._owner:
             jobs, now_ms = jobs_of(response, sent_ms, owner), self.now_ms()
             if response.suspect and jobs and self._handlers is not None:
-                self.core.pause_for(jobs[0].lease, now_ms)
-            self.core.add(jobs, response.ByteSize(), now_ms)
+                self.core.add_suspect(jobs[0], response.ByteSize(), now_ms)
+            else:
+                self.core.add(jobs, response.ByteSize(), now_ms)
         if not sent:  # else it has not waited for jobs that were being read
             for poll in self._polls:
                 poll.is_answered = True

@@ -98,6 +98,7 @@ class Entry:
         "deliveries",
         "due_ms",
         "has_expired",
+        "is_suspect",
         "key_hash",
         "lease",
         "offset",
@@ -118,6 +119,8 @@ class Entry:
         self.deliveries = 0
         self.has_expired = False
         """A worker may still believe that it holds the record (rule 56)."""
+        self.is_suspect = False
+        """A lease of it has run out: it may be what kills workers."""
         self.due_ms = 0
         self.lease: Lease | None = None
         self.parcel: Parcel | None = None
@@ -281,7 +284,7 @@ class QueuePartition:
     def expire(self, entry: Entry) -> None:
         """The lease has run out (rule 48)."""
         self.totals[Total.EXPIRED] += 1
-        entry.has_expired = True
+        entry.has_expired = entry.is_suspect = True
         self._end_delivery(entry, 0, "the lease of its last delivery ran out")
 
     def wake(self, entry: Entry) -> None:
@@ -472,7 +475,7 @@ class QueuePartition:
                 self._leave(entry)
                 self._lease(entry, content, delivery)
                 if is_alone:
-                    delivery.jobs_left, delivery.is_suspect = 0, entry.has_expired
+                    delivery.jobs_left, delivery.is_suspect = 0, entry.is_suspect
         return bool(ready)
 
     def give_next(self, delivery: Delivery) -> bool:

@@ -14,7 +14,7 @@ from penstock.node.coordinators.queue.partition import Entry, Lease, Parcel, Que
 from penstock.node.coordinators.queue.queue import Queue, QueueTopic
 from penstock.raft.metadata.image import MetadataImage
 
-_Alike: TypeAlias = tuple[int, bool, int, Lease | None, Parcel | None, str]
+_Alike: TypeAlias = tuple[int, bool, bool, int, Lease | None, Parcel | None, str]
 
 
 def write_changes(queue: Queue, record: pb.QueueLogRecord) -> None:
@@ -46,12 +46,14 @@ def _write_partition(partition: QueuePartition, written: pb.QueueLogPartition) -
         if entry is None:
             gone.append(offset)
         else:
-            state = entry.deliveries, entry.has_expired, entry.due_ms, entry.lease, entry.parcel, entry.reason
-            alike.setdefault(state, []).append(entry)
+            past = entry.deliveries, entry.has_expired, entry.is_suspect
+            alike.setdefault((*past, entry.due_ms, entry.lease, entry.parcel, entry.reason), []).append(entry)
     written.gone.extend(gone)
     is_ordered = partition.queue.info.settings.ordered
-    for (deliveries, has_expired, due_ms, lease, parcel, reason), entries in alike.items():
-        group = written.entries.add(deliveries=deliveries, has_expired=has_expired, due_ms=due_ms, reason=reason)
+    for (deliveries, has_expired, is_suspect, due_ms, lease, parcel, reason), entries in alike.items():
+        group = written.entries.add(
+            deliveries=deliveries, has_expired=has_expired, suspect=is_suspect, due_ms=due_ms, reason=reason
+        )
         group.offsets.extend([entry.offset for entry in entries])
         group.sizes.extend([entry.size for entry in entries])
         group.append_times_ms.extend([entry.append_time_ms for entry in entries])
@@ -72,6 +74,7 @@ class StoredState(NamedTuple):
 
     deliveries: int
     has_expired: bool
+    is_suspect: bool
     due_ms: int
     lease: Lease | None
     parcel: tuple[bytes, bytes, int] | None
@@ -140,6 +143,7 @@ def _apply(written: pb.QueueLogPartition, stored: StoredPartition) -> None:
         state = StoredState(
             group.deliveries,
             group.has_expired,
+            group.suspect,
             group.due_ms,
             Lease(lease.number, lease.worker, lease.duration_ms) if lease.number else None,
             (parcel.number, parcel.topic_id, parcel.partition) if parcel.number else None,
@@ -179,7 +183,7 @@ def _load_partition(partition: QueuePartition, stored: StoredPartition) -> Itera
     for count, offset in enumerate(sorted(stored.entries), 1):
         size, hashed, append_time_ms, state = stored.entries.pop(offset)
         entry = Entry(partition, offset, size, hashed, append_time_ms)
-        entry.deliveries, entry.has_expired, entry.due_ms, entry.lease, address, entry.reason = state
+        entry.deliveries, entry.has_expired, entry.is_suspect, entry.due_ms, entry.lease, address, entry.reason = state
         if address is not None:
             if address[0] not in parcels:
                 parcel = parcels[address[0]] = Parcel(address[0], partition, address[1], address[2])

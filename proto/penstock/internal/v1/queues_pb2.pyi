@@ -533,11 +533,13 @@ class QueueLogEntries(_message.Message):
     LEASE_FIELD_NUMBER: _builtins.int
     PARCEL_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
+    SUSPECT_FIELD_NUMBER: _builtins.int
     deliveries: _builtins.int
     has_expired: _builtins.bool
     due_ms: _builtins.int
     reason: _builtins.str
     """with a parcel"""
+    suspect: _builtins.bool
     @_builtins.property
     def offsets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
@@ -565,10 +567,11 @@ class QueueLogEntries(_message.Message):
         lease: Global___QueueLogLease | None = ...,
         parcel: Global___QueueLogParcel | None = ...,
         reason: _builtins.str = ...,
+        suspect: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "parcel", b"parcel"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_times_ms", b"append_times_ms", "deliveries", b"deliveries", "due_ms", b"due_ms", "has_expired", b"has_expired", "key_hashes", b"key_hashes", "lease", b"lease", "offsets", b"offsets", "parcel", b"parcel", "reason", b"reason", "sizes", b"sizes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_times_ms", b"append_times_ms", "deliveries", b"deliveries", "due_ms", b"due_ms", "has_expired", b"has_expired", "key_hashes", b"key_hashes", "lease", b"lease", "offsets", b"offsets", "parcel", b"parcel", "reason", b"reason", "sizes", b"sizes", "suspect", b"suspect"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

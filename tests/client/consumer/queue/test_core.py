@@ -197,13 +197,35 @@ def test_a_worker_that_has_its_bytes_takes_no_more():
     assert core.wanted(7, 1000, 0) == 7
 
 
+def with_a_suspect():
+    core = WorkerCore(1000)
+    core.add_suspect(jobs(1)[0], 1, 0)
+    return core, start(core)
+
+
 def test_beside_a_suspect_no_jobs_are_taken_until_it_is_settled_or_has_run_for_a_while():
-    core = holding(1)
-    suspect = start(core)
-    core.pause_for(suspect, 0)
+    core, _ = with_a_suspect()
     assert core.wanted(7, 1000, PAUSE_MS - 1) == 0
     assert core.due_ms <= PAUSE_MS
     assert core.wanted(7, 1000, PAUSE_MS) == 7
-    core.pause_for(suspect, PAUSE_MS)
-    core.settle(suspect, DONE, PAUSE_MS)
-    assert core.wanted(8, 1000, PAUSE_MS) >= 8
+    core, suspect = with_a_suspect()
+    core.settle(suspect, DONE, 1)
+    assert core.wanted(8, 1000, 1) >= 8
+
+
+def test_a_second_suspect_goes_back_however_long_the_first_has_run():
+    core, first = with_a_suspect()
+    (second,) = jobs(1, PAUSE_MS)
+    core.add_suspect(second, 1, PAUSE_MS)
+    assert core.first(PAUSE_MS) is None
+    assert [(one.lease, one.action) for one in core.to_send(with_extensions=False)] == [(second.lease, UNTOUCHED)]
+    assert core.wanted(7, 1000, PAUSE_MS + 1) == 0
+    core.settle(first, DONE, PAUSE_MS + 1)
+    assert core.wanted(8, 1000, PAUSE_MS + 1) >= 8
+
+
+def test_a_suspect_whose_lease_is_over_keeps_out_no_other():
+    core, _ = with_a_suspect()
+    (second,) = jobs(1, LEASE_MS)
+    core.add_suspect(second, 1, LEASE_MS)
+    assert core.first(LEASE_MS) is second

@@ -1,10 +1,10 @@
 """What holds when steps are late or refused, and when the cache is small."""
 
-from penstock.node.coordinators.queue import core, reads
+from penstock.node.coordinators.queue import core, operations, reads
 from penstock.node.coordinators.queue.contents import JobContent
-from penstock.node.coordinators.queue.messages import AGAIN, DONE, OK, WorkerRequest
+from penstock.node.coordinators.queue.messages import AGAIN, DONE, GIVE_UP, OK, WorkerRequest
 from penstock.node.coordinators.queue.reads import ReadKind
-from tests.node.coordinators.queue.stand import QUEUE, QUEUE_ID, Stand, offsets_of, settlements
+from tests.node.coordinators.queue.stand import DEAD, QUEUE, QUEUE_ID, Stand, offsets_of, settlements
 
 LEASE_MS = 30_000
 
@@ -73,6 +73,20 @@ def test_only_a_job_whose_lease_has_run_out_is_a_suspect():
     stand = Stand(2, max_deliveries=2)
     stand.settle(stand.take(), AGAIN, [0])
     stand.wait(2 * LEASE_MS)
+    assert [(offsets_of(taken), taken.is_suspect) for taken in (stand.take(), stand.take())] == [
+        ([0], False),
+        ([1], True),
+    ]
+
+
+def test_a_retried_job_is_no_suspect_until_its_lease_runs_out():
+    stand = Stand(2, max_deliveries=2)
+    stand.settle(stand.take(), GIVE_UP)
+    letters = [operations.Letter(at, stand.queue.topics["mails"].source, 0, at, 100, 0) for at in range(2)]
+    stand.operate(lambda queue: operations.retry(operations.RetryPiece((DEAD, 0), 0, letters, 2, 10), queue))
+    stand.settle(stand.take(), AGAIN, [0])
+    stand.wait(2 * LEASE_MS)
+    stand.replace_coordinator()
     assert [(offsets_of(taken), taken.is_suspect) for taken in (stand.take(), stand.take())] == [
         ([0], False),
         ([1], True),
