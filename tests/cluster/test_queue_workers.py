@@ -307,8 +307,8 @@ async def test_deleting_the_topic_ends_process(calm_cluster):
             await running
 
 
-async def test_a_queue_that_is_made_again_with_other_settings_is_noticed(calm_cluster):
-    async with raw_queue(calm_cluster) as queue, worker(queue) as consumer:
+async def test_a_busy_worker_does_not_make_its_deleted_queue_again(calm_cluster):
+    async with raw_queue(calm_cluster, create=False) as queue, worker(queue) as consumer:
         await queue.send(b"1")
         seen = []
 
@@ -316,9 +316,31 @@ async def test_a_queue_that_is_made_again_with_other_settings_is_noticed(calm_cl
             seen.append(job.value)
             await queue.call("DeleteQueue", force=True)
 
-        with pytest.raises((InvalidRequestError, UnknownQueueError), match=r"no dead-letter topic|no queue"):
-            await consumer.process(handle, concurrency=1, on_failure=DeadLetter(queue.dead))
+        with pytest.raises(UnknownQueueError):
+            await asyncio.wait_for(consumer.process(handle, concurrency=1), PATIENCE_S)
         assert seen == [b"1"]
+        assert queue.name not in [one.queue for one in (await queue.call("ListQueues", page_size=1000)).queues]
+
+
+@pytest.mark.parametrize("is_made_again", [False, True])
+async def test_a_worker_that_holds_nothing_notices_the_deletion_of_its_queue(calm_cluster, is_made_again):
+    async with raw_queue(calm_cluster, create=False) as queue, worker(queue, ordered=True) as consumer:
+        await queue.send(b"1", b"2", b"3", key=b"k")
+        consumer.done(await poll_exactly(consumer, 1))
+        await consumer.commit()
+        changed = await queue.call("DeleteQueue", force=True)
+        if is_made_again:
+            changed = await queue.call("CreateQueue")
+        for node_id in queue.stubs:
+            queue.node = node_id
+            await queue.call("ListQueues", min_metadata_version=changed.metadata_version)
+        with pytest.raises(UnknownQueueError):
+            await consumer.poll(10, PATIENCE_S)
+        if is_made_again:
+            with pytest.raises(InvalidRequestError, match="not ordered"):
+                await consumer.poll(10, PATIENCE_S)
+        else:
+            assert [job.value for job in await consumer.poll(10, PATIENCE_S)] == [b"1"]
 
 
 async def test_a_span_for_each_job(calm_cluster, monkeypatch):

@@ -71,8 +71,11 @@ class QueueCoordinatorClient:
 
     # -- before the first job
 
-    async def prepare(self, needs: QueueNeeds) -> None:
-        """Check the topics, and see to it that the queue has what is needed, or gets it from the first Take."""
+    async def prepare(self, needs: QueueNeeds) -> int:
+        """Check the topics, and see to it that the queue has what is needed, or gets it from the first Take.
+
+        Returns the id of the queue that has it. 0: whichever the first Take finds or creates.
+        """
         metadata = self._session.metadata
         metadata.want(self._config.topics)
         for topic in self._config.topics:
@@ -81,40 +84,40 @@ class QueueCoordinatorClient:
             await self._find(CallRetryPolicy(self._timeout_ms, attempt_timeout_ms=FIND_ATTEMPT_MS))
         except AccessDeniedError as error:
             raise naming("READ", error) from None
-        if needs != QueueNeeds():
-            await self._fit(needs)
+        return 0 if needs == QueueNeeds() else await self._fit(needs)
 
-    async def _fit(self, needs: QueueNeeds) -> None:
+    async def _fit(self, needs: QueueNeeds) -> int:
         name, settings, backoff = self._config.queue, needs.settings(), Backoff(self._session.rng)
         request, policy = pb.DescribeQueueRequest(queue=name), CallRetryPolicy(self._timeout_ms, FIND_ATTEMPT_MS)
         for _ in range(CREATE_ATTEMPTS):
             with contextlib.suppress(UnknownQueueError):
                 described = await self._session.caller.call(_DESCRIBE, request, pb.DescribeQueueResponse, policy)
                 check_fits(self._config, needs, described.summary)
-                return
-            if settings is None or await self._create(needs, settings):
-                return
+                return described.summary.queue_id
+            if settings is None:
+                return 0
+            if created := await self._create(needs, settings):
+                return created.queue_id
             await self._session.clock.sleep_ms(backoff.next_ms())
         raise invalid(f"queue {name!r} is being created and deleted by others: try again")
 
-    async def _create(self, needs: QueueNeeds, settings: pb.QueueSettings) -> bool:
-        """Return False if it exists."""
+    async def _create(self, needs: QueueNeeds, settings: pb.QueueSettings) -> pb.CreateQueueResponse | None:
+        """Return None if it exists."""
         name = self._config.queue
         request = pb.CreateQueueRequest(queue=name, settings=settings)
         policy = CallRetryPolicy(self._timeout_ms, write=True)
         try:
-            await self._session.caller.call(_CREATE, request, pb.CreateQueueResponse, policy)
+            return await self._session.caller.call(_CREATE, request, pb.CreateQueueResponse, policy)
         except QueueExistsError:
-            return False
+            return None
         except AccessDeniedError as error:
             text = f"queue {name!r} does not exist, and cannot be created as this worker needs it: {error.message}"
             advice = f"An administrator can run `{needs.command(name)}`"
             raise AccessDeniedError(error.reason, f"{text}. {advice}", error.metadata) from None
         except PenstockError as error:
             if is_unknown(error):
-                return False
+                return None
             raise
-        return True
 
     # -- jobs
 

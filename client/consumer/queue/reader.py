@@ -16,7 +16,7 @@ from typing import Any, Protocol, TypeAlias
 from penstock.client.checks import between, invalid, not_open, shortened
 from penstock.client.consumer.options import POLL_RECORDS, ConsumerConfig
 from penstock.client.consumer.queue.coordinator import QueueCoordinatorClient, may_pass
-from penstock.client.consumer.queue.core import DONE, GONE, NEVER_MS, UNTOUCHED, Action, Settlement, WorkerCore
+from penstock.client.consumer.queue.core import DONE, NEVER_MS, UNTOUCHED, Action, Settlement, WorkerCore
 from penstock.client.consumer.queue.jobs import Job, Lease, jobs_of
 from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds
 from penstock.client.errors import LeaseLostError, OutcomeUnknownError, UndecodableRecordError, WrongTypeError
@@ -94,6 +94,8 @@ class QueueReader:
         self._needs = config.needs
         self._fitted: QueueNeeds | None = None
         """What the queue was last found to have."""
+        self._queue_id = 0
+        """Of that queue, so that no Take makes it again after its deletion. 0: the first Take may create it."""
         self._has_begun = False
         self._lease_ms = config.lease_ms or limits.DEFAULT_LEASE_MS
         self._handlers: JobHandlers | None = None
@@ -412,7 +414,7 @@ class QueueReader:
             self._handlers.on_error(error)
 
     async def _prepare(self, needs: QueueNeeds) -> None:
-        await self._coordinator.prepare(needs)
+        self._queue_id = await self._coordinator.prepare(needs)
         self._fitted, self._has_begun = needs, True
         if self._handlers is not None:
             self._handlers.on_jobs()
@@ -420,6 +422,7 @@ class QueueReader:
     async def _take(self, count: int, wait_ms: int, sent: Sequence[Settlement]) -> None:
         config, owner = self.config, self._owner
         request = pb.TakeRequest(queue=config.queue, topics=config.topics, worker=self._worker, max_jobs=count)
+        request.queue_id = self._queue_id
         request.wait.FromMilliseconds(wait_ms)
         if config.lease_ms is not None:
             request.lease.FromMilliseconds(int(config.lease_ms))
@@ -434,6 +437,7 @@ class QueueReader:
                 self.core.add_suspect(jobs[0], response.ByteSize(), now_ms)
             else:
                 self.core.add(jobs, response.ByteSize(), now_ms)
+            self._queue_id = response.queue_id
         if not sent:  # else it has not waited for jobs that were being read
             for poll in self._polls:
                 poll.is_answered = True
@@ -453,10 +457,7 @@ class QueueReader:
 
     def _on_results(self, sent: Sequence[Settlement], results: Sequence[int], sent_ms: int) -> None:
         self._backoff.reset()
-        results = list(results)
         self._on_lost(self.core.on_results(sent, results, sent_ms, self.now_ms()))
-        if GONE in results and self._needs != QueueNeeds():
-            self._fitted = None  # the queue may have been deleted, and made again with the defaults by a Take
 
     def _on_over(self, leases: Sequence[Lease]) -> None:
         by_hand = [lease for lease in leases if lease.extend_until_ms is None]

@@ -53,5 +53,6 @@ with grpc.secure_channel(os.environ["PENSTOCK_BOOTSTRAP"], grpc.composite_channe
         if not response.jobs and not request.settlements:
             break  # a real worker would go on
         held_until = sent + (response.waited.ToMilliseconds() + response.lease.ToMilliseconds()) / 1000
+        request.queue_id = response.queue_id  # if the queue is deleted, fail and do not make it again
         del request.settlements[:]
         request.settlements.extend(work(job, held_until) for job in response.jobs)

@@ -209,6 +209,7 @@ class QueueRouter:
         return v1.ListQueuesResponse.FromString(answer).queues
 
     def _complete(self, summary: v1.QueueSummary, info: QueueInfo) -> None:
+        summary.queue_id = info.queue_id
         summary.settings.CopyFrom(settings_message(info.settings))
         if (node_id := self.coordinator_of(info.name)) != NO_LEADER:
             summary.coordinator = node_id

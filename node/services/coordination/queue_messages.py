@@ -87,7 +87,7 @@ def settlements_of(messages: Sequence[pb.Settlement]) -> tuple[list[int], list[S
 def take_response(queue_id: int, response: WorkerResponse, names: Mapping[bytes, str], *, as_text: bool) -> bytes:
     """Return a serialized TakeResponse. Jobs are encoded by hand, as the records of Subscribe are, and as fast."""
     rest = pb.TakeResponse(results=response.results)  # type: ignore[arg-type]  # plain ints of the enum
-    rest.suspect = response.is_suspect
+    rest.suspect, rest.queue_id = response.is_suspect, queue_id
     rest.lease.FromMilliseconds(response.lease_ms)
     rest.waited.FromMilliseconds(response.waited_ms)
     parts: list[bytes] = []

@@ -101,7 +101,7 @@ class QueueService:
             elif pause_s := pause_of(meter, (CONSUMED,), min(PATIENCE_S, _timeout_s(context) / 2)):
                 context.set_trailing_metadata(((THROTTLE_KEY, str(round(1000 * pause_s))),))
                 await asyncio.sleep(pause_s)
-        info = await self._queue_of(request.queue, queue_ids)
+        info = await self._queue_of(request.queue, queue_ids, request.queue_id)
         info = info or await self._changes.ensure(request.queue, QueueSettings(), _timeout_s(context))
         timeout_s, passed_ms = _timeout_s(context, MAX_TAKE_WAIT_MS / 1000), int(1000 * (loop_s() - began_s))
         wait_ms = min(wait_ms - passed_ms, int(1000 * max(timeout_s / 2, timeout_s - ANSWER_S)))
@@ -129,12 +129,18 @@ class QueueService:
     def _topics(self, names: Sequence[str]) -> list[TopicInfo]:
         return [self._locator.topic_named(name) for name in sorted(set(names))]
 
-    async def _queue_of(self, name: str, queue_ids: Sequence[int]) -> QueueInfo | None:
-        """Return a queue, by metadata that is no older than the queues of these receipts: an id is a Raft index."""
+    async def _queue_of(self, name: str, queue_ids: Sequence[int], expected_id: int = 0) -> QueueInfo | None:
+        """Return a queue, by metadata that is no older than the queues of these receipts: an id is a Raft index.
+
+        Raises UNKNOWN_QUEUE if it is not the expected one (rule 58).
+        """
         self._locator.check_serving()
-        if queue_ids and (newest := max(queue_ids)) > self._locator.image.version:
+        if (newest := max([expected_id, *queue_ids])) > self._locator.image.version:
             await self._router.await_metadata(newest)
         info = self._locator.image.queues.get(name)
+        if expected_id and (info is None or info.queue_id != expected_id):
+            text = f"queue {name!r} was deleted{'' if info is None else ' and made again'} since this worker began"
+            raise PenstockError(Reason.UNKNOWN_QUEUE, text, {"queue": name})
         if queue_ids and (info is None or any(queue_id != info.queue_id for queue_id in queue_ids)):
             named = set(queue_ids)
             if any(other.queue_id in named for other in self._locator.image.queues.values() if other is not info):
@@ -184,7 +190,11 @@ class QueueService:
             except PenstockError as error:
                 text = f"queue {request.queue!r} was created, but may not have begun in its topics: {error.message}"
                 raise PenstockError(Reason.OUTCOME_UNKNOWN, text) from error
-        return pb.CreateQueueResponse(settings=settings_message(settings), metadata_version=self._locator.image.version)
+        image = self._locator.image
+        response = pb.CreateQueueResponse(settings=settings_message(settings), metadata_version=image.version)
+        if (info := image.queues.get(request.queue)) is not None:
+            response.queue_id = info.queue_id
+        return response
 
     async def AlterQueue(self, request: pb.AlterQueueRequest, context: Context) -> pb.AlterQueueResponse:  # noqa: N802
         """Change settings. Who names the dead-letter topic again lends it their rights from now on."""

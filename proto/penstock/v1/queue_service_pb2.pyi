@@ -118,6 +118,7 @@ class TakeRequest(_message.Message):
     WAIT_FIELD_NUMBER: _builtins.int
     TEXT_FIELD_NUMBER: _builtins.int
     SETTLEMENTS_FIELD_NUMBER: _builtins.int
+    QUEUE_ID_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
     """1 to 249 characters; no consumer group may have this name"""
     worker: _builtins.str
@@ -126,6 +127,10 @@ class TakeRequest(_message.Message):
     """at most 1000; 0: 1"""
     text: _builtins.bool
     """Send keys and values that are UTF-8 as text, which is easier to read in JSON."""
+    queue_id: _builtins.int
+    """As an earlier answer has named it. If that queue was deleted, the answer is UNKNOWN_QUEUE, and none is created.
+    0: whichever queue has the name.
+    """
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """at least one"""
@@ -153,10 +158,11 @@ class TakeRequest(_message.Message):
         wait: _duration_pb2.Duration | None = ...,
         text: _builtins.bool = ...,
         settlements: _abc.Iterable[Global___Settlement] | None = ...,
+        queue_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "wait", b"wait"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "max_jobs", b"max_jobs", "queue", b"queue", "settlements", b"settlements", "text", b"text", "topics", b"topics", "wait", b"wait", "worker", b"worker"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "max_jobs", b"max_jobs", "queue", b"queue", "queue_id", b"queue_id", "settlements", b"settlements", "text", b"text", "topics", b"topics", "wait", b"wait", "worker", b"worker"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -171,8 +177,11 @@ class TakeResponse(_message.Message):
     LEASE_FIELD_NUMBER: _builtins.int
     WAITED_FIELD_NUMBER: _builtins.int
     SUSPECT_FIELD_NUMBER: _builtins.int
+    QUEUE_ID_FIELD_NUMBER: _builtins.int
     suspect: _builtins.bool
     """The only job is in its last delivery, after a lease of it has run out: it may be what kills workers."""
+    queue_id: _builtins.int
+    """for later calls. A queue that is made again has another"""
     @_builtins.property
     def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Job]:
         """about 1 MiB at most, or a single one"""
@@ -195,10 +204,11 @@ class TakeResponse(_message.Message):
         lease: _duration_pb2.Duration | None = ...,
         waited: _duration_pb2.Duration | None = ...,
         suspect: _builtins.bool = ...,
+        queue_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "waited", b"waited"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["jobs", b"jobs", "lease", b"lease", "results", b"results", "suspect", b"suspect", "waited", b"waited"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["jobs", b"jobs", "lease", b"lease", "queue_id", b"queue_id", "results", b"results", "suspect", b"suspect", "waited", b"waited"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -507,7 +517,10 @@ class CreateQueueResponse(_message.Message):
 
     SETTINGS_FIELD_NUMBER: _builtins.int
     METADATA_VERSION_FIELD_NUMBER: _builtins.int
+    QUEUE_ID_FIELD_NUMBER: _builtins.int
     metadata_version: _builtins.int
+    queue_id: _builtins.int
+    """see TakeRequest"""
     @_builtins.property
     def settings(self) -> Global___QueueSettings:
         """all of them"""
@@ -517,10 +530,11 @@ class CreateQueueResponse(_message.Message):
         *,
         settings: Global___QueueSettings | None = ...,
         metadata_version: _builtins.int = ...,
+        queue_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["metadata_version", b"metadata_version", "settings", b"settings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["metadata_version", b"metadata_version", "queue_id", b"queue_id", "settings", b"settings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -704,12 +718,15 @@ class QueueSummary(_message.Message):
     DEAD_LETTER_ERROR_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
     WRITE_ERROR_FIELD_NUMBER: _builtins.int
+    QUEUE_ID_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
     workers: _builtins.int
     coordinator: _builtins.int
     """node id"""
     full: _builtins.bool
     """no further jobs are begun, because too many are open"""
+    queue_id: _builtins.int
+    """see TakeRequest"""
     @_builtins.property
     def settings(self) -> Global___QueueSettings: ...
     @_builtins.property
@@ -741,10 +758,11 @@ class QueueSummary(_message.Message):
         dead_letter_error: _status_pb2.Status | None = ...,
         error: _status_pb2.Status | None = ...,
         write_error: _status_pb2.Status | None = ...,
+        queue_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_coordinator", b"_coordinator", "coordinator", b"coordinator", "counts", b"counts", "dead_letter_error", b"dead_letter_error", "error", b"error", "settings", b"settings", "write_error", b"write_error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_coordinator", b"_coordinator", "coordinator", b"coordinator", "counts", b"counts", "dead_letter_error", b"dead_letter_error", "error", b"error", "full", b"full", "queue", b"queue", "settings", b"settings", "topics", b"topics", "workers", b"workers", "write_error", b"write_error"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_coordinator", b"_coordinator", "coordinator", b"coordinator", "counts", b"counts", "dead_letter_error", b"dead_letter_error", "error", b"error", "full", b"full", "queue", b"queue", "queue_id", b"queue_id", "settings", b"settings", "topics", b"topics", "workers", b"workers", "write_error", b"write_error"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__coordinator: _TypeAlias = _typing.Literal["coordinator"]  # noqa: Y015
     _WhichOneofArgType__coordinator: _TypeAlias = _typing.Literal["_coordinator", b"_coordinator"]  # noqa: Y015

@@ -146,7 +146,7 @@ class QueueServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def DeleteQueue(self, request, context):
-        """Deletes a queue with all that it knows. Its topics stay. The next Take creates it again, at their start.
+        """Deletes a queue with all that it knows. Its topics stay. A Take without queue_id creates it again, at their start.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

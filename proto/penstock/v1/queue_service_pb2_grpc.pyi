@@ -43,7 +43,7 @@ class QueueServiceStub:
     CreateQueue: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.CreateQueueRequest, _queue_service_pb2.CreateQueueResponse]
     AlterQueue: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.AlterQueueRequest, _queue_service_pb2.AlterQueueResponse]
     DeleteQueue: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.DeleteQueueRequest, _queue_service_pb2.DeleteQueueResponse]
-    """Deletes a queue with all that it knows. Its topics stay. The next Take creates it again, at their start."""
+    """Deletes a queue with all that it knows. Its topics stay. A Take without queue_id creates it again, at their start."""
     ListQueues: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.ListQueuesRequest, _queue_service_pb2.ListQueuesResponse]
     DescribeQueue: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.DescribeQueueRequest, _queue_service_pb2.DescribeQueueResponse]
     ListLeases: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.ListLeasesRequest, _queue_service_pb2.ListLeasesResponse]
@@ -74,7 +74,7 @@ class QueueServiceAsyncStub(QueueServiceStub):
     CreateQueue: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.CreateQueueRequest, _queue_service_pb2.CreateQueueResponse]  # type: ignore[assignment]
     AlterQueue: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.AlterQueueRequest, _queue_service_pb2.AlterQueueResponse]  # type: ignore[assignment]
     DeleteQueue: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.DeleteQueueRequest, _queue_service_pb2.DeleteQueueResponse]  # type: ignore[assignment]
-    """Deletes a queue with all that it knows. Its topics stay. The next Take creates it again, at their start."""
+    """Deletes a queue with all that it knows. Its topics stay. A Take without queue_id creates it again, at their start."""
     ListQueues: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.ListQueuesRequest, _queue_service_pb2.ListQueuesResponse]  # type: ignore[assignment]
     DescribeQueue: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.DescribeQueueRequest, _queue_service_pb2.DescribeQueueResponse]  # type: ignore[assignment]
     ListLeases: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.ListLeasesRequest, _queue_service_pb2.ListLeasesResponse]  # type: ignore[assignment]
@@ -138,7 +138,7 @@ class QueueServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _queue_service_pb2.DeleteQueueRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_queue_service_pb2.DeleteQueueResponse, _abc.Awaitable[_queue_service_pb2.DeleteQueueResponse]]:
-        """Deletes a queue with all that it knows. Its topics stay. The next Take creates it again, at their start."""
+        """Deletes a queue with all that it knows. Its topics stay. A Take without queue_id creates it again, at their start."""
 
     @_abc_1.abstractmethod
     def ListQueues(

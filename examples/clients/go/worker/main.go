@@ -65,6 +65,7 @@ func main() {
 		}
 		heldUntil := sent.Add(response.Waited.AsDuration() + response.Lease.AsDuration())
 		lease, cancel := context.WithDeadline(context.Background(), heldUntil)
+		request.QueueId = response.QueueId // if the queue is deleted, fail and do not make it again
 		request.Settlements = nil
 		for _, job := range response.Jobs {
 			request.Settlements = append(request.Settlements, work(lease, job))
