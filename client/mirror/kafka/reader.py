@@ -28,9 +28,9 @@ EMPTY_PAUSE_S = 0.05
 RENEWAL_WAIT_S = 1.0
 """A call that has nothing but faults waits so long for new metadata, so that the next one goes to the right leader."""
 QUOTA_WINDOW_S = 15.0
-"""Kafka measures a quota over 11 s by default. What it holds back for longer, sending nothing else, never fits."""
+"""Kafka measures a quota over 11 s by default. A single batch that it holds back after so long never fits."""
 OVER_QUOTA_PAUSE_S = 60.0
-"""For so long a partition whose next batch does not fit is not asked for, because it holds up all others."""
+"""For so long no partition of a broker whose next batch does not fit is asked for: each holds up all others."""
 _OVER_QUOTA = unavailable(
     "Kafka throttles the mirror, and the next batch does not fit into its quota: raise its consumer_byte_rate there, "
     "to above a tenth of the largest batch"
@@ -44,17 +44,22 @@ class _Progress:
     """When the partition last got records."""
     is_behind: bool = True
     unreadable: SourceRead | None = None
-    over_quota_until_s: float = -math.inf
+    is_over_quota: bool = False
 
 
 @dataclass(slots=True)
 class _Throttling:
     """A broker's answers in a row that had nothing, because they would have exceeded the quota."""
 
-    first: TopicPartition
+    halvings: int = 0
+    first: TopicPartition | None = None
     """Its batch would have been the first."""
-    since_s: float
-    answers: int = 0
+    since_s: float = 0.0
+    is_trial: bool = False
+    """The next request is for that batch alone."""
+
+    def max_bytes(self, usual: int) -> int:
+        return 1 if self.is_trial else usual >> self.halvings
 
 
 class PartitionReader:
@@ -66,6 +71,8 @@ class PartitionReader:
         self._progress: dict[TopicPartition, _Progress] = {}
         self._turns = itertools.count(1)
         self._throttlings: dict[Address, _Throttling] = {}
+        self._paused_until_s: dict[int, float] = {}
+        """By broker: see OVER_QUOTA_PAUSE_S."""
 
     async def inspect(self, positions: Sequence[SourcePosition]) -> list[SourceRead]:
         """See MirrorSource. The answers are in the order of the positions."""
@@ -110,8 +117,8 @@ class PartitionReader:
         self, leader: int, positions: Sequence[SourcePosition], max_bytes: int, wait_ms: int
     ) -> list[SourceRead]:
         """See MirrorSource."""
-        now_s = asyncio.get_running_loop().time()
-        paused = {one for one in positions if now_s < self._progress_of(one.partition).over_quota_until_s}
+        is_pausing = asyncio.get_running_loop().time() < self._paused_until_s.get(leader, -math.inf)
+        paused = {one for one in positions if is_pausing and self._progress_of(one.partition).is_over_quota}
         queries, reads = self._queries([one for one in positions if one not in paused])
         reads += [SourceRead(one, fault=_OVER_QUOTA) for one in positions if one in paused]
         moved = unavailable(f"broker {leader} is not the leader any more")
@@ -140,13 +147,15 @@ class PartitionReader:
                     await asyncio.sleep(max(deadline_s - loop.time(), EMPTY_PAUSE_S))
                     return []
                 left_s = max(0.0, deadline_s - max(loop.time(), connection.throttled_until_s))
-                halvings = self._throttlings[address].answers if address in self._throttlings else 0
-                fields = self._request(queries, max_bytes >> halvings, left_s)
+                throttling = self._throttlings.get(address) or _Throttling()
+                fields = self._request(queries, throttling.max_bytes(max_bytes), left_s)
                 response = await connection.call(FETCH if self._verifies else FETCH_BY_NAME, fields, left_s)
             if response.throttle_time_ms and not response.responses and not response.error_code:
                 reads = self._throttled(address, queries, connection.throttled_until_s)
             else:
                 self._throttlings.pop(address, None)
+                if throttling.is_trial:  # the batch fits, and the size that does is still to be found
+                    self._throttlings[address] = _Throttling(throttling.halvings)
                 reads = await self._reads(address, queries, response)
             left_s = deadline_s - loop.time()
             if any(read.batches or read.fault for read in reads):
@@ -158,22 +167,24 @@ class PartitionReader:
     def _throttled(self, address: Address, queries: list[Query], until_s: float) -> list[SourceRead]:
         """Kafka has sent nothing in place of too much (KIP-219). Return the fault of a partition that never fits.
 
-        Each such answer halves the next request, so that in the end only the first batch is too much.
+        Each such answer halves the next request. After a whole window without records, one batch is asked for.
         """
         now_s = asyncio.get_running_loop().time()
         behind = [one.position for one in queries if self._progress_of(one.position.partition).is_behind]
         if not behind:
             return []
         first = min(behind, key=lambda one: self._progress[one.partition].turn)
-        throttling = self._throttlings.get(address)
-        if throttling is None or throttling.first != first.partition:
-            throttling = self._throttlings[address] = _Throttling(first.partition, now_s)
-        throttling.answers += 1
-        if until_s - throttling.since_s < QUOTA_WINDOW_S:
+        throttling = self._throttlings.get(address) or _Throttling()
+        if throttling.first != first.partition:
+            throttling = self._throttlings[address] = _Throttling(throttling.halvings, first.partition, now_s)
+        if not throttling.is_trial:
+            throttling.halvings += 1
+            throttling.is_trial = until_s - throttling.since_s >= QUOTA_WINDOW_S
             return []
         del self._throttlings[address]
         progress = self._progress[first.partition]
-        progress.turn, progress.over_quota_until_s = next(self._turns), until_s + OVER_QUOTA_PAUSE_S
+        progress.turn, progress.is_over_quota = next(self._turns), True
+        self._paused_until_s[queries[0].leader] = until_s + OVER_QUOTA_PAUSE_S
         return [SourceRead(first, fault=_OVER_QUOTA)]
 
     def _request(self, queries: list[Query], max_bytes: int, wait_s: float) -> Fields:
@@ -244,7 +255,7 @@ class PartitionReader:
         batches, fault = committed_batches(data.records, aborted, position.offset, bounds.stable_end, now_ms)
         read = SourceRead(position, batches, bounds, fault)
         if batches or fault:
-            progress.turn = next(self._turns)
+            progress.turn, progress.is_over_quota = next(self._turns), False
             progress.unreadable = read if fault and fault.kind is SourceFaultKind.UNREADABLE else None
         return read
 

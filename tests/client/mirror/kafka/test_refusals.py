@@ -71,6 +71,52 @@ async def test_a_batch_above_the_quota_is_named_and_holds_up_no_other_partition(
         await eventually(fetch, lambda found: big in found)
 
 
+async def test_small_batches_are_not_blamed_for_a_quota_that_their_answer_exceeds(penstock, monkeypatch):
+    name = penstock.new_topic()
+    for _ in range(8):
+        penstock.write(name, [bytes(1_000)])
+
+    def throttle(response):
+        if sum(len(one.records or b"") for topic in response.responses for one in topic.partitions) > 3_000:
+            response.responses, response.throttle_time_ms = [], 20
+
+    change_answers(monkeypatch, messages.FETCH, throttle)
+    monkeypatch.setattr(reader, "QUOTA_WINDOW_S", 0.03)
+    async with opened(penstock.bootstrap) as source, asyncio.timeout(60):
+        position = at(await described(source, name))
+        while position.offset < 8:
+            for read in await source.fetch(1, [position], MIB, 50):
+                assert read.fault is None
+                position = position._replace(offset=position.offset + len(read.batches))
+
+
+async def test_partitions_above_the_quota_pause_together(penstock, monkeypatch):
+    """Each by itself, some would always be trying, and the others of their broker would starve."""
+    names, answers = [penstock.new_topic() for _ in range(2)], []
+    for name in names:
+        penstock.write(name, [b"too large"])
+
+    def throttle(response):
+        answers.append(response)
+        response.responses, response.throttle_time_ms = [], 1
+
+    change_answers(monkeypatch, messages.FETCH, throttle)
+    monkeypatch.setattr(reader, "QUOTA_WINDOW_S", 0)
+    monkeypatch.setattr(reader, "OVER_QUOTA_PAUSE_S", -1)
+    async with opened(penstock.bootstrap) as source, asyncio.timeout(60):
+        positions = [at(await described(source, name)) for name in names]
+
+        async def faults():
+            return [read for read in await source.fetch(1, positions, MIB, 50) if read.fault]
+
+        for _ in names:
+            await eventually(faults)
+        monkeypatch.setattr(reader, "OVER_QUOTA_PAUSE_S", 600)
+        await eventually(faults)
+        answers.clear()
+        assert (len(await faults()), answers) == (2, [])
+
+
 async def test_a_refused_login_is_not_repeated_at_once(penstock, monkeypatch):
     attempts = []
 
