@@ -54,8 +54,8 @@ async def copy_acls(source: MirrorSource, target: Admin, names: Mapping[str, str
     `names`: the mirrored topics of the source, and their names here. With `validate_only` nothing is changed.
     """
     found, without_equal = await source.acls()
-    plan = plan_acls(found, names, [topic.name for topic in await target.list_topics()])
     here = set(await target.list_acls())
+    plan = plan_acls(found, names, [topic.name for topic in await target.list_topics()], here)
     new = [acl for acl in plan.acls if acl not in here]
     if new and len(here) + len(new) > MAX_ACLS:
         text = f"this cluster would have {len(here) + len(new)} ACLs, the limit is {MAX_ACLS}"
@@ -89,16 +89,19 @@ async def _target_notes(target: Admin, acls: Sequence[Acl]) -> list[str]:
 # ---- Which ACLs the target needs. Pure.
 
 
-def plan_acls(found: Iterable[Acl], names: Mapping[str, str], present: Iterable[str] = ()) -> AclPlan:
+def plan_acls(
+    found: Iterable[Acl], names: Mapping[str, str], present: Iterable[str] = (), here: Collection[Acl] = ()
+) -> AclPlan:
     """Return the ACLs that give everybody the same rights to the mirrored topics under their names here.
 
-    `present`: the topics of the target.
+    `present` and `here`: the topics and the ACLs of the target. A pattern that it has stays, and needs its limits.
     """
     source, renaming = sorted(set(found), key=astuple), TopicRenaming(names)
     withheld = {acl: why for acl in source if not acl.denies and (why := _why_not_allowed(acl))}
     allowing = {acl: renaming.allowing(acl) for acl in source if not acl.denies and acl not in withheld}
     others = set(present) - set(names.values())
-    too_wide = {acl: met for acl, made in allowing.items() if (met := _topics_met(made, others))}
+    new = {acl: [one for one in made if one not in here] for acl, made in allowing.items()}
+    too_wide = {acl: met for acl, made in new.items() if (met := _topics_met(made, others))}
     allowing |= {acl: renaming.one_by_one(acl) for acl in too_wide}
     patterns = {one for made in allowing.values() for one in made if _is_pattern(one)}
     denying = {acl: renaming.denying(acl, patterns) for acl in source if acl.denies}

@@ -133,6 +133,11 @@ def test_nobody_gets_a_right_to_another_topic_of_the_target(acls, names, present
             assert may(made, operation, here) == may(plan_acls(acls, names).acls, operation, here), name
 
 
+def test_a_pattern_that_is_here_already_stays_one_and_gets_its_limits():
+    acls = [Acl("User:ann", "read", "topic", "hr-", prefixed=True, denies=True), Acl("User:ann", "read", "topic", "*")]
+    assert plan_acls(acls, ORDERS, ["orders", "own"], here=acls[1:]).acls == acls
+
+
 def test_the_operator_is_told_what_has_become_of_a_pattern():
     acls, names = [Acl("User:ann", "all", "topic", "*")], {"orders": "prod-orders"}
     narrowed = plan_acls(acls, names, ["prod-orders", "prod-pay"])
