@@ -167,16 +167,16 @@ class SchemaImporter:
     ) -> list[pb.ImportedVersion]:
         """`timeout_s`: for deleting what arrives as deleted. None: nothing is changed."""
         outcomes: list[pb.ImportedVersion] = []
-        in_conflict: set[tuple[str, int]] = set()
+        missing: dict[tuple[str, int], pb.ImportOutcome.ValueType] = {}  # their places may have other schemas here
         for version in request.versions:
-            used = next((ref for ref in version.schema.references if (ref.subject, ref.version) in in_conflict), None)
+            used = next((ref for ref in version.schema.references if (ref.subject, ref.version) in missing), None)
             if used is not None:
                 detail = f"it refers to version {used.version} of subject {used.subject!r}, which cannot be copied"
-                imported = pb.ImportedVersion(outcome=_CONFLICT, detail=detail)
+                imported = pb.ImportedVersion(outcome=missing[used.subject, used.version], detail=detail)
             else:
                 imported = await self._add(into, version, request.last_versions.get(version.subject, 0))
-            if imported.outcome == _CONFLICT:
-                in_conflict.add((version.subject, version.version))
+            if imported.outcome in {_CONFLICT, _LEFT_OUT}:
+                missing[version.subject, version.version] = imported.outcome
             if imported.outcome == _ADDED and timeout_s is not None:
                 await self._follow_deletion(version, timeout_s)  # now: later, others may refer to it
             outcomes.append(imported)

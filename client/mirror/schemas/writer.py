@@ -27,7 +27,9 @@ log = logging.getLogger("penstock.client")
 NAMED_CONFLICTS = 3
 """In the message of an error."""
 IDS_OF_EMPTY_SOURCE = 1_000_000
-"""Left to a source that has no schemas yet. The registry here is not locked, and must not give out its first ids."""
+"""Left to a source that has no schemas yet. The registry here is not locked, and must not give out its next ids."""
+HIGHEST_LEFT_ID = 100 * IDS_OF_EMPTY_SOURCE
+"""Two such registries that mirror each other would go on until no id is left."""
 _PROMOTED = (
     "the registry here was promoted: it gives out its own ids, and takes only new versions from the source. If this "
     "cluster stands by, run `penstock mirror lock-schemas` and start the mirror again"
@@ -139,7 +141,7 @@ class SchemaWriter:
         if source.versions:
             header.lock, header.release_epoch = True, source.release_epoch
         else:
-            header.last_id = max(source.last_id, IDS_OF_EMPTY_SOURCE)
+            header.last_id = max(source.last_id, min(source.last_id + IDS_OF_EMPTY_SOURCE, HIGHEST_LEFT_ID))
         if header != self._header:
             await self._target.import_schemas(header)
             self._header = header

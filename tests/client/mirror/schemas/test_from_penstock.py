@@ -153,6 +153,14 @@ async def test_a_source_without_schemas_locks_nothing_and_ids_are_left_to_it(tar
     assert target.versions["first"] == [(1, 2, False)]
 
 
+async def test_ids_are_left_to_a_source_without_schemas_that_was_promoted(target):
+    source = Registry()
+    await release_schemas(source)
+    await PenstockSchemaCopier(source, target).copy()
+    assert await source.register("first", fixed(1)) == (RELEASE_GAP + 1, 1)
+    assert await target.register("own", fixed(2)) == (2 * RELEASE_GAP + 1, 1)
+
+
 async def test_a_plan_adds_up_what_does_not_fit_and_a_full_registry_has_its_own_advice(source, target, monkeypatch):
     monkeypatch.setattr(contents, "PORTION_VERSIONS", 1)
     for missing in (0, 1):

@@ -299,3 +299,14 @@ async def test_tls_with_the_stores_of_the_properties(tmp_path):
         async with aclosing(Copier(RegistrySettings.from_properties(stores, source.url))) as copier:
             await copier.copy()
     assert copier.target.versions == {"s1": [(1, 1, False)]}
+
+
+async def test_what_refers_to_a_replacement_that_is_left_out_is_not_bound_to_the_former_version(source, copier):
+    source.add("common", 1, 1, fixed(4))
+    await copier.copy()
+    source.versions.clear()
+    source.add("common", 1, 2, user_of("M"), references=reference(":.shared:money"))
+    source.add("orders-value", 1, 3, user_of("F"), references=reference("common"))
+    await copier.copy()
+    assert sorted(copier.target.image.schemas) == [1]
+    assert any("(schema 3) is left out" in one for one in copier.told)
