@@ -94,6 +94,8 @@ class GroupOffsetCopy:
     is_kept: bool = False
     """The offset here stays, because the group has moved already."""
     error: PenstockError | None = None
+    moved_offset: int | None = None
+    """What is kept, if that is still the offset with which the group has moved."""
 
 
 async def copy_group(
@@ -106,18 +108,23 @@ async def copy_group(
         if (copy := copies.get(partition)) is not None and copy.bounds is not None
     ]
     offsets = [_clamped(partition, committed, copy) for partition, committed, copy in chosen]
-    outcomes: list[tuple[bool, PenstockError | None]]
+    outcomes: list[tuple[bool, PenstockError | None, int | None]]
     try:
         results = await target.copy_offsets(group.group_id, offsets, final=final)
-        outcomes = [(one.kept, error_of(one.error) if one.HasField("error") else None) for one in results]
+        outcomes = [_outcome(one) for one in results]
     except PenstockError as error:
-        outcomes = [(False, error)] * len(offsets)
+        outcomes = [(False, error, None)] * len(offsets)
     return [
         GroupOffsetCopy(
             group.group_id, TopicPartition(copy.topic.name, sent.partition), committed, sent.offset, *outcome
         )
         for (_, committed, copy), sent, outcome in zip(chosen, offsets, outcomes, strict=True)
     ]
+
+
+def _outcome(result: pb.CopiedOffsetResult) -> tuple[bool, PenstockError | None, int | None]:
+    error = error_of(result.error) if result.HasField("error") else None
+    return result.kept, error, result.final_offset if result.HasField("final_offset") else None
 
 
 def _clamped(partition: TopicPartition, committed: SourceOffset, copy: PartitionCopy) -> pb.CopiedOffset:
@@ -183,10 +190,11 @@ class GroupOffsetFollower:
         if passing is not None and self._failed_rounds >= TOLERATED_ROUNDS:
             raise passing
         running = {group.group_id for group in groups if group.members}
-        why = "it has moved, but has members at the source. Move it again, or delete it here"
-        return {one.group_id: why for one in results if one.is_kept and one.group_id in running} | {
-            one.group_id: one.error.message for one in results if one.error is not None and not may_pass(one.error)
-        }
+        why = "it has moved, but has members or other offsets at the source. Move it again, or delete it here"
+        kept = [one for one in results if one.is_kept]
+        return {
+            one.group_id: why for one in kept if one.group_id in running or one.moved_offset not in {None, one.offset}
+        } | {one.group_id: one.error.message for one in results if one.error is not None and not may_pass(one.error)}
 
     def _changed(self, group: SourceGroup, tokens: dict[str, str]) -> SourceGroup:
         offsets = {

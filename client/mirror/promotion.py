@@ -5,6 +5,7 @@ the source a last time, and removes the setting. If it refuses, it gives the top
 """
 
 import contextlib
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
@@ -30,6 +31,7 @@ from penstock.client.mirror.source import (
     SourceCluster,
     SourceFaultKind,
     SourceGroup,
+    SourceOffset,
     SourcePosition,
 )
 from penstock.client.mirror.target import MirrorTarget
@@ -312,7 +314,9 @@ class PromotionJob:
         except SourceUnavailableError as error:
             return str(error)
         results = await copy_groups(target, groups, copies, final=False)
-        errors = {one.group_id: one.error for one in results if one.error is not None}
+        _refuse(list(_set_back(results)))
+        raised = await copy_groups(target, _passed_by_start(results, copies), copies, final=True)
+        errors = {one.group_id: one.error for one in (*results, *raised) if one.error is not None}
         if passing := [f"group {group_id!r}: {error}" for group_id, error in errors.items() if may_pass(error)]:
             return passing[0]
         self.result.groups = sorted({one.group_id for one in results if not one.is_kept} - errors.keys())
@@ -459,6 +463,32 @@ def _growth(before: Mapping[TopicPartition, SourceBounds], after: Ends) -> Itera
             text = f"{_name(partition)} has gone from offset {former.high_watermark} to {bounds.high_watermark}"
             changed.setdefault(partition.topic, f"{text} at the source")
     yield from changed.values()
+
+
+def _set_back(results: Iterable[GroupOffsetCopy]) -> Iterator[str]:
+    """Yield a sentence for each group whose offsets at the source are below those with which it has moved."""
+    skipped = Counter[str]()
+    for one in results:
+        skipped[one.group_id] += max(0, (one.moved_offset or 0) - one.offset)
+    for group_id, count in sorted((+skipped).items()):
+        text = f"group {group_id!r} was set back at the source after its move, and would skip {count} offsets here"
+        yield f"{text}. Run `penstock mirror move-group` for it again, or delete it at the source"
+
+
+def _passed_by_start(
+    results: Iterable[GroupOffsetCopy], copies: Mapping[TopicPartition, PartitionCopy]
+) -> list[SourceGroup]:
+    """Return new offsets for moved groups that have gone on at the source, where its log now starts above theirs.
+
+    Such an offset would send a group to the end. Only what is both read and deleted at the source is passed over.
+    """
+    by_name_here = {TopicPartition(copy.topic.name, at.partition): (at, copy.bounds) for at, copy in copies.items()}
+    offsets: dict[str, dict[TopicPartition, SourceOffset]] = {}
+    for one in results:
+        at, bounds = by_name_here[one.partition]
+        if bounds is not None and one.moved_offset is not None and one.moved_offset < min(one.offset, bounds.start):
+            offsets.setdefault(one.group_id, {})[at] = SourceOffset(min(one.offset, bounds.start))
+    return [SourceGroup(group_id, 0, raised) for group_id, raised in offsets.items()]
 
 
 def _still_at_source(groups: Sequence[SourceGroup], ends: Ends) -> Iterator[str]:

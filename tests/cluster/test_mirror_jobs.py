@@ -393,6 +393,43 @@ async def test_a_group_that_was_moved_and_goes_on_at_the_source_keeps_its_offset
     await sites.has_offset("back", 1)
 
 
+async def test_a_promotion_raises_the_offset_of_a_move_that_the_start_has_passed(sites):
+    """Below the start, it would send the group to the end."""
+    partition = TopicPartition(sites.name, 0)
+    await sites.write(9)
+    await sites.admin.alter_offsets("passed", {partition: 1})
+    async with sites.mirror():
+        await sites.move("passed")
+        await sites.admin.alter_offsets("passed", {partition: 7})
+        await sites.admin.trim_topic(sites.name, 5)
+        (note,) = (await sites.promote()).notes
+    assert note.endswith("will get 2 offsets again")
+    await sites.has_offset("passed", 5)
+
+
+async def test_a_group_that_is_set_back_at_the_source_after_its_move_must_move_again(sites):
+    partition = TopicPartition(sites.name, 0)
+    await sites.write(9)
+    await sites.admin.alter_offsets("replay", {partition: 8})
+    await sites.admin.alter_offsets("arrived", {partition: 2})
+    async with sites.mirror():
+        await sites.move("replay")
+        await sites.move("arrived")
+        await sites.target.alter_offsets("arrived", {partition: 6})
+        await sites.admin.alter_offsets("replay", {partition: 3})
+
+        async def is_named():
+            return any("'replay' are not copied" in one for one in sites.told)
+
+        await until(is_named)
+        with pytest.raises(PromotionRefusedError, match=r"'replay' .* would skip 5 offsets") as refused:
+            await sites.promote()
+        assert "arrived" not in str(refused.value)
+        await sites.move("replay")
+        await sites.promote()
+    await sites.has_offset("replay", 3)
+
+
 async def test_a_promotion_names_a_retention_that_is_shorter_than_the_sources(sites):
     await sites.admin.alter_topic(sites.name, {"retention_bytes": 10**6})
     async with sites.mirror():

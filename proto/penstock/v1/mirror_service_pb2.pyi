@@ -301,8 +301,11 @@ class CopiedOffsetResult(_message.Message):
 
     ERROR_FIELD_NUMBER: _builtins.int
     KEPT_FIELD_NUMBER: _builtins.int
+    FINAL_OFFSET_FIELD_NUMBER: _builtins.int
     kept: _builtins.bool
     """Nothing was changed: the present offset was committed in this cluster, or it is final and the request is not."""
+    final_offset: _builtins.int
+    """the present offset, if it is kept because it is final"""
     @_builtins.property
     def error(self) -> _status_pb2.Status:
         """as of CommitOffsets, or MIRROR_FENCED"""
@@ -312,12 +315,15 @@ class CopiedOffsetResult(_message.Message):
         *,
         error: _status_pb2.Status | None = ...,
         kept: _builtins.bool = ...,
+        final_offset: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_final_offset", b"_final_offset", "error", b"error", "final_offset", b"final_offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "kept", b"kept"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_final_offset", b"_final_offset", "error", b"error", "final_offset", b"final_offset", "kept", b"kept"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__final_offset: _TypeAlias = _typing.Literal["final_offset"]  # noqa: Y015
+    _WhichOneofArgType__final_offset: _TypeAlias = _typing.Literal["_final_offset", b"_final_offset"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__final_offset) -> _WhichOneofReturnType__final_offset | None: ...
 
 Global___CopiedOffsetResult: _TypeAlias = CopiedOffsetResult  # noqa: Y015
 

@@ -60,8 +60,8 @@ class PendingOffsetCopy(PendingOffsetCommit):
         super().__init__(self.request, CLIENT_ID, wall_ms(), on_settled)
         origin = offsets_pb2.COMMIT_ORIGIN_FINAL if request.final else offsets_pb2.COMMIT_ORIGIN_COPIED
         self.commits = [commit._replace(origin=origin) for commit in self.commits]
-        self.kept: set[int] = set()
-        """The indexes of the offsets that replace nothing."""
+        self.kept: dict[int, int | None] = {}
+        """The indexes of the offsets that replace nothing, each with the present offset if that is final."""
         self._offsets = request.offsets
         self._image = image
         self.refuse(self.token_errors(self.unsettled()), in_flight=False)
@@ -81,7 +81,7 @@ class PendingOffsetCopy(PendingOffsetCommit):
             results=[
                 pb.CopiedOffsetResult(error=result.error)
                 if result.HasField("error")
-                else pb.CopiedOffsetResult(kept=index in self.kept)
+                else pb.CopiedOffsetResult(kept=index in self.kept, final_offset=self.kept.get(index))
                 for index, result in enumerate(results)
             ]
         )
@@ -106,8 +106,9 @@ class CopiedOffsetsWrite:
             partition, commit = call.partitions[index], call.commits[index]
             if index in self._refused:
                 continue
-            if not may_replace(offsets.committed(call.group_id, partition), commit):
-                call.kept.add(index)
+            present = offsets.committed(call.group_id, partition)
+            if present is not None and not may_replace(present, commit):
+                call.kept[index] = present.offset if present.origin == offsets_pb2.COMMIT_ORIGIN_FINAL else None
             elif partition in staged:
                 self._refused[index] = in_transaction(call.group_id)
             else:
