@@ -63,5 +63,11 @@ class Copy:
         stale = (key for key, one in here.items() if one.value is not None and latest.get(key, one).value is None)
         return next(stale, None)
 
+    def lost_key(self, log):
+        """Return a key that has a value here and no record in the log: compacted, and its successor cut off."""
+        there = {one.key for offset, one in log.committed.items() if offset < self.end and offset not in log.removed}
+        here = {one.key: one for offset, one in self.records.items() if offset >= self.start}
+        return next((key for key, one in here.items() if one.value is not None and key not in there), None)
+
     def breach(self, rule, text):
         raise Violation(f"{rule}: {self}: {text}")

@@ -157,7 +157,9 @@ class MirrorWorld(World):
         return next((job.name for job in self.jobs if job.is_running), None)
 
     def _has_obstacle(self, copy):
-        return bool(self.audit.causes(copy, copy.end)) or copy.stale_key(copy.source.log) is not None
+        log, was_cut = copy.source.log, len(copy.source.histories) > 1
+        has_stale_key = copy.stale_key(log) is not None or (was_cut and copy.lost_key(log) is not None)
+        return bool(self.audit.causes(copy, copy.end)) or has_stale_key
 
     def _unwritten(self):
         copies = (copy for topic in self.audit.topics.values() for copy in topic.copies)
