@@ -310,7 +310,7 @@ async def test_deleting_the_topic_ends_process(calm_cluster):
 async def test_a_busy_worker_does_not_make_its_deleted_queue_again(calm_cluster):
     async with raw_queue(calm_cluster, create=False) as queue, worker(queue) as consumer:
         await queue.send(b"1")
-        seen = []
+        seen, queue.node = [], await queue.coordinator()  # another node may not know the new queue yet
 
         async def handle(job):
             seen.append(job.value)
@@ -328,19 +328,18 @@ async def test_a_worker_that_holds_nothing_notices_the_deletion_of_its_queue(cal
         await queue.send(b"1", b"2", b"3", key=b"k")
         consumer.done(await poll_exactly(consumer, 1))
         await consumer.commit()
+        queue.node = await queue.coordinator()
         changed = await queue.call("DeleteQueue", force=True)
         if is_made_again:
             changed = await queue.call("CreateQueue")
         for node_id in queue.stubs:
             queue.node = node_id
             await queue.call("ListQueues", min_metadata_version=changed.metadata_version)
-        with pytest.raises(UnknownQueueError):
-            await consumer.poll(10, PATIENCE_S)
-        if is_made_again:
-            with pytest.raises(InvalidRequestError, match="not ordered"):
+        for _ in range(2):
+            with pytest.raises(UnknownQueueError):
                 await consumer.poll(10, PATIENCE_S)
-        else:
-            assert [job.value for job in await consumer.poll(10, PATIENCE_S)] == [b"1"]
+        with pytest.raises(InvalidRequestError if is_made_again else UnknownQueueError):
+            await asyncio.wait_for(consumer.process(nothing, on_failure=DeadLetter(queue.dead)), PATIENCE_S)
 
 
 async def test_a_span_for_each_job(calm_cluster, monkeypatch):

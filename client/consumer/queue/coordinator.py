@@ -26,6 +26,7 @@ from penstock.client.network.session import ClientSession
 from penstock.client.tasks import end_tasks
 from penstock.protocol.address import address_text
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 
 FIND_INTERVAL_MS = 10_000
@@ -71,7 +72,7 @@ class QueueCoordinatorClient:
 
     # -- before the first job
 
-    async def prepare(self, needs: QueueNeeds) -> int:
+    async def prepare(self, needs: QueueNeeds, *, may_create: bool) -> int:
         """Check the topics, and see to it that the queue has what is needed, or gets it from the first Take.
 
         Returns the id of the queue that has it. 0: whichever the first Take finds or creates.
@@ -84,9 +85,9 @@ class QueueCoordinatorClient:
             await self._find(CallRetryPolicy(self._timeout_ms, attempt_timeout_ms=FIND_ATTEMPT_MS))
         except AccessDeniedError as error:
             raise naming("READ", error) from None
-        return 0 if needs == QueueNeeds() else await self._fit(needs)
+        return 0 if needs == QueueNeeds() else await self._fit(needs, may_create=may_create)
 
-    async def _fit(self, needs: QueueNeeds) -> int:
+    async def _fit(self, needs: QueueNeeds, *, may_create: bool) -> int:
         name, settings, backoff = self._config.queue, needs.settings(), Backoff(self._session.rng)
         request, policy = pb.DescribeQueueRequest(queue=name), CallRetryPolicy(self._timeout_ms, FIND_ATTEMPT_MS)
         for _ in range(CREATE_ATTEMPTS):
@@ -94,11 +95,14 @@ class QueueCoordinatorClient:
                 described = await self._session.caller.call(_DESCRIBE, request, pb.DescribeQueueResponse, policy)
                 check_fits(self._config, needs, described.summary)
                 return described.summary.queue_id
-            if settings is None:
+            if may_create and settings is None:
                 return 0
-            if created := await self._create(needs, settings):
+            if may_create and settings is not None and (created := await self._create(needs, settings)):
                 return created.queue_id
             await self._session.clock.sleep_ms(backoff.next_ms())
+        if not may_create:
+            text = f"queue {name!r} was deleted since this worker began"
+            raise UnknownQueueError(Reason.UNKNOWN_QUEUE, text, {"queue": name})
         raise invalid(f"queue {name!r} is being created and deleted by others: try again")
 
     async def _create(self, needs: QueueNeeds, settings: pb.QueueSettings) -> pb.CreateQueueResponse | None:

@@ -132,6 +132,7 @@ class WorkerCore:
         """
         if self._holds_suspect(now_ms):
             self.settle(job.lease, UNTOUCHED, now_ms)
+            self.send_ms = 0
         else:
             self._suspect = job.lease
             self.add([job], size, now_ms)

@@ -19,7 +19,13 @@ from penstock.client.consumer.queue.coordinator import QueueCoordinatorClient, m
 from penstock.client.consumer.queue.core import DONE, NEVER_MS, UNTOUCHED, Action, Settlement, WorkerCore
 from penstock.client.consumer.queue.jobs import Job, Lease, jobs_of
 from penstock.client.consumer.queue.options import QueueConfig, QueueNeeds
-from penstock.client.errors import LeaseLostError, OutcomeUnknownError, UndecodableRecordError, WrongTypeError
+from penstock.client.errors import (
+    LeaseLostError,
+    OutcomeUnknownError,
+    UndecodableRecordError,
+    UnknownQueueError,
+    WrongTypeError,
+)
 from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
 from penstock.client.records import Record
@@ -95,7 +101,7 @@ class QueueReader:
         self._fitted: QueueNeeds | None = None
         """What the queue was last found to have."""
         self._queue_id = 0
-        """Of that queue, so that no Take makes it again after its deletion. 0: the first Take may create it."""
+        """Of the queue that it has met. It works for no other, and does not make it again. 0: none yet."""
         self._has_begun = False
         self._lease_ms = config.lease_ms or limits.DEFAULT_LEASE_MS
         self._handlers: JobHandlers | None = None
@@ -143,7 +149,7 @@ class QueueReader:
         self._notify()
 
     def _start_afresh(self, _: PenstockError) -> None:
-        self._owner, self._fitted = self._session.unique(), None
+        self._owner, self._fitted, self._queue_id = self._session.unique(), None, 0
         self._on_lost(self.core.forget())
         self._notify()
 
@@ -408,13 +414,14 @@ class QueueReader:
             self._refusal = error
         else:
             self.core.on_failure(sent)  # it may be the topics that are refused
-            self._fitted = None
+            self._fitted = self._fitted if isinstance(error, UnknownQueueError) else None
         self._error = error
         if self._handlers is not None:
             self._handlers.on_error(error)
 
     async def _prepare(self, needs: QueueNeeds) -> None:
-        self._queue_id = await self._coordinator.prepare(needs)
+        queue_id = await self._coordinator.prepare(needs, may_create=not self._queue_id)
+        self._queue_id = self._queue_id or queue_id
         self._fitted, self._has_begun = needs, True
         if self._handlers is not None:
             self._handlers.on_jobs()

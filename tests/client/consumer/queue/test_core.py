@@ -217,7 +217,7 @@ def test_a_second_suspect_goes_back_however_long_the_first_has_run():
     core, first = with_a_suspect()
     (second,) = jobs(1, PAUSE_MS)
     core.add_suspect(second, 1, PAUSE_MS)
-    assert core.first(PAUSE_MS) is None
+    assert (core.first(PAUSE_MS), core.send_ms) == (None, 0)
     assert [(one.lease, one.action) for one in core.to_send(with_extensions=False)] == [(second.lease, UNTOUCHED)]
     assert core.wanted(7, 1000, PAUSE_MS + 1) == 0
     core.settle(first, DONE, PAUSE_MS + 1)
