@@ -42,6 +42,9 @@ def test_rule_3_who_waited_at_an_empty_log_gets_the_first_records_of_the_next_le
     finally:
         consumer.close()
     assert [epoch_end(port, "idle", asked) for asked in (epoch, -1)] == [(epoch, 0), (-1, -1)]
+    with blocking.Admin(bootstrap) as admin:
+        admin.trim_topic("idle", 2)
+    assert epoch_end(port, "idle", epoch) == (epoch, 2)  # clients go on there, and below the start at the end
 
 
 async def test_rule_3_the_election_of_an_empty_replica_is_a_divergence(kafka):

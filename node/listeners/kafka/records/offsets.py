@@ -126,7 +126,8 @@ def _epoch_end(name: str, asked: OffsetForLeaderPartition, context: RequestConte
     found = partition.shell.leading().log.epochs.end_for_consumer(asked.leader_epoch)
     if found is None:
         return EpochEndOffset(ErrorCode.NONE, asked.partition)
-    return EpochEndOffset(ErrorCode.NONE, asked.partition, found.leader_epoch, found.end_offset)
+    end_offset = max(found.end_offset, partition.log_start_offset)  # as Kafka: clients go on there
+    return EpochEndOffset(ErrorCode.NONE, asked.partition, found.leader_epoch, end_offset)
 
 
 APIS = (
