@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from penstock.client.backup.concurrency import for_each
 from penstock.client.errors import error_of
 from penstock.client.mirror.errors import MirrorError
-from penstock.client.mirror.groups import GROUPS_AT_ONCE
+from penstock.client.mirror.groups import raise_to_starts
 from penstock.client.mirror.promotion import TOPICS_AT_ONCE, close_topic, mirrored_topics
 from penstock.client.mirror.target import REQUEST_ITEMS, MirrorTarget
 from penstock.client.mirror.topics import TargetTopic
@@ -81,7 +81,7 @@ class ForcedPromotionJob:
             await self._ask_ends()
         await self._describe()
         if not validate_only:
-            await self._raise_offsets()
+            self.result.notes += await raise_to_starts(self._target, self._topics, self._starts)
             await for_each(list(self._topics.values()), self._open, TOPICS_AT_ONCE)
         return self.result
 
@@ -142,28 +142,6 @@ class ForcedPromotionJob:
             for partition in (TopicPartition(topic.name, index) for index in range(topic.partitions)):
                 state = states.get(partition, pb.MirrorPartitionState())
                 self.result.partitions.append(_forced(partition, self._ends.get(partition), state))
-
-    async def _raise_offsets(self) -> None:
-        """A copied offset is some seconds old. Below the log's start, it would send its group to the end."""
-        if not any(self._starts.values()):
-            return
-        try:
-            await for_each([one.group_id for one in await self._target.list_groups()], self._raise, GROUPS_AT_ONCE)
-        except PenstockError as error:
-            self.result.notes.append(f"groups may have offsets below the starts of logs: {error.message}")
-
-    async def _raise(self, group_id: str) -> None:
-        offsets = [
-            pb.CopiedOffset(
-                topic_id=self._topics[partition.topic].topic_id,
-                partition=partition.partition,
-                token=self._topics[partition.topic].setting.token,
-                offset=self._starts[partition],
-            )
-            for partition, committed in (await self._target.group_offsets(group_id)).items()
-            if committed.offset < self._starts.get(partition, 0)
-        ]
-        await self._target.copy_offsets(group_id, offsets, final=True)  # also those of `move-group`
 
 
 def _forced(partition: TopicPartition, end: int | None, state: pb.MirrorPartitionState) -> ForcedPartition:

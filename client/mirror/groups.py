@@ -4,7 +4,7 @@ An offset is copied only if its partition still has one history with the source 
 at most as the copy's end (rule 65). The target keeps what was committed there (rule 66).
 """
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -146,6 +146,32 @@ async def copy_groups(
 
     await for_each(groups, copy, GROUPS_AT_ONCE)
     return results
+
+
+async def raise_to_starts(
+    target: MirrorTarget, topics: Mapping[str, TargetTopic], starts: Mapping[TopicPartition, int]
+) -> list[str]:
+    """End a promotion: below the log's start, a copied offset would send its group to the end. Return notes."""
+
+    async def raise_group(group_id: str) -> None:
+        offsets = [
+            pb.CopiedOffset(
+                topic_id=topics[partition.topic].topic_id,
+                partition=partition.partition,
+                token=topics[partition.topic].setting.token,
+                offset=starts[partition],
+            )
+            for partition, committed in (await target.group_offsets(group_id)).items()
+            if committed.offset < starts.get(partition, 0)
+        ]
+        await target.copy_offsets(group_id, offsets, final=True)  # also those of `move-group`
+
+    try:
+        if any(starts.values()):
+            await for_each([one.group_id for one in await target.list_groups()], raise_group, GROUPS_AT_ONCE)
+    except PenstockError as error:
+        return [f"groups may have offsets below the starts of logs: {error.message}"]
+    return []
 
 
 def may_pass(error: PenstockError) -> bool:

@@ -8,6 +8,7 @@ import contextlib
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from penstock.client.admin.topic_config import config_of
 from penstock.client.backup.concurrency import for_each
@@ -20,6 +21,7 @@ from penstock.client.mirror.groups import (
     compare_partitions,
     copy_groups,
     may_pass,
+    raise_to_starts,
     with_distinct_origins,
 )
 from penstock.client.mirror.penstock_source import PenstockSource
@@ -173,6 +175,9 @@ class PromotionJob:
             )
         await self._persist(lambda: self._look_last(ends), "the copies cannot be compared", "Try again")
         self.result.notes += _skipped(copier.partitions())
+        if self._options.with_groups and any(bounds.start for bounds in ends.values()):
+            starts = await self._target.log_starts(self._topics.values())
+            self.result.notes += await raise_to_starts(self._target, self._topics, starts)
         await for_each(list(self._topics.values()), lambda topic: self._open(topic, ends), TOPICS_AT_ONCE)
         await self._look_for_late_records(topics, ends)
 
@@ -314,8 +319,9 @@ class PromotionJob:
         except SourceUnavailableError as error:
             return str(error)
         results = await copy_groups(target, groups, copies, final=False)
-        _refuse(list(_set_back(results)))
-        raised = await copy_groups(target, _passed_by_start(results, copies), copies, final=True)
+        moved = _still_as_moved(results, copies)
+        _refuse(list(_set_back(moved)))
+        raised = await copy_groups(target, _passed_by_start(moved), copies, final=True)
         errors = {one.group_id: one.error for one in (*results, *raised) if one.error is not None}
         if passing := [f"group {group_id!r}: {error}" for group_id, error in errors.items() if may_pass(error)]:
             return passing[0]
@@ -465,29 +471,48 @@ def _growth(before: Mapping[TopicPartition, SourceBounds], after: Ends) -> Itera
     yield from changed.values()
 
 
-def _set_back(results: Iterable[GroupOffsetCopy]) -> Iterator[str]:
-    """Yield a sentence for each group whose offsets at the source are below those with which it has moved."""
-    skipped = Counter[str]()
+class _MovedOffset(NamedTuple):
+    """An offset that a group has had here since its move, and what the source has now."""
+
+    group_id: str
+    partition: TopicPartition
+    """By its name at the source."""
+    here: int
+    there: SourceOffset
+    start: int
+
+
+def _still_as_moved(
+    results: Iterable[GroupOffsetCopy], copies: Mapping[TopicPartition, PartitionCopy]
+) -> list[_MovedOffset]:
+    by_name_here = {TopicPartition(copy.topic.name, at.partition): (at, copy.bounds) for at, copy in copies.items()}
+    found = []
     for one in results:
-        skipped[one.group_id] += max(0, (one.moved_offset or 0) - one.offset)
+        at, bounds = by_name_here[one.partition]
+        if one.moved_offset is not None and bounds is not None:
+            found.append(_MovedOffset(one.group_id, at, one.moved_offset, one.source, bounds.start))
+    return found
+
+
+def _set_back(moved: Iterable[_MovedOffset]) -> Iterator[str]:
+    """Yield a sentence for each group that would get records at the source which are below its offsets here."""
+    skipped = Counter[str]()
+    for one in moved:
+        skipped[one.group_id] += max(0, one.here - max(one.there.offset, one.start))
     for group_id, count in sorted((+skipped).items()):
         text = f"group {group_id!r} was set back at the source after its move, and would skip {count} offsets here"
         yield f"{text}. Run `penstock mirror move-group` for it again, or delete it at the source"
 
 
-def _passed_by_start(
-    results: Iterable[GroupOffsetCopy], copies: Mapping[TopicPartition, PartitionCopy]
-) -> list[SourceGroup]:
-    """Return new offsets for moved groups that have gone on at the source, where its log now starts above theirs.
+def _passed_by_start(moved: Iterable[_MovedOffset]) -> list[SourceGroup]:
+    """Return the source's offsets of groups that have gone on there, where its log now starts above their move.
 
-    Such an offset would send a group to the end. Only what is both read and deleted at the source is passed over.
+    Such a group does not run here, and the offset of its move would send it to the end.
     """
-    by_name_here = {TopicPartition(copy.topic.name, at.partition): (at, copy.bounds) for at, copy in copies.items()}
     offsets: dict[str, dict[TopicPartition, SourceOffset]] = {}
-    for one in results:
-        at, bounds = by_name_here[one.partition]
-        if bounds is not None and one.moved_offset is not None and one.moved_offset < min(one.offset, bounds.start):
-            offsets.setdefault(one.group_id, {})[at] = SourceOffset(min(one.offset, bounds.start))
+    for one in moved:
+        if one.here < min(one.there.offset, one.start):
+            offsets.setdefault(one.group_id, {})[one.partition] = one.there
     return [SourceGroup(group_id, 0, raised) for group_id, raised in offsets.items()]
 
 

@@ -1,7 +1,7 @@
 """The calls of a mirror to the cluster that it copies to. Each write names the topic's token (rule 63)."""
 
 from collections.abc import Collection, Iterable, Sequence
-from typing import Any
+from typing import Any, Literal
 
 from penstock.client.admin.calls import PAGE_SIZE
 from penstock.client.backup.cluster import BackupAdmin
@@ -159,6 +159,15 @@ class MirrorTarget(BackupAdmin):
 
     async def log_ends(self, topics: Collection[TargetTopic]) -> dict[TopicPartition, int]:
         """Return the high watermarks of the partitions whose leaders answer now."""
+        return await self._offsets(topics, "latest")
+
+    async def log_starts(self, topics: Collection[TargetTopic]) -> dict[TopicPartition, int]:
+        """Return the log starts of the same."""
+        return await self._offsets(topics, "earliest")
+
+    async def _offsets(
+        self, topics: Collection[TargetTopic], position: Literal["earliest", "latest"]
+    ) -> dict[TopicPartition, int]:
         session = self._caller.open_session()
         self.watch(topic.name for topic in topics)
         await session.metadata.refresh(self._caller.timeout_ms)
@@ -168,7 +177,7 @@ class MirrorTarget(BackupAdmin):
             for index in range(topic.partitions)
             if self.leader_address(topic, index) is not None
         ]
-        answer = await ask_leaders(session, dict.fromkeys(asked, "latest"), "read_uncommitted")
+        answer = await ask_leaders(session, dict.fromkeys(asked, position), "read_uncommitted")
         return {partition: found.offset for partition, found in answer.found.items()}
 
     # ---- state and offsets

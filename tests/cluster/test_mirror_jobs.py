@@ -397,14 +397,21 @@ async def test_a_promotion_raises_the_offset_of_a_move_that_the_start_has_passed
     """Below the start, it would send the group to the end."""
     partition = TopicPartition(sites.name, 0)
     await sites.write(9)
-    await sites.admin.alter_offsets("passed", {partition: 1})
     async with sites.mirror():
-        await sites.move("passed")
+        for group in ("passed", "forgotten"):
+            await sites.admin.alter_offsets(group, {partition: 1})
+            await sites.move(group)
         await sites.admin.alter_offsets("passed", {partition: 7})
+        await sites.admin.delete_group("forgotten")
         await sites.admin.trim_topic(sites.name, 5)
-        (note,) = (await sites.promote()).notes
-    assert note.endswith("will get 2 offsets again")
-    await sites.has_offset("passed", 5)
+
+        async def is_trimmed():
+            return await sites.target.log_starts([(await sites.target.topics())[sites.name]]) == {partition: 5}
+
+        await until(is_trimmed)
+        await sites.promote()
+    await sites.has_offset("passed", 7)
+    await sites.has_offset("forgotten", 5)
 
 
 async def test_a_group_that_is_set_back_at_the_source_after_its_move_must_move_again(sites):
