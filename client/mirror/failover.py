@@ -81,7 +81,8 @@ class ForcedPromotionJob:
             await self._ask_ends()
         await self._describe()
         if not validate_only:
-            self.result.notes += await raise_to_starts(self._target, self._topics, self._starts)
+            if errors := await raise_to_starts(self._target, self._topics, self._starts):
+                self.result.notes.append(f"groups may have offsets below the starts of logs: {errors[0].message}")
             await for_each(list(self._topics.values()), self._open, TOPICS_AT_ONCE)
         return self.result
 

@@ -150,28 +150,43 @@ async def copy_groups(
 
 async def raise_to_starts(
     target: MirrorTarget, topics: Mapping[str, TargetTopic], starts: Mapping[TopicPartition, int]
-) -> list[str]:
-    """End a promotion: below the log's start, a copied offset would send its group to the end. Return notes."""
+) -> list[PenstockError]:
+    """Raise copied offsets that are below the log's start: they would send their groups to the end. Return errors."""
+    errors: list[PenstockError] = []
 
     async def raise_group(group_id: str) -> None:
-        offsets = [
-            pb.CopiedOffset(
-                topic_id=topics[partition.topic].topic_id,
-                partition=partition.partition,
-                token=topics[partition.topic].setting.token,
-                offset=starts[partition],
-            )
-            for partition, committed in (await target.group_offsets(group_id)).items()
-            if committed.offset < starts.get(partition, 0)
-        ]
-        await target.copy_offsets(group_id, offsets, final=True)  # also those of `move-group`
+        try:
+            errors.extend(await _raise_group(target, group_id, topics, starts))
+        except PenstockError as error:
+            if error.reason is not Reason.UNKNOWN_GROUP:
+                errors.append(error)
 
     try:
-        if any(starts.values()):
-            await for_each([one.group_id for one in await target.list_groups()], raise_group, GROUPS_AT_ONCE)
+        groups = await target.list_groups() if any(starts.values()) else []
     except PenstockError as error:
-        return [f"groups may have offsets below the starts of logs: {error.message}"]
-    return []
+        return [error]
+    await for_each([one.group_id for one in groups], raise_group, GROUPS_AT_ONCE)
+    return errors
+
+
+async def _raise_group(
+    target: MirrorTarget, group_id: str, topics: Mapping[str, TargetTopic], starts: Mapping[TopicPartition, int]
+) -> list[PenstockError]:
+    """Only the offsets of a move are raised as final ones: after a refusal, the mirror still follows the others."""
+    offsets = [
+        pb.CopiedOffset(
+            topic_id=topics[partition.topic].topic_id,
+            partition=partition.partition,
+            token=topics[partition.topic].setting.token,
+            offset=starts[partition],
+        )
+        for partition, committed in (await target.group_offsets(group_id)).items()
+        if committed.offset < starts.get(partition, 0)
+    ]
+    results = list(await target.copy_offsets(group_id, offsets, final=False))
+    moved = [one for one, result in zip(offsets, results, strict=True) if result.HasField("final_offset")]
+    results += await target.copy_offsets(group_id, moved, final=True)
+    return [error_of(one.error) for one in results if one.HasField("error")]
 
 
 def may_pass(error: PenstockError) -> bool:

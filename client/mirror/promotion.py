@@ -8,7 +8,6 @@ import contextlib
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
 from penstock.client.admin.topic_config import config_of
 from penstock.client.backup.concurrency import for_each
@@ -33,7 +32,6 @@ from penstock.client.mirror.source import (
     SourceCluster,
     SourceFaultKind,
     SourceGroup,
-    SourceOffset,
     SourcePosition,
 )
 from penstock.client.mirror.target import MirrorTarget
@@ -175,9 +173,6 @@ class PromotionJob:
             )
         await self._persist(lambda: self._look_last(ends), "the copies cannot be compared", "Try again")
         self.result.notes += _skipped(copier.partitions())
-        if self._options.with_groups and any(bounds.start for bounds in ends.values()):
-            starts = await self._target.log_starts(self._topics.values())
-            self.result.notes += await raise_to_starts(self._target, self._topics, starts)
         await for_each(list(self._topics.values()), lambda topic: self._open(topic, ends), TOPICS_AT_ONCE)
         await self._look_for_late_records(topics, ends)
 
@@ -319,18 +314,29 @@ class PromotionJob:
         except SourceUnavailableError as error:
             return str(error)
         results = await copy_groups(target, groups, copies, final=False)
-        moved = _still_as_moved(results, copies)
-        _refuse(list(_set_back(moved)))
-        raised = await copy_groups(target, _passed_by_start(moved), copies, final=True)
-        errors = {one.group_id: one.error for one in (*results, *raised) if one.error is not None}
+        _refuse(list(_set_back(results, copies)))
+        errors = {one.group_id: one.error for one in results if one.error is not None}
         if passing := [f"group {group_id!r}: {error}" for group_id, error in errors.items() if may_pass(error)]:
             return passing[0]
+        if any(bounds.start for bounds in ends.values()) and (why := await self._raise_offsets()):
+            return why
         self.result.groups = sorted({one.group_id for one in results if not one.is_kept} - errors.keys())
         self.result.notes += [
             f"group {group_id!r} keeps its offsets here: {error.message}" for group_id, error in sorted(errors.items())
         ]
         self.result.notes += _still_at_source([one for one in groups if one.group_id in self.result.groups], ends)
         await self._note_kept([one for one in results if one.is_kept])
+        return ""
+
+    async def _raise_offsets(self) -> str:
+        """Return what has failed for now."""
+        starts = await self._target.log_starts(self._topics.values())
+        if len(starts) < sum(topic.partitions for topic in self._topics.values()):
+            return "a leader here does not tell where its log starts"
+        errors = await raise_to_starts(self._target, self._topics, starts)
+        if passing := [error.message for error in errors if may_pass(error)]:
+            return passing[0]
+        self.result.notes += [f"groups may have offsets below the starts of logs: {one.message}" for one in errors[:1]]
         return ""
 
     async def _note_kept(self, kept: Sequence[GroupOffsetCopy]) -> None:
@@ -471,49 +477,17 @@ def _growth(before: Mapping[TopicPartition, SourceBounds], after: Ends) -> Itera
     yield from changed.values()
 
 
-class _MovedOffset(NamedTuple):
-    """An offset that a group has had here since its move, and what the source has now."""
-
-    group_id: str
-    partition: TopicPartition
-    """By its name at the source."""
-    here: int
-    there: SourceOffset
-    start: int
-
-
-def _still_as_moved(
-    results: Iterable[GroupOffsetCopy], copies: Mapping[TopicPartition, PartitionCopy]
-) -> list[_MovedOffset]:
-    by_name_here = {TopicPartition(copy.topic.name, at.partition): (at, copy.bounds) for at, copy in copies.items()}
-    found = []
-    for one in results:
-        at, bounds = by_name_here[one.partition]
-        if one.moved_offset is not None and bounds is not None:
-            found.append(_MovedOffset(one.group_id, at, one.moved_offset, one.source, bounds.start))
-    return found
-
-
-def _set_back(moved: Iterable[_MovedOffset]) -> Iterator[str]:
-    """Yield a sentence for each group that would get records at the source which are below its offsets here."""
+def _set_back(results: Iterable[GroupOffsetCopy], copies: Mapping[TopicPartition, PartitionCopy]) -> Iterator[str]:
+    """Yield a sentence for each group that would get records at the source which are below the offsets of its move."""
+    starts = {
+        TopicPartition(copy.topic.name, at.partition): copy.bounds.start for at, copy in copies.items() if copy.bounds
+    }
     skipped = Counter[str]()
-    for one in moved:
-        skipped[one.group_id] += max(0, one.here - max(one.there.offset, one.start))
+    for one in results:
+        skipped[one.group_id] += max(0, (one.moved_offset or 0) - max(one.offset, starts[one.partition]))
     for group_id, count in sorted((+skipped).items()):
         text = f"group {group_id!r} was set back at the source after its move, and would skip {count} offsets here"
         yield f"{text}. Run `penstock mirror move-group` for it again, or delete it at the source"
-
-
-def _passed_by_start(moved: Iterable[_MovedOffset]) -> list[SourceGroup]:
-    """Return the source's offsets of groups that have gone on there, where its log now starts above their move.
-
-    Such a group does not run here, and the offset of its move would send it to the end.
-    """
-    offsets: dict[str, dict[TopicPartition, SourceOffset]] = {}
-    for one in moved:
-        if one.here < min(one.there.offset, one.start):
-            offsets.setdefault(one.group_id, {})[one.partition] = one.there
-    return [SourceGroup(group_id, 0, raised) for group_id, raised in offsets.items()]
 
 
 def _still_at_source(groups: Sequence[SourceGroup], ends: Ends) -> Iterator[str]:

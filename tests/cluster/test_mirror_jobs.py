@@ -95,6 +95,15 @@ class Sites:
         records = [NewRecord(b"v%d" % at, key=b"k", headers=[("h", b"1")], timestamp_ms=5 + at) for at in range(count)]
         await self.producer.append(self.name, partition, records)
 
+    async def trim(self, offset):
+        """At the source, and wait until the copy has followed."""
+        await self.admin.trim_topic(self.name, offset)
+
+        async def holds():
+            return list((await self.target.log_starts([(await self.target.topics())[self.name]])).values()) == [offset]
+
+        await until(holds)
+
     async def status(self):
         return (await self.target.list_mirrors([self.name], include_partitions=True))[0]
 
@@ -393,8 +402,8 @@ async def test_a_group_that_was_moved_and_goes_on_at_the_source_keeps_its_offset
     await sites.has_offset("back", 1)
 
 
-async def test_a_promotion_raises_the_offset_of_a_move_that_the_start_has_passed(sites):
-    """Below the start, it would send the group to the end."""
+async def test_a_promotion_raises_the_offset_of_a_move_that_the_start_has_passed(sites, monkeypatch):
+    """Below the start, it would send the group to the end. The leader misses a question, and a group vanishes."""
     partition = TopicPartition(sites.name, 0)
     await sites.write(9)
     async with sites.mirror():
@@ -403,15 +412,39 @@ async def test_a_promotion_raises_the_offset_of_a_move_that_the_start_has_passed
             await sites.move(group)
         await sites.admin.alter_offsets("passed", {partition: 7})
         await sites.admin.delete_group("forgotten")
-        await sites.admin.trim_topic(sites.name, 5)
+        await sites.trim(5)
+        log_starts, list_groups, missed = sites.target.log_starts, sites.target.list_groups, [{}]
 
-        async def is_trimmed():
-            return await sites.target.log_starts([(await sites.target.topics())[sites.name]]) == {partition: 5}
+        async def starts(topics):
+            return missed.pop() if missed else await log_starts(topics)
 
-        await until(is_trimmed)
-        await sites.promote()
-    await sites.has_offset("passed", 7)
-    await sites.has_offset("forgotten", 5)
+        async def groups():
+            found = await list_groups()
+            return [replace(found[0], group_id="just deleted"), *found]
+
+        with monkeypatch.context() as patch:
+            patch.setattr(sites.target, "log_starts", starts)
+            patch.setattr(sites.target, "list_groups", groups)
+            (note,) = (await sites.promote()).notes
+    assert note.endswith("will get 2 offsets again")
+    for group in ("passed", "forgotten"):
+        await sites.has_offset(group, 5)
+
+
+async def test_a_group_whose_offset_a_failed_promotion_has_raised_is_still_followed(sites, monkeypatch):
+    async def fail(*_):
+        raise MirrorError("interrupted")
+
+    partition = TopicPartition(sites.name, 0)
+    await sites.write(9)
+    await sites.admin.alter_offsets("raised", {partition: 1})
+    async with sites.mirror():
+        await sites.trim(5)
+        monkeypatch.setattr(PromotionJob, "_open", fail)
+        with pytest.raises(MirrorError, match="interrupted"):
+            await sites.promote()
+        await sites.admin.alter_offsets("raised", {partition: 8})
+        await sites.has_offset("raised", 8)
 
 
 async def test_a_group_that_is_set_back_at_the_source_after_its_move_must_move_again(sites):
