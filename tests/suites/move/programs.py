@@ -1,5 +1,6 @@
 """The producers and consumers that move, each in a thread. A restart changes `bootstrap.servers`, and nothing else."""
 
+import contextlib
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -144,7 +145,10 @@ class TransactionWriter(Writer):
 
 
 class GroupReader(ClientProgram):
-    """The member of a group. It commits as librdkafka does by default: every five seconds, and when it closes."""
+    """The member of a group. It commits as librdkafka does by default: every five seconds, and when it closes.
+
+    It stores its offsets itself. Else librdkafka's close stores that of a marker behind records that were never read.
+    """
 
     def __init__(self, group: str, protocol: str, topics: Sequence[str]) -> None:
         super().__init__(group)
@@ -164,7 +168,7 @@ class GroupReader(ClientProgram):
 
     def _run(self, settings: dict[str, Any]) -> None:
         group = {"group.id": self.name, "group.protocol": self._protocol, "auto.offset.reset": "earliest"}
-        consumer = Consumer({**settings, **group})
+        consumer = Consumer({**settings, **group, "enable.auto.offset.store": False})
         try:
             consumer.subscribe(list(self.topics))
             while not self._stopping.is_set():
@@ -173,6 +177,8 @@ class GroupReader(ClientProgram):
                     continue
                 if (error := message.error()) is None:
                     self.runs[-1].append(record_of(message))
+                    with contextlib.suppress(KafkaException):  # the partition was revoked
+                        consumer.store_offsets(message)
                 elif error.fatal():
                     raise KafkaException(error)
         finally:
