@@ -373,6 +373,8 @@ class World:
             (name, index) for name in wanted for index in range(len(self.cluster.metadata.topic(name).partitions))
         }
         for process in self.processes:
+            if process.is_excused and process.program.is_in_callback:  # a static member that has left is still listed
+                return f"{process.name} may be about to lose its partitions"
             unread -= process.program.reads
         if unread:
             return f"nobody reads {sorted(unread)}"
