@@ -1,8 +1,8 @@
 """Keeps what one test leaves open from failing another.
 
 A ResourceWarning is an error here, in whichever test the garbage collector happens to run. aiokafka and kafka-python
-leave sockets open, now and then, so their tests are marked LEAVES_SOCKETS_OPEN. Such a test cannot collect them itself:
-its log records hold them, by the tracebacks of exceptions, until pytest has reported it.
+leave sockets open after TLS or a failed connection, so such tests are marked LEAVES_SOCKETS_OPEN. They cannot collect
+them themselves: log records hold them, by the tracebacks of exceptions, until pytest has reported the test.
 """
 
 import gc

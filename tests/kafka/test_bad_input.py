@@ -19,7 +19,6 @@ from penstock.node.listeners.kafka.server.versions import APIS
 from penstock.node.listeners.kafka.wire import WriteBuffer
 from penstock.protocol.reasons import Reason
 from penstock.v1 import schema_service_pb2, schema_service_pb2_grpc
-from tests.garbage import LEAVES_SOCKETS_OPEN
 from tests.kafka.access.raw_client import RawClient, part
 from tests.kafka.clients.python_clients import (
     RECORDS_OF_TWO,
@@ -147,7 +146,6 @@ def by_kafka_python(bootstrap: str, topic: str, value: bytes) -> str:
     return str(caught.value)
 
 
-@LEAVES_SOCKETS_OPEN
 async def test_a_topic_refuses_records_without_a_schema_of_its_own(kafka):
     bootstrap = kafka.plan.nodes[0].bootstrap
     await asyncio.to_thread(create, kafka.bootstrap, "strict", **{"confluent.value.schema.validation": "true"})

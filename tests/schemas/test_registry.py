@@ -27,7 +27,6 @@ from penstock.protocol.calls import from_call
 from penstock.protocol.reasons import Reason
 from penstock.v1 import schema_service_pb2 as pb
 from penstock.v1.schema_service_pb2_grpc import SchemaServiceStub
-from tests.garbage import LEAVES_SOCKETS_OPEN
 
 ORDER = {"customer": "ä", "total": 7}
 AVRO = json.dumps(
@@ -150,7 +149,6 @@ def test_what_a_serializer_writes_its_deserializer_reads(
     assert registry.get_latest_version(f"{topic}-value").version == 1
 
 
-@LEAVES_SOCKETS_OPEN
 async def test_another_client_reads_the_schema_by_the_id_in_the_record(
     cluster: DevCluster, registry: SchemaRegistryClient, topic: str
 ) -> None:

@@ -20,7 +20,7 @@ from tests.kafka.clients.python_clients import kafka_python
 
 TIMEOUT_S = 60.0
 MECHANISMS = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"]
-pytestmark = [pytest.mark.filterwarnings("ignore:::kafka"), LEAVES_SOCKETS_OPEN]
+pytestmark = pytest.mark.filterwarnings("ignore:::kafka")
 logging.getLogger("kafka").setLevel(logging.CRITICAL)  # pytest keeps records, and these would keep open sockets
 
 
@@ -111,6 +111,7 @@ def test_kafka_python(users: Users, alice: str, mechanism: str) -> None:
     consumer.close()
 
 
+@LEAVES_SOCKETS_OPEN
 def test_kafka_python_with_a_wrong_password(users: Users, alice: str) -> None:
     """It tries again until its own time is over. Only its log says why."""
     with pytest.raises(kafka_python.errors.KafkaError):

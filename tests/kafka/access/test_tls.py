@@ -24,7 +24,7 @@ from tests.kafka.clients.python_clients import kafka_python
 
 TIMEOUT_S = 60.0
 SUBJECT = "CN=eve,OU=Tests,O=Acme"
-pytestmark = [pytest.mark.filterwarnings("ignore:::kafka"), LEAVES_SOCKETS_OPEN]
+pytestmark = pytest.mark.filterwarnings("ignore:::kafka")
 
 
 @pytest.fixture(scope="module")
@@ -114,6 +114,7 @@ def test_a_certificate_names_the_user(users: Users, known: None, authority: Auth
     assert sorted(told, key=str) == [None, "TOPIC_AUTHORIZATION_FAILED"]
 
 
+@LEAVES_SOCKETS_OPEN
 async def test_aiokafka_with_a_certificate(users: Users, known: None, authority: Authority) -> None:
     context = authority.issue("eve").context(authority.path)
     producer = AIOKafkaProducer(bootstrap_servers=users.bootstrap, security_protocol="SSL", ssl_context=context)
@@ -195,6 +196,7 @@ async def use_aiokafka(topic: str, settings: dict[str, Any], password: str) -> b
 
 
 @pytest.mark.long
+@LEAVES_SOCKETS_OPEN
 def test_aiokafka(users: Users, owner: str, authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
     settings: dict[str, Any] = {
         "bootstrap_servers": users.bootstrap,

@@ -6,7 +6,6 @@ from aiokafka import AIOKafkaProducer
 from penstock.client import blocking
 from penstock.client.local.cluster import DevCluster
 from penstock.storage import ExpireProducers, Store
-from tests.garbage import LEAVES_SOCKETS_OPEN
 from tests.kafka.clients.python_clients import TIMEOUT_S
 from tests.storage.support import done
 
@@ -22,7 +21,6 @@ def forget_all_producers(cluster: DevCluster) -> None:
     cluster.wait_serving()
 
 
-@LEAVES_SOCKETS_OPEN
 async def test_producers_that_were_forgotten_go_on(kafka: DevCluster) -> None:
     with blocking.Admin(kafka.bootstrap) as admin:
         for topic in ("aiokafka", "confluent-kafka"):

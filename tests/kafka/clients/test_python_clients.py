@@ -8,7 +8,6 @@ import pytest
 
 from penstock.client import Producer
 from penstock.client.cli import run
-from tests.garbage import LEAVES_SOCKETS_OPEN
 from tests.kafka.clients.python_clients import NOT_INSTALLED, READERS, TIMEOUT_S, WRITERS, Sent, confluent_reads, create
 
 RECORDS = [
@@ -18,7 +17,7 @@ RECORDS = [
     Sent(b"", b"", (("grün", b"\xff"),), 1_700_000_000_002),
     *(Sent(b"%d" % number, b"x" * number, (), 1_700_000_001_000 + number) for number in range(2_000)),
 ]
-pytestmark = [pytest.mark.filterwarnings("ignore:::kafka"), LEAVES_SOCKETS_OPEN]
+pytestmark = pytest.mark.filterwarnings("ignore:::kafka")
 
 
 @pytest.mark.parametrize("writer", WRITERS)

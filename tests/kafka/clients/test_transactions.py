@@ -10,12 +10,10 @@ from confluent_kafka import KafkaException
 
 from penstock.client import Consumer, blocking
 from penstock.client.local.cluster import DevCluster
-from tests.garbage import LEAVES_SOCKETS_OPEN
 
 QUIET = {"log_level": 2}
 """Librdkafka goes on looking for the nodes after a test."""
 TIMEOUT_S = 60.0
-pytestmark = LEAVES_SOCKETS_OPEN
 
 
 @pytest.fixture(scope="module")
