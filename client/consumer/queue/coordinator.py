@@ -95,10 +95,11 @@ class QueueCoordinatorClient:
                 described = await self._session.caller.call(_DESCRIBE, request, pb.DescribeQueueResponse, policy)
                 check_fits(self._config, needs, described.summary)
                 return described.summary.queue_id
-            if may_create and settings is None:
-                return 0
-            if may_create and settings is not None and (created := await self._create(needs, settings)):
-                return created.queue_id
+            if may_create:
+                if settings is None:
+                    return 0
+                if created := await self._create(needs, settings):
+                    return created.queue_id
             await self._session.clock.sleep_ms(backoff.next_ms())
         if not may_create:
             text = f"queue {name!r} was deleted since this worker began"

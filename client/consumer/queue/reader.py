@@ -444,7 +444,7 @@ class QueueReader:
                 self.core.add_suspect(jobs[0], response.ByteSize(), now_ms)
             else:
                 self.core.add(jobs, response.ByteSize(), now_ms)
-            self._queue_id = response.queue_id
+            self._queue_id = self._queue_id or response.queue_id
         if not sent:  # else it has not waited for jobs that were being read
             for poll in self._polls:
                 poll.is_answered = True
