@@ -161,6 +161,14 @@ async def test_ids_are_left_to_a_source_without_schemas_that_was_promoted(target
     assert await target.register("own", fixed(2)) == (2 * RELEASE_GAP + 1, 1)
 
 
+async def test_registries_without_schemas_that_mirror_each_other_do_not_use_up_their_ids(target):
+    source = Registry()
+    for _ in range(60):
+        await PenstockSchemaCopier(source, target).copy()
+        await PenstockSchemaCopier(target, source).copy()
+    assert await target.register("own", fixed(1)) == (100 * RELEASE_GAP + 1, 1)
+
+
 async def test_a_plan_adds_up_what_does_not_fit_and_a_full_registry_has_its_own_advice(source, target, monkeypatch):
     monkeypatch.setattr(contents, "PORTION_VERSIONS", 1)
     for missing in (0, 1):
