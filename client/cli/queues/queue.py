@@ -326,7 +326,7 @@ def delete(
 ) -> int:
     """Delete queues, which forget what is done. Their topics stay.
 
-    Stop the workers first: one that calls creates the queue anew, and may get all records again.
+    Stop the workers first: one that starts again creates the queue anew, and may get all records again.
 
     \b
     Example: penstock queue delete mailing --yes
