@@ -318,7 +318,7 @@ class PromotionJob:
         errors = {one.group_id: one.error for one in results if one.error is not None}
         if passing := [f"group {group_id!r}: {error}" for group_id, error in errors.items() if may_pass(error)]:
             return passing[0]
-        if any(bounds.start for bounds in ends.values()) and (why := await self._raise_offsets()):
+        if why := await self._raise_offsets():
             return why
         self.result.groups = sorted({one.group_id for one in results if not one.is_kept} - errors.keys())
         self.result.notes += [
@@ -487,7 +487,7 @@ def _set_back(results: Iterable[GroupOffsetCopy], copies: Mapping[TopicPartition
         skipped[one.group_id] += max(0, (one.moved_offset or 0) - max(one.offset, starts[one.partition]))
     for group_id, count in sorted((+skipped).items()):
         text = f"group {group_id!r} was set back at the source after its move, and would skip {count} offsets here"
-        yield f"{text}. Run `penstock mirror move-group` for it again, or delete it at the source"
+        yield f"{text}. Stop it here and run `penstock mirror move-group` again, or delete it at the source"
 
 
 def _still_at_source(groups: Sequence[SourceGroup], ends: Ends) -> Iterator[str]:

@@ -431,6 +431,16 @@ async def test_a_promotion_raises_the_offset_of_a_move_that_the_start_has_passed
         await sites.has_offset(group, 5)
 
 
+async def test_a_promotion_raises_offsets_to_a_start_that_only_the_copy_has(sites):
+    await sites.write(9)
+    await sites.admin.alter_offsets("below", {TopicPartition(sites.name, 0): 1})
+    async with sites.mirror():
+        await sites.reaches(9)
+    await sites.target.trim_topic(sites.name, 5)
+    await sites.promote()
+    assert [one.offset for one in (await sites.target.group_offsets("below")).values()] == [5]
+
+
 async def test_a_group_whose_offset_a_failed_promotion_has_raised_is_still_followed(sites, monkeypatch):
     async def fail(*_):
         raise MirrorError("interrupted")
