@@ -8,7 +8,7 @@ import copy
 import gzip
 import struct
 from bisect import bisect_left, bisect_right
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 import google_crc32c
@@ -138,6 +138,8 @@ class KafkaLog:
         for batch in self.batches:
             if batch.last < end:
                 log.append(batch)
+        if log.batches:  # a replica's end is that of a batch which it has, if only as an empty one
+            log.batches[-1] = replace(log.batches[-1], stays_empty=True)
         log.start, log.epochs = self.start, [one for one in self.epochs if one[1] <= end]
         log.removed, log._cleaned_at = set(self.removed), dict(self._cleaned_at)
         return log
