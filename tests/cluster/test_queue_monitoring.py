@@ -179,6 +179,7 @@ async def test_a_queue_that_cannot_write_its_state_is_a_problem(start_cluster):
     async with raw_queue(cluster) as queue, Admin(cluster.bootstrap) as admin:
         partitions = (await admin.describe_topic("__queues")).partitions
         index, place = next((at, one) for at, one in enumerate(partitions) if 4 in one.replicas and one.leader != 4)
+        await queue.call("DeleteQueue")  # it made `__queues`; in the same partition, it would be reported too
         queue.name = next(name for name in map(str, count()) if queues_index(name, len(partitions)) == index)
         queue.node, victims = place.leader, set(place.replicas) - {place.leader}
         await queue.send(b"job")
