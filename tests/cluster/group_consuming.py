@@ -1,7 +1,6 @@
 """What tests of consumers in groups share."""
 
 import asyncio
-import itertools
 import threading
 from collections.abc import Callable
 
@@ -14,15 +13,10 @@ from penstock.client import (
     Record,
     TopicPartition,
 )
+from tests.names import new_name
 
-_names = itertools.count()
 SHORT_MS = 1_000
 """A session timeout for tests that let it run out."""
-
-
-def new_name(stem: str) -> str:
-    """One that no other test has."""
-    return f"{stem}-{next(_names)}"
 
 
 async def topic(boot: str, partitions: int = 2, records: int = 0, name: str | None = None) -> str:

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import itertools
 from collections.abc import Callable, Mapping
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -24,12 +23,12 @@ from penstock.v1 import (
     topic_service_pb2_grpc,
 )
 from penstock.v1 import group_service_pb2 as pb
+from tests.names import new_name
 
 T = TypeVar("T")
 TIMEOUT_S = 60
 """For what ends at once where all is well."""
 HEARTBEAT_S = 0.2
-NUMBERS = itertools.count(1)
 Share = set[tuple[str, int]]
 
 
@@ -83,7 +82,7 @@ class Nodes:
     async def topic(self, partitions: int = 1, records: int = 0) -> topic_service_pb2.Topic:
         """Make a topic that every node knows, as any may be asked about it; with so many records in partition 0."""
         channel = self.channels[min(self.channels)]
-        name = f"read-{next(NUMBERS)}"
+        name = new_name("read")
         topics = topic_service_pb2_grpc.TopicServiceStub(channel)
         request = topic_service_pb2.CreateTopicRequest(name=name, partitions=partitions, request_id=name)
         created = await persistently(lambda: topics.CreateTopic(request, timeout=TIMEOUT_S))

@@ -12,7 +12,8 @@ from penstock.v1 import mirror_service_pb2 as pb
 from penstock.v1 import record_pb2, topic_service_pb2
 from penstock.v1.mirror_service_pb2_grpc import MirrorServiceStub
 from penstock.v1.topic_service_pb2_grpc import TopicServiceStub
-from tests.cluster.grouping import NUMBERS, TIMEOUT_S, Nodes, persistently
+from tests.cluster.grouping import TIMEOUT_S, Nodes, persistently
+from tests.names import new_name
 
 ORIGIN = MirrorOrigin("east", "orders", bytes(range(16)))
 TIME_MS = 1_700_000_000_000
@@ -42,7 +43,7 @@ class Mirrored:
     def __init__(self, nodes: Nodes, via: int = 1) -> None:
         self.nodes = nodes
         self.via = via
-        self.name = f"mirrored-{next(NUMBERS):03}"
+        self.name = new_name("mirrored")
         self.token = "first"
         self.version = 0
         self.topic = topic_service_pb2.Topic()

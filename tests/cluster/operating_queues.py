@@ -1,6 +1,5 @@
 """What tests of an operator's tools share: a command line, a worker by the stub alone, and calls that go wrong."""
 
-import itertools
 import json
 import time
 from dataclasses import replace
@@ -15,9 +14,9 @@ from penstock.v1 import queue_service_pb2 as pb
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.cluster.queueing import DONE, OK, PATIENCE_S, seconds
 from tests.cluster.reading import POLL_S
+from tests.names import new_name
 
 FEW_PARTITIONS = {"offsets_topic_partitions": 1, "transactions_topic_partitions": 1}
-_numbers = itertools.count()
 
 
 def until(look, holds=bool):
@@ -55,7 +54,7 @@ class Jobs:
 
     def __init__(self, bootstrap, channel, name=None, metadata=()):
         self.bootstrap = bootstrap
-        self.queue = name or f"queue-{next(_numbers)}"
+        self.queue = name or new_name("queue")
         self.topic, self.dead = f"{self.queue}-jobs", f"{self.queue}-dead"
         self._stub = QueueServiceStub(channel)
         self._metadata = metadata

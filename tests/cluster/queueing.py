@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import itertools
 
 import grpc
 from google.protobuf.duration_pb2 import Duration
@@ -12,12 +11,12 @@ from penstock.protocol.calls import answer_of
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.v1 import queue_service_pb2 as pb
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
+from tests.names import new_name
 
 DONE, AGAIN, GIVE_UP = pb.SETTLEMENT_ACTION_DONE, pb.SETTLEMENT_ACTION_AGAIN, pb.SETTLEMENT_ACTION_GIVE_UP
 EXTEND, UNTOUCHED = pb.SETTLEMENT_ACTION_EXTEND, pb.SETTLEMENT_ACTION_UNTOUCHED
 OK, GONE, LOST = pb.SETTLEMENT_RESULT_OK, pb.SETTLEMENT_RESULT_GONE, pb.SETTLEMENT_RESULT_LOST
 PATIENCE_S = 60
-_numbers = itertools.count()
 
 
 def seconds(amount):
@@ -31,7 +30,7 @@ class RawQueue:
 
     def __init__(self, cluster, stubs):
         self.cluster = cluster
-        self.name = self.topic = f"jobs-{next(_numbers)}"
+        self.name = self.topic = new_name("jobs")
         self.dead = f"{self.name}-dead"
         self.stubs = stubs
         self.node = next(iter(stubs))

@@ -1,7 +1,6 @@
 """Bad input of every kind over a real cluster: the precise error, nothing appended, and the connection lives on."""
 
 import asyncio
-import itertools
 from collections.abc import AsyncIterator
 from typing import Any, TypeVar
 
@@ -29,10 +28,10 @@ from penstock.v1 import (
     topic_service_pb2_grpc,
 )
 from tests.cluster.reading import until
+from tests.names import new_name
 
 T = TypeVar("T")
 ALL = common_pb2.ACKS_ALL
-NUMBERS = itertools.count()
 TIMEOUT_S = 60
 
 
@@ -99,7 +98,7 @@ def cluster(calm_cluster: DevCluster) -> DevCluster:
 @pytest.fixture
 async def wire(cluster: DevCluster) -> AsyncIterator[Wire]:
     request = topic_service_pb2.CreateTopicRequest(
-        name=f"bad-{next(NUMBERS)}",
+        name=new_name("bad"),
         partitions=1,
         replication_factor=3,
         config=topic_service_pb2.TopicConfig(max_batch_bytes=10_000),

@@ -22,13 +22,9 @@ from penstock.client import (
 )
 from penstock.client.local.cluster import DevCluster
 from tests.client.conftest import until
+from tests.names import new_name
 
 PARTITIONS = 3
-_names = itertools.count()
-
-
-def new_name(kind: str) -> str:
-    return f"{kind}-{next(_names)}"
 
 
 async def topic(boot: str, *, records: int = 0) -> str:

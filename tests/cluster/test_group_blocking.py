@@ -13,7 +13,8 @@ from penstock.client.errors import make_error
 from penstock.client.local.cluster import DevCluster
 from penstock.protocol.reasons import Reason
 from tests.client.test_docs import IN_GROUPS
-from tests.cluster.group_consuming import Heard, Knows, new_group, new_name, produce, topic
+from tests.cluster.group_consuming import Heard, Knows, new_group, produce, topic
+from tests.names import new_name
 
 
 @pytest.fixture(scope="module")

@@ -24,7 +24,8 @@ from penstock.client import (
 from penstock.client.local.cluster import DevCluster
 from penstock.client.network.dependencies import ClientDependencies
 from tests.client.conftest import until as happens
-from tests.cluster.group_consuming import SHORT_MS, Heard, committed, new_group, new_name, produce, read, topic, until
+from tests.cluster.group_consuming import SHORT_MS, Heard, committed, new_group, produce, read, topic, until
+from tests.names import new_name
 
 
 @pytest.fixture(scope="module")

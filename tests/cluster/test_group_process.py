@@ -26,8 +26,8 @@ from penstock.client.consumer.consumer import Offsets
 from penstock.client.consumer.processing.policies import PREFIX
 from penstock.client.local.cluster import DevCluster
 from tests.client.conftest import until
+from tests.names import new_name
 
-_names = itertools.count()
 GUIDE = Path(__file__).parents[2] / "docs" / "delivery.md"
 ALL_EXAMPLES = re.findall(r"^```python\n(.*?)^```$", GUIDE.read_text(), re.MULTILINE | re.DOTALL)
 EXAMPLES = [example for example in ALL_EXAMPLES if "group=" in example]
@@ -41,7 +41,7 @@ def boot(calm_cluster: DevCluster) -> str:
 
 async def topic(boot: str, partitions: int = 1, records: int = 0) -> str:
     """Make a topic with so many records in each partition, of five keys."""
-    name = f"processed-{next(_names)}"
+    name = new_name("processed")
     async with Admin(boot) as admin:
         await admin.create_topic(name, partitions=partitions)
     await fill(boot, name, partitions, records)
@@ -56,7 +56,7 @@ async def fill(boot: str, name: str, partitions: int, records: int) -> None:
 
 
 def new_group() -> str:
-    return f"processors-{next(_names)}"
+    return new_name("processors")
 
 
 async def committed(boot: str, group: str, name: str, partitions: int = 1) -> list[int | None]:

@@ -1,6 +1,5 @@
 """Subscribe on real nodes, for a client that has nothing but generated stubs."""
 
-import itertools
 import signal
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -24,10 +23,10 @@ from penstock.v1 import (
     topic_service_pb2,
     topic_service_pb2_grpc,
 )
+from tests.names import new_name
 
 pytestmark = pytest.mark.long
 TIMEOUT_S = 60
-NAMES = itertools.count()
 
 
 class Node:
@@ -41,7 +40,7 @@ class Node:
 
     def new_topic(self, partitions: int = 3, records: int = 0, replicas: int = 3) -> str:
         """Records of different keys, whose values count."""
-        name = f"topic-{next(NAMES)}"
+        name = new_name("topic")
         request = topic_service_pb2.CreateTopicRequest(name=name, partitions=partitions, replication_factor=replicas)
         self.topics.CreateTopic(request, timeout=TIMEOUT_S)
         if records:

@@ -17,7 +17,8 @@ from penstock.client import (
     TransactionAbortedError,
 )
 from penstock.client.local.cluster import DevCluster
-from tests.cluster.test_client_transactions import PARTITIONS, new_name, read, topic
+from tests.cluster.test_client_transactions import PARTITIONS, read, topic
+from tests.names import new_name
 
 
 class Pair(NamedTuple):

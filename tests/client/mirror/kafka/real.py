@@ -1,7 +1,6 @@
 """Real Kafka brokers, and what the tests do with them through Confluent's client."""
 
 import asyncio
-import itertools
 from contextlib import asynccontextmanager, contextmanager
 
 import pytest
@@ -15,6 +14,7 @@ from penstock.client.local.ports import free_ports
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.kafka import open_kafka_source
 from tests.client.mirror.reading import PATIENCE_S
+from tests.names import new_name
 
 JARS = jars.CACHE / f"kafka-{jars.kafka_version()}"
 JVM = ("-Xmx300m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
@@ -29,7 +29,6 @@ SMALL = {
     "log.cleaner.dedupe.buffer.size": str(4 << 20),
 }
 QUIET = {"log_level": 0}
-_numbers = itertools.count(1)
 
 
 @contextmanager
@@ -51,10 +50,6 @@ def kafka_cluster(folder, count, properties):
         yield brokers, nodes
     finally:
         brokers.kill()
-
-
-def new_name(kind):
-    return f"{kind}-{next(_numbers)}"
 
 
 @asynccontextmanager

@@ -20,10 +20,11 @@ from penstock.client.mirror.source import SourceFaultKind
 from penstock.node.requests.validation import admit_restored
 from penstock.protocol.payload import times_of
 from tests.certificates import Authority
-from tests.client.mirror.kafka.real import described, eventually, new_name, opened, refusal
+from tests.client.mirror.kafka.real import described, eventually, opened, refusal
 from tests.client.mirror.kafka.servers import identity_provider
 from tests.client.mirror.reading import MIB, PATIENCE_S, after, answer, at, inspected, read_to, values_of
 from tests.kafka.clients import programs
+from tests.names import new_name
 
 pytestmark = pytest.mark.long
 MODULES = {"PLAIN": "plain.Plain", "SCRAM-SHA-256": "scram.Scram", "SCRAM-SHA-512": "scram.Scram"}

@@ -15,8 +15,9 @@ from penstock.protocol.payload import check_payload, record_batch_of
 from penstock.v1 import common_pb2
 from penstock.v1.topic_service_pb2 import CreateTopicRequest
 from penstock.v1.topic_service_pb2_grpc import TopicServiceStub
-from tests.client.mirror.kafka.real import described, eventually, new_name, opened
+from tests.client.mirror.kafka.real import described, eventually, opened
 from tests.client.mirror.reading import MIB, PATIENCE_S, after, answer, at, inspected, read_to, values_of
+from tests.names import new_name
 
 
 @pytest.fixture
