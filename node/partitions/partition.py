@@ -269,6 +269,13 @@ class Partition:
         end = self.last_stable_offset if is_committed(isolation) else self.high_watermark
         return TimestampAndOffset(end, None, self.leader_epoch)
 
+    def epoch_for_position(self, offset: int, leader_epoch: int) -> int:
+        """Return the last epoch for a consumer that starts at an offset which the leader of this epoch has given."""
+        self._check_leading(leader_epoch)
+        log = self.shell.leading().log
+        epoch = log.epochs.epoch_for_position(offset, log.high_watermark)
+        return leader_epoch if epoch == NO_EPOCH else epoch
+
     def _knows_end(self) -> bool:
         """Rule 12. Before that the last stable offset is not known either."""
         leader = self.shell.leading().leader

@@ -1,12 +1,15 @@
 """What ListOffsets finds for each of the places that it knows."""
 
 from collections.abc import Iterator
+from itertools import islice
 
+import confluent_kafka
 import pytest
 
+from penstock.client import TopicPartition, blocking
 from penstock.client.local.cluster import DevCluster
 from tests.kafka.access.raw_client import RawClient
-from tests.kafka.clients.python_clients import Sent, confluent_writes
+from tests.kafka.clients.python_clients import Sent, confluent_writes, penstock_writes
 
 LATEST, EARLIEST, LARGEST_TIME, EARLIEST_LOCAL, LAST_TIERED, EARLIEST_PENDING_UPLOAD = range(-1, -7, -1)
 UNSUPPORTED_VERSION = 35
@@ -53,3 +56,36 @@ def test_find_coordinator_refuses_share_groups(client: RawClient) -> None:
 )
 def test_each_place_without_tiered_storage(client: RawClient, timestamp: int, expected: tuple[int, int, int]) -> None:
     assert found(client, timestamp) == expected
+
+
+def test_a_place_that_is_committed_with_its_epoch_is_no_divergence(kafka):
+    """Java's consumer commits so after a seek. The epoch of the last leader has no record."""
+    node, at = kafka.plan.nodes[1], TopicPartition("elected", 0)
+    with blocking.Admin(kafka.plan.nodes[0].bootstrap) as admin:
+        admin.create_topic(at.topic, assignments=[[2]])
+        for time_ms in (1_000, 2_000):
+            penstock_writes(node.bootstrap, at.topic, [Sent(None, b"value", (), time_ms)])
+            kafka.kill(2)
+            kafka.start([2])
+        kafka.wait_serving()
+    with blocking.Consumer(node.bootstrap) as consumer:
+        consumer.assign({at: 0})
+        first, second = (record.leader_epoch for record in islice(consumer, 2))
+    assert first < second
+    with RawClient(node.kafka_port) as client:
+        places = {
+            timestamp: client.call("ListOffsets", replica_id=-1, topics=[(at.topic, [(0, -1, timestamp)])])
+            .topics[0]
+            .partitions[0]
+            for timestamp in (EARLIEST, 1_000, 2_000, LARGEST_TIME, LATEST, 3_000)
+        }
+    committer = confluent_kafka.Consumer({"bootstrap.servers": kafka.bootstrap, "group.id": "sought", "log_level": 2})
+    try:
+        start = confluent_kafka.TopicPartition(*at, 0, "", places[EARLIEST].leader_epoch)
+        committer.commit(offsets=[start], asynchronous=False)
+    finally:
+        committer.close()
+    with blocking.Consumer(node.bootstrap, group="sought", topics=[at.topic]) as member:
+        assert [record.offset for record in islice(member, 2)] == [0, 1]
+    expected = [(0, first), (0, first), (1, second), (1, second), (2, second), (-1, -1)]
+    assert [(one.offset, one.leader_epoch) for one in places.values()] == expected

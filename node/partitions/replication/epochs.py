@@ -60,6 +60,14 @@ class LeaderEpochCache:
         i = bisect_left(self._starts, offset) - 1
         return self._epochs[i] if i >= 0 else NO_EPOCH
 
+    def epoch_for_position(self, offset: int, high_watermark: int) -> int:
+        """Return an epoch with which a position passes rule 3 until committed records are lost, or -1.
+
+        It is that of the committed record there, or else of the last one before, or else of the log's first record.
+        """
+        epoch = self.epoch_below(min(offset + 1, high_watermark))
+        return self._epochs[0] if epoch == NO_EPOCH and self._epochs else epoch
+
     def append_epoch(self, leader_epoch: int, base_offset: int, end_offset: int) -> None:
         """Record a batch that was appended at the log end."""
         if base_offset != self.log_end_offset or end_offset <= base_offset:

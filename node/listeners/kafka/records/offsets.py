@@ -62,9 +62,9 @@ async def _find(
     query = pb.OffsetQuery(topic_id=topic.topic_id, partition=max(0, index), leader_epoch=epoch)
     if asked.timestamp == LARGEST_TIME:
         found = await largest_time(services.locator.leader_of(topic.topic_id, index), epoch, isolation)
-        time_ms = NOTHING if found is None or found.timestamp_ms is None else found.timestamp_ms
-        place = (NOTHING, NOTHING) if found is None else (found.offset, found.leader_epoch)
-        return ListOffsetsPartitionResponse(index, ErrorCode.NONE, time_ms, *place)
+        if found is None:
+            return ListOffsetsPartitionResponse(index)
+        return _answer(index, services.locator.leader_of(topic.topic_id, index), found)
     if asked.timestamp in TIERED:
         services.locator.leader_of(topic.topic_id, index).earliest(epoch)  # is it the leader, in this epoch?
         return ListOffsetsPartitionResponse(index)
@@ -80,10 +80,18 @@ async def _find(
     result = (await services.offset_lookup.answer(wanted, LOOKUP_TIMEOUT_S)).results[0]
     if result.HasField("error"):
         raise from_status(result.error)
-    is_there = asked.timestamp < 0 or result.found.HasField("timestamp_ms")
-    time_ms = result.found.timestamp_ms if result.found.HasField("timestamp_ms") else NOTHING
-    offset = result.found.offset if is_there else NOTHING
-    return ListOffsetsPartitionResponse(index, ErrorCode.NONE, time_ms, offset, result.found.leader_epoch)
+    time_ms = result.found.timestamp_ms if result.found.HasField("timestamp_ms") else None
+    if asked.timestamp >= 0 and time_ms is None:
+        return ListOffsetsPartitionResponse(index)
+    found = TimestampAndOffset(result.found.offset, time_ms, result.found.leader_epoch)
+    return _answer(index, services.locator.leader_of(topic.topic_id, index), found)
+
+
+def _answer(index: int, partition: Partition, found: TimestampAndOffset) -> ListOffsetsPartitionResponse:
+    """Clients commit the epoch with the offset, as if they had read a record of it. The leader's may have none."""
+    time_ms = NOTHING if found.timestamp_ms is None else found.timestamp_ms
+    epoch = partition.epoch_for_position(found.offset, found.leader_epoch)
+    return ListOffsetsPartitionResponse(index, ErrorCode.NONE, time_ms, found.offset, epoch)
 
 
 async def largest_time(partition: Partition, leader_epoch: int | None, isolation: int) -> TimestampAndOffset | None:

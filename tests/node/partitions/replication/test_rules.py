@@ -131,6 +131,14 @@ def test_rule_3_an_epoch_before_all_ends_where_the_first_begins(starts, asked, a
     assert LeaderEpochCache(starts, 9).end_for_consumer(asked) == answer
 
 
+@pytest.mark.parametrize(
+    ("offset", "high_watermark", "epoch"), [(0, 9, 1), (3, 9, 1), (4, 9, 3), (9, 9, 3), (4, 4, 1), (0, 0, 1)]
+)
+def test_rule_3_a_position_gets_no_epoch_that_a_clean_election_can_take_away(offset, high_watermark, epoch):
+    assert LeaderEpochCache(((1, 0), (3, 4)), 9).epoch_for_position(offset, high_watermark) == epoch
+    assert LeaderEpochCache((), offset).epoch_for_position(offset, offset) == -1
+
+
 def test_rule_2_cuts_to_the_lesser_end_and_asks_again() -> None:
     log = bounds(8, starts=((2, 0), (4, 5)))
     follower, _ = following(log)
