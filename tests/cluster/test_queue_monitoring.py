@@ -16,6 +16,7 @@ from penstock.node.broker import Broker
 from penstock.node.coordinators.queue.core import QueueCoordinatorCore
 from penstock.node.services.health.queue_health import PATIENCE_MS
 from penstock.node.settings.config import load
+from penstock.protocol.health import serves
 from penstock.raft.metadata.image import queues_index
 from tests.cluster.queueing import AGAIN, GIVE_UP, PATIENCE_S, raw_queue, seconds
 from tests.nodes import formatted, running
@@ -127,6 +128,7 @@ async def test_a_coordinator_that_fails_is_reported(tmp_path, monkeypatch):
     (tmp_path / "node.toml").write_text(node_config(alone.plan, alone.plan.nodes[0], alone.data_dir(1)))
     node = asyncio.create_task(Broker(load(tmp_path / "node.toml")).run())
     try:
+        await until(lambda: asyncio.to_thread(serves, alone.bootstrap), lambda is_serving: is_serving or node.done())
         async with raw_queue(alone) as queue, Admin(alone.bootstrap) as admin:
             await queue.send(b"job")
             with monkeypatch.context() as patch:
