@@ -18,11 +18,14 @@ from penstock.node.services.health.queue_health import PATIENCE_MS
 from penstock.node.settings.config import load
 from penstock.protocol.health import serves
 from penstock.raft.metadata.image import queues_index
+from tests.cluster.conftest import CALM
 from tests.cluster.queueing import AGAIN, GIVE_UP, PATIENCE_S, raw_queue, seconds
 from tests.nodes import formatted, running
 
 OPEN_JOBS = 50
-LIMITS = {"queues_topic_partitions": 3, "queue_open_jobs": OPEN_JOBS, "preferred_leader_delay_ms": 3_600_000}
+STEADY = CALM | {"session_timeout_ms": 10_000}
+"""A condition of a queue is reported only when it has outlasted a session, so that cannot be as long as in CALM."""
+LIMITS = STEADY | {"queues_topic_partitions": 3, "queue_open_jobs": OPEN_JOBS}
 
 
 @pytest.fixture(scope="module")
@@ -103,7 +106,7 @@ async def test_a_node_with_too_many_open_jobs_is_at_a_limit(cluster):
     async with raw_queue(cluster, lease=seconds(600)) as queue, Admin(cluster.bootstrap) as admin:
         await queue.send(*[b"job"] * (OPEN_JOBS + 1))
         jobs = await queue.take_exactly(OPEN_JOBS)
-        (found,) = (await said(admin, limit="queue_open_jobs")).values()
+        (found,) = (await until(partial(said, admin, limit="queue_open_jobs"))).values()
         assert found.reason == "LIMIT_REACHED"
         assert found.message.startswith(f"broker {await queue.coordinator()} has 50 of at most 50 open jobs")
         await queue.settle(jobs)
@@ -177,7 +180,7 @@ async def test_what_holds_queues_up_is_reported_until_it_is_mended(cluster):
 @pytest.mark.long
 async def test_a_queue_that_cannot_write_its_state_is_a_problem(start_cluster):
     """Two of its three replicas end, of which only one is a voter."""
-    cluster = start_cluster(4)
+    cluster = start_cluster(4, **STEADY)
     async with raw_queue(cluster) as queue, Admin(cluster.bootstrap) as admin:
         partitions = (await admin.describe_topic("__queues")).partitions
         index, place = next((at, one) for at, one in enumerate(partitions) if 4 in one.replicas and one.leader != 4)

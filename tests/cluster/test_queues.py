@@ -9,6 +9,7 @@ from penstock.client import Admin, Consumer, Producer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
+from tests.cluster.conftest import CALM
 from tests.cluster.queueing import AGAIN, DONE, EXTEND, GIVE_UP, GONE, LOST, OK, UNTOUCHED, raw_queue, seconds
 
 
@@ -253,7 +254,7 @@ async def test_what_is_refused(calm_cluster):
 
 
 async def test_leases_and_settlements_outlive_their_coordinator(start_cluster):
-    cluster = start_cluster()
+    cluster = start_cluster(**CALM)
     async with raw_queue(cluster, 3, lease=seconds(600)) as queue:
         await queue.send(*numbers(30))
         jobs = await queue.take_exactly(20)
