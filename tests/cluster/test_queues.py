@@ -97,10 +97,11 @@ async def test_a_lease_runs_out_and_the_last_delivery_is_given_alone(calm_cluste
         await queue.send(*numbers(2))
         began = time.monotonic()
         first = await queue.take_exactly(2)
-        (poison,) = await queue.take(wait=30)
+        (held,) = await queue.take(wait=30, lease=seconds(60))
         assert time.monotonic() - began >= 1
         assert await queue.settle(first) == [LOST, LOST]
-        assert await queue.settle(await queue.take_exactly(1, lease=seconds(60))) == [OK]
+        assert await queue.settle([held]) == [OK]
+        (poison,) = await queue.take_exactly(1)
         assert values(await queue.letters(1)) == [poison.value]
         await queue.until(expired=3, done=1, given_up=1, open=0)
 
