@@ -10,7 +10,19 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 from tests.cluster.conftest import CALM
-from tests.cluster.queueing import AGAIN, DONE, EXTEND, GIVE_UP, GONE, LOST, OK, UNTOUCHED, raw_queue, seconds
+from tests.cluster.queueing import (
+    AGAIN,
+    DONE,
+    EXTEND,
+    GIVE_UP,
+    GONE,
+    LOST,
+    OK,
+    PATIENCE_S,
+    UNTOUCHED,
+    raw_queue,
+    seconds,
+)
 
 
 def values(jobs):
@@ -221,7 +233,9 @@ async def test_letters_wait_for_their_topic(calm_cluster):
         await queue.send(b"bad")
         await admin.delete_topic(queue.dead)
         await queue.settle(await queue.take_exactly(1), GIVE_UP)
-        assert queue.dead in (await queue.until(dying=1)).dead_letter_error.message
+        async with asyncio.timeout(PATIENCE_S):  # the coordinator may learn of the deletion after the settlement
+            while queue.dead not in (await queue.until(dying=1)).dead_letter_error.message:  # noqa: ASYNC110 - in a node
+                await asyncio.sleep(0.02)
         await admin.create_topic(queue.dead, partitions=1)
         assert values(await queue.letters(1)) == [b"bad"]
 
