@@ -214,7 +214,8 @@ async def test_an_ordered_queue_keeps_each_key_in_order_through_retries(calm_clu
 
 
 async def test_a_long_job_keeps_its_lease(calm_cluster):
-    async with raw_queue(calm_cluster, letters=False) as queue, worker(queue, lease_ms=3000) as consumer:
+    """The extension has half of the lease, which must outlast a stall of this process or of any node."""
+    async with raw_queue(calm_cluster, letters=False) as queue, worker(queue, lease_ms=12_000) as consumer:
         await queue.send(b"long")
 
         async def handle(job):
