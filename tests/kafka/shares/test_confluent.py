@@ -66,7 +66,7 @@ async def test_it_accepts_releases_and_rejects(kafka):
     async with raw_queue(kafka, max_deliveries=3) as queue:
         await queue.send(*kinds, key=b"k", headers=[("h", b"v")])
         assert await asyncio.to_thread(work) == {b"good": 1, b"later": 3, b"bad": 1}
-        assert [letter.value for letter in await queue.letters(2)] == [b"bad", b"later"]
+        assert sorted(letter.value for letter in await queue.letters(2)) == [b"bad", b"later"]
         await queue.until(done=1, given_up=2, open=0, expired=0)
 
 
