@@ -193,6 +193,7 @@ async def test_a_queue_that_cannot_write_its_state_is_a_problem(start_cluster):
             cluster.kill(victim)
         about = partial(said, admin, topic="__queues", partition=str(index))
         await until(about, lambda found: "UNDER_MIN_ISR" in found)
+        await queue.call("ListQueues", min_metadata_version=(await admin.health()).metadata_version)  # the leader knows
         with pytest.raises(PenstockError):
             await queue.settle(jobs)
         found = await until(partial(said, admin, queue=queue.name))
