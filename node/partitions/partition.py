@@ -159,6 +159,12 @@ class Partition:
         return core is not None and core.append_refusal() is None and self.high_watermark >= self.log_end_offset
 
     @property
+    def lacks_replicas(self) -> bool:
+        """Whether this leader has too few in-sync replicas. Appends that it has taken wait until it has enough."""
+        core = self.shell.core
+        return core is not None and core.append_refusal() is AppendRefusal.NOT_ENOUGH_REPLICAS
+
+    @property
     def passed_offset(self) -> int:
         """Every replica, in sync or not, has the records below this offset, as far as this node knows (rule 19)."""
         return 0 if self.shell.core is None else self.shell.core.passed_offset

@@ -1,6 +1,7 @@
 """What the metrics and the health of real nodes say of queues."""
 
 import asyncio
+import signal
 from dataclasses import replace
 from functools import partial
 from itertools import count
@@ -17,9 +18,10 @@ from penstock.node.coordinators.queue.core import QueueCoordinatorCore
 from penstock.node.services.health.queue_health import PATIENCE_MS
 from penstock.node.settings.config import load
 from penstock.protocol.health import serves
+from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import queues_index
 from tests.cluster.conftest import CALM
-from tests.cluster.queueing import AGAIN, GIVE_UP, PATIENCE_S, raw_queue, seconds
+from tests.cluster.queueing import AGAIN, GIVE_UP, OK, PATIENCE_S, raw_queue, seconds
 from tests.nodes import formatted, running
 
 OPEN_JOBS = 50
@@ -200,3 +202,31 @@ async def test_a_queue_that_cannot_write_its_state_is_a_problem(start_cluster):
         assert "stands still: the queue cannot write its state" in found["QUEUE_CANNOT_WRITE"].message
         cluster.start(sorted(victims))
         await until(partial(said, admin, queue=queue.name), lambda found: not found)
+
+
+@pytest.mark.long
+async def test_a_write_that_loses_its_replicas_on_the_way_is_refused_like_a_later_one(start_cluster):
+    """So it is for a busy queue. Its leases are shorter than the time without replicas."""
+    cluster = start_cluster(4, **STEADY)
+    async with raw_queue(cluster, create=False) as queue, Admin(cluster.bootstrap) as admin:
+        await queue.call("CreateQueue")  # it makes `__queues`, and all nodes know that
+        await queue.call("DeleteQueue")
+        partitions = (await admin.describe_topic("__queues")).partitions
+        index, place = next((at, one) for at, one in enumerate(partitions) if 4 in one.replicas and one.leader != 4)
+        queue.name = next(name for name in map(str, count()) if queues_index(name, len(partitions)) == index)
+        queue.node, victims = place.leader, sorted(set(place.replicas) - {place.leader})
+        await queue.send(b"a", b"b")
+        settled, held = await queue.take_exactly(2, lease=seconds(20))
+        for victim in victims:
+            cluster.signal(victim, signal.SIGSTOP)
+        settling = asyncio.gather(queue.settle([settled]), return_exceptions=True)
+        await queue.until(done=1)
+        for victim in victims:
+            cluster.kill(victim)
+        found = await until(partial(said, admin, queue=queue.name))
+        assert "stands still: the queue cannot write its state" in found["QUEUE_CANNOT_WRITE"].message
+        assert [error.reason for error in await settling] == [Reason.OUTCOME_UNKNOWN]
+        cluster.start(victims)
+        await until(lambda: queue.call("DescribeQueue"), lambda found: not found.summary.HasField("write_error"))
+        assert await queue.settle([held]) == [OK]
+        await queue.until(done=2, expired=0)

@@ -84,7 +84,7 @@ class QueueCoordinator(BaseCoordinator):
         self.core.context.open_limit = dependencies.open_jobs  # a queue may be looked at before any step
         self._writing: Step | None = None
         self.refusal: PenstockError | None = None
-        """Why the batch of `_writing` was refused. It is tried again at each tick."""
+        """Why the batch of `_writing` cannot be committed. One that was refused is tried again at each tick."""
         self._is_appending = False
         self._is_step_planned = False
         self._timer: asyncio.TimerHandle | None = None
@@ -155,6 +155,9 @@ class QueueCoordinator(BaseCoordinator):
             self.partition.move_start(self._log_start_offset)
         if self.refusal is not None and not self._is_appending:
             self._write()
+        elif self.refusal is None and self._is_appending and self.partition.lacks_replicas:
+            text = f"partition {self.partition.name}: {Reason.NOT_ENOUGH_REPLICAS.text}"
+            self._refuse(PenstockError(Reason.NOT_ENOUGH_REPLICAS, text))
         if self.core.queues:
             self.core.tick()
             self._plan_step()
@@ -288,8 +291,12 @@ class QueueCoordinator(BaseCoordinator):
         elif outcome.reason in LOG_LOST:
             self._on_log_lost(outcome)
         elif self.refusal is None:
-            self.refusal = PenstockError(outcome.reason, f"the queue cannot write its state: {outcome.message}")
-            self._refuse_callers(self.refusal)
+            self._refuse(outcome)
+
+    def _refuse(self, error: PenstockError) -> None:
+        """Serve nobody until the batch is committed."""
+        self.refusal = PenstockError(error.reason, f"the queue cannot write its state: {error.message}")
+        self._refuse_callers(self.refusal)
 
     def _perform(self, step: Step) -> None:
         """Do what follows from a committed step."""
