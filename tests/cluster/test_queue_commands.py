@@ -253,14 +253,18 @@ def test_jobs_that_consume_cannot_print_lose_no_delivery(bootstrap, admin, jobs)
 
 
 def test_consume_keeps_its_lease_while_the_output_is_slow(shell, admin, jobs, monkeypatch):
+    def lease_end_s():
+        asked_s = time.monotonic()
+        return asked_s + admin.list_leases(jobs.queue)[0].remaining_ms / 1000
+
     def write(_, data):
         if not printed:
-            until_s = time.monotonic() + 4
-            until(lambda: time.monotonic() > until_s)
+            extended_s = time.monotonic() + lease_s + 1
+            until(lease_end_s, lambda end_s: end_s > extended_s)
         printed.extend(data.split())
 
-    printed = []
-    jobs.create(admin, 3, lease_ms=3000)
+    printed, lease_s = [], 14  # half of it is left when it is extended, and outlasts a stall of this process
+    jobs.create(admin, 3, lease_ms=1000 * lease_s)
     monkeypatch.setattr("penstock.client.cli.records.consume._RecordPrinter.write", write)
     shell.text("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end")
     assert sorted(printed) == [b"0", b"1", b"2"]
