@@ -12,6 +12,7 @@ from penstock.client.security.credentials import tls
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
+from tests.cluster.conftest import CALM
 from tests.cluster.operating_queues import FEW_PARTITIONS, Jobs, Shell, until
 from tests.cluster.queueing import DONE, EXTEND, GIVE_UP, OK
 from tests.nodes import formatted, running
@@ -22,7 +23,7 @@ pytestmark = pytest.mark.long
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
     security = {"access_control": "on", "administrators": ["admin"]}
-    plan = make_plan(free_ports(2), secure=True, security=security, limits=FEW_PARTITIONS)
+    plan = make_plan(free_ports(2), secure=True, security=security, limits=CALM | FEW_PARTITIONS)
     with running(formatted(tmp_path_factory.mktemp("node"), plan)) as cluster:
         yield cluster
 
