@@ -107,6 +107,8 @@ def test_retry_purge_and_delete(keeper, site):
     expect(keeper.get_by_role("status")).to_contain_text("There is no job to retry. Skipped: 1 job")
     keeper.get_by_role("button", name="Delete").click()
     keeper.get_by_label("Type bills to delete it").fill("bills")
+    for worker in ("ann", MARKUP):  # each counts for 10 s after its last call
+        jobs.take(worker)
     confirm(keeper, "Delete")
     expect(keeper.get_by_role("dialog").get_by_role("alert")).to_contain_text("queue 'bills' has workers (2)")
     keeper.get_by_label("Also if it has workers").check()
