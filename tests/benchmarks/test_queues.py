@@ -13,6 +13,7 @@ from benchmarks.summary import Summary
 from benchmarks.table import tables
 from benchmarks.workloads import workloads
 from tests.benchmarks.fakes import results, run
+from tests.cluster.conftest import CALM
 
 KNOWN = {workload.name: workload for workload in workloads(short=True)}
 NAMES = ("queue-20", "queue-1", "tail-wait", "queue-wait")
@@ -53,6 +54,8 @@ def test_as_many_jobs_as_a_peer_are_enough():
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
     system = registry.system("penstock-kafka")
+    plan = system.plan()
+    system.plan = lambda: replace(plan, limits=CALM)  # the workers of a benchmark repeat no call
     try:
         system.start(tmp_path_factory.mktemp("queues"))
         yield system
@@ -80,6 +83,6 @@ def test_each_job_of_a_waiting_worker_has_a_latency(nodes):
 
 
 async def test_the_jobs_behind_a_stuck_one_are_settled_and_written(start_cluster):
-    stuck = await stuck_job.behind_a_stuck_job(start_cluster(), 3_000)
+    stuck = await stuck_job.behind_a_stuck_job(start_cluster(**CALM), 3_000)
     assert stuck.sizes[0].log < stuck.sizes[-1].log
     assert str(stuck).startswith("3,000 jobs behind a stuck one")
