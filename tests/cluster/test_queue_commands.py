@@ -22,6 +22,8 @@ from penstock.client import (
     not_before,
 )
 from penstock.client.admin import queues
+from penstock.client.cli.records.consume_queue import LOOK_INTERVAL_S
+from penstock.client.consumer.queue.coordinator import QueueCoordinatorClient
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
@@ -279,6 +281,19 @@ def test_consume_ends_when_jobs_wait_behind_delayed_ones(bootstrap, shell, admin
         producer.send(jobs.topic, b"behind", key=b"k")
     assert shell.text("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end")[0].split() == ["0"]
     jobs.until(waiting=2, delayed=1)
+
+
+def test_consume_does_not_end_before_its_worker_has_asked(shell, admin, jobs, monkeypatch):
+    async def late(self, needs, **options):
+        await asyncio.sleep(2 * LOOK_INTERVAL_S)
+        return await prepare(self, needs, **options)
+
+    prepare = QueueCoordinatorClient.prepare
+    monkeypatch.setattr(QueueCoordinatorClient, "prepare", late)
+    jobs.create(admin)
+    until(lambda: admin.describe_queue(jobs.queue).partitions[0].end_offset == 0)
+    jobs.send(1)  # a queue without workers looks at its topic once a second
+    assert shell.text("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end")[0].split() == ["0"]
 
 
 def test_what_admin_refuses(admin, jobs):

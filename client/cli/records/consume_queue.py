@@ -87,7 +87,7 @@ async def _until_end(job: QueueConsumeJob, consumer: Consumer, worker: str) -> N
             before = consumer.statistics()
             await asyncio.sleep(LOOK_INTERVAL_S)
             queue = None if before.in_flight or consumer.statistics() != before else await _described(admin, job)
-            if queue is None or any(one.worker == worker and one.leased for one in queue.workers):
+            if queue is None or not _is_idle(worker, queue):
                 still = 0
                 continue
             left = [one for one in queue.partitions if one.topic in job.topics and not _is_at_end(one)]
@@ -103,6 +103,11 @@ async def _described(admin: Admin, job: QueueConsumeJob) -> QueueDescription | N
     except UnknownQueueError:
         return None
     return queue if {one.topic for one in queue.partitions} >= set(job.topics) else None
+
+
+def _is_idle(worker: str, queue: QueueDescription) -> bool:
+    """Return whether a worker has asked for jobs and holds none. Before it asks, the queue's ends may be old."""
+    return any(one.worker == worker and not one.leased for one in queue.workers)
 
 
 def _is_at_end(partition: QueuePartitionDescription) -> bool:
