@@ -233,3 +233,21 @@ def test_csv_has_what_the_page_shows_of_a_value_with_a_schema(page: Page) -> Non
         value: { bytes: Uint8Array.from([0, 0, 0, 0, 1, 2]), json: '{"n":1}' },
     })"""
     assert page.evaluate(script) == 't,0,1,1970-01-01 00:00:00.000,\\xff,"{""n"":1}",\n'
+
+
+def test_a_click_in_a_table_survives_new_figures(page: Page) -> None:
+    script = """async () => {
+        const { Table } = await import("/static/lib/table.js");
+        const { h } = await import("/static/lib/dom.js");
+        const cell = (text) => h("button", { onclick: () => (window.clicked = text) }, text);
+        window.table = new Table("Things", [{ name: "Thing", cell }]);
+        table.update(["old"]);
+        document.body.replaceChildren(table.element);
+    }"""
+    page.evaluate(script)
+    page.get_by_role("button", name="old").hover()
+    page.mouse.down()
+    page.evaluate('table.update(["new"])')
+    page.mouse.up()
+    page.get_by_role("button", name="new").wait_for()
+    assert page.evaluate("window.clicked") == "old"

@@ -5,6 +5,7 @@ import { count } from "./format.js";
 import { empty } from "./view.js";
 
 const PART = 100; // rows at a time
+const PRESSED_MS = 100; // between looks whether the mouse button is still down
 
 /**
  * `columns`: { name, cell(item), sort(item)?, class? }. Without `sort`, a column cannot be sorted.
@@ -56,7 +57,9 @@ export class Table {
 
   update(items) {
     this.items = items;
-    this.draw();
+    // A click is lost if its link is replaced while the button is down.
+    if (this.body.matches("tbody:active")) setTimeout(() => this.update(this.items), PRESSED_MS);
+    else this.draw();
   }
 
   matching() {
