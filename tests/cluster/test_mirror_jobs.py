@@ -8,6 +8,7 @@ import pytest
 
 from penstock.client import Consumer, NewRecord, PenstockError, Producer, TopicPartition
 from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.errors import is_retriable
 from penstock.client.mirror import runner as runners
 from penstock.client.mirror.copier import CopyOptions, RecordCopier
 from penstock.client.mirror.errors import (
@@ -362,8 +363,20 @@ async def test_rule_59_a_transaction_that_was_refused_takes_no_offset(sites, is_
             await sites.reaches(0)
     else:
         await sites.target.create_topic(sites.name, 1, config={"restoring": "nightly"})
-    times = {"delivery_timeout_ms": 1000, "request_timeout_ms": 500}
-    async with Producer(sites.here, transactional_id=sites.name, **times) as early:
+    early = Producer(sites.here, transactional_id=sites.name, delivery_timeout_ms=1000, request_timeout_ms=500)
+
+    async def has_its_id():
+        """The short timeout holds for this too, and the first producer waits for a new internal topic."""
+        try:
+            await early.open()
+        except PenstockError as error:
+            if not is_retriable(error):
+                raise
+            return False
+        return True
+
+    await until(has_its_id)
+    async with early:
         with pytest.raises(PenstockError):
             async with early.transaction() as transaction:
                 await (await transaction.send(sites.name, b"early"))
