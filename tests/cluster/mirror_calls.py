@@ -97,13 +97,18 @@ class Mirrored:
             await asyncio.sleep(0.02)
 
     async def offset(self, group_id: str, offset: int, *, final: bool = False, **fields: Any) -> pb.CopiedOffsetResult:
+        """Repeated while the error goes by: the coordinator waits only a second for the end of another node's log."""
         request = pb.CopyOffsetsRequest(
             group_id=group_id,
             offsets=[self.part(offset=offset, **fields)],
             final=final,
             min_metadata_version=self.version,
         )
-        return (await persistently(lambda: self.stub().CopyOffsets(request, timeout=TIMEOUT_S))).results[0]
+        while True:
+            (result,) = (await persistently(lambda: self.stub().CopyOffsets(request, timeout=TIMEOUT_S))).results
+            if not goes_by(result):
+                return result
+            await asyncio.sleep(0.02)
 
     async def state(self, **fields: Any) -> pb.MirrorStateResult:
         request = pb.UpdateMirrorStateRequest(partitions=[self.part(**fields)], min_metadata_version=self.version)
