@@ -111,7 +111,7 @@ async def test_producers_and_operators_are_refused_until_the_promotion(cluster: 
     await mirrored.copy(stored(0))
     publish = producer_service_pb2.PublishRequest(topic=mirrored.name, partition=0, records=[{"value": b"1"}])
     producer = ProducerServiceStub(nodes.channels[1])
-    refused = await failure_of(producer.Publish(publish, timeout=2))
+    refused = await failure_of(producer.Publish(publish, timeout=TIMEOUT_S))
     assert refused.reason is Reason.LEADER_NOT_AVAILABLE
     assert "a mirror of 'orders' in cluster 'east'" in refused.message
     assert "`penstock mirror promote`" in refused.message
@@ -203,7 +203,7 @@ async def test_an_end_is_told_only_when_it_is_committed(cluster: DevCluster, nod
     cluster.signal(follower, signal.SIGSTOP)
     try:
         request = pb.CopyBatchesRequest(partitions=[mirrored.part(batches=[stored(1)], log_start_offset=1)])
-        (result,) = (await mirrored.stub().CopyBatches(request, timeout=4)).results
+        (result,) = (await mirrored.stub().CopyBatches(request, timeout=25)).results  # a fifth is for the answer
         assert reason(result) is Reason.OUTCOME_UNKNOWN
         results = await mirrored.copy_all(mirrored.part(0), mirrored.part(1), node_id=leader)
         assert [reason(result) for result in results] == [Reason.LEADER_NOT_AVAILABLE, None]
