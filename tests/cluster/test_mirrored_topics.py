@@ -146,14 +146,14 @@ async def test_one_node_exports_a_mirror_and_health_tells_its_stop_until_the_pro
         "mirror_lag_seconds": 1.5,
         "mirror_stopped_partitions": 1,
     }
-    assert not await shown(3 - node_id)
+    await until(lambda: shown(3 - node_id), lambda found: not found)  # before __offsets, the controller showed it
     assert (await exported(cluster, 1, topic=mirrored.name))["topic_received_records_total"] == 3
     async with Admin(cluster.plan.nodes[2 - node_id].client) as admin:
 
         async def warned():
             return [one.message for one in (await admin.health()).warnings if one.reason == "MIRROR_STOPPED"]
 
-        assert await warned() == [f"the mirror has stopped 1 partition of {mirrored.name!r}: a gap"]
+        assert await until(warned) == [f"the mirror has stopped 1 partition of {mirrored.name!r}: a gap"]
         await mirrored.promote()
         await until(warned, lambda found: not found)
     await until(shown, lambda found: not found)
