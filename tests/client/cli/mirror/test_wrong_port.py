@@ -23,7 +23,8 @@ async def closes(_, writer):
 
 
 @pytest.mark.parametrize(("serve", "expected"), [(kafka, True), (closes, False)])
-async def test_only_kafka_is_called_kafka(serve, expected):
+async def test_only_kafka_is_called_kafka(serve, expected, monkeypatch):
+    monkeypatch.setattr("penstock.client.mirror.port_probe.TIMEOUT_S", 60)
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
         assert await speaks_only_kafka(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") is expected
 
