@@ -11,7 +11,7 @@ RARE_SEED = 30
 """A mutant that is first found beyond this seed may need hundreds of worlds after a change of the code."""
 LONG = pytest.mark.long
 COMMON = ("done", "letters", "expiries", "extensions", "delays", "full queues", "late settlements")
-RARE = ("trims of the state", "retried jobs", "purged or vanished")
+RARE = ("trims of the state", "waits for replicas", "retried jobs", "purged or vanished")
 
 
 def facts_of(worlds, seeds):

@@ -173,7 +173,6 @@ class StateReplica:
 
     name = "__queues-0"
     key = PartitionKey(b"q" * 16, 0)
-    lacks_replicas = False
 
     def __init__(self, world, log):
         self._world, self._log = world, log
@@ -182,6 +181,10 @@ class StateReplica:
             log.leader._commit(log.leader._under_way)
         log.leader = self
         self.log_start_offset, self.log_end_offset = log.start, len(log.batches)
+
+    @property
+    def lacks_replicas(self):
+        return self._world.scheduler.now < self._log.refuses_until
 
     def on_progress(self, _):
         return lambda: None
@@ -195,7 +198,7 @@ class StateReplica:
 
     def append_batch(self, request, done):
         world = self._world
-        if world.scheduler.now < self._log.refuses_until:
+        if self.lacks_replicas:
             world.audit.facts["refused batches"] += 1
             world.loop.call_soon(done, PenstockError(Reason.NOT_ENOUGH_REPLICAS, "too few replicas are in sync"))
             return
@@ -206,7 +209,10 @@ class StateReplica:
     def _replicated(self, append):
         if self._under_way is not append:
             return
-        if self._log.leader is self:
+        if self._log.leader is self and self.lacks_replicas:
+            self._world.audit.facts["waits for replicas"] += 1
+            self._world.loop.call_later(0.1, self._replicated, append)
+        elif self._log.leader is self:
             self._commit(append)
         else:
             unknown = PenstockError(Reason.OUTCOME_UNKNOWN, "the leadership has ended")
