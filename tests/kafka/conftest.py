@@ -13,10 +13,18 @@ from tests.nodes import formatted, running
 
 
 @pytest.fixture(scope="module")
-def kafka(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevCluster]:
+def kafka_limits() -> dict[str, int]:
+    """The limits of `kafka`. A module or a folder overrides this."""
+    return {}
+
+
+@pytest.fixture(scope="module")
+def kafka(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, kafka_limits: dict[str, int]
+) -> Iterator[DevCluster]:
     """Three nodes with ports for Kafka's clients, for the tests of a module. `bootstrap` has these ports."""
     ports = free_ports(9)
-    plan = make_plan(ports[:6])
+    plan = make_plan(ports[:6], limits=kafka_limits)
     nodes = tuple(replace(node, kafka_port=port) for node, port in zip(plan.nodes, ports[6:], strict=True))
     cluster = formatted(tmp_path_factory.mktemp("kafka"), replace(plan, nodes=nodes))
     with running(cluster):
