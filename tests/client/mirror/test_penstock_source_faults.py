@@ -3,6 +3,7 @@
 import asyncio
 import signal
 
+import grpc
 import pytest
 
 from penstock.client import Acl, Admin, TopicPartition
@@ -15,6 +16,7 @@ from penstock.client.mirror.source import SourceFaultKind
 from penstock.client.network import addressee
 from penstock.node.guard.access.first_administrator import name_administrator
 from penstock.node.process.clock import wall_ms
+from tests.access.callers import Caller
 from tests.access.clients import as_user
 from tests.client.mirror.reading import MIB, PATIENCE_S, answer, at, inspected, opened, read_to, values_of, write
 from tests.cluster.conftest import CALM
@@ -91,6 +93,8 @@ async def test_missing_rights_are_named(tmp_path):
     cluster = formatted(tmp_path, make_plan(free_ports(2), security={"access_control": "on"}, limits=CALM))
     root_token = name_administrator(cluster.data_dir(1), "root", wall_ms())
     with running(cluster):
+        with grpc.insecure_channel(cluster.plan.nodes[0].client) as channel:
+            Caller(channel, root_token).wait_until_known()
         async with as_user(Admin(cluster.bootstrap), root_token) as root:
             topic = await root.create_topic("t")
             may_describe = Acl("User:mirror", "describe", "topic", "t")
