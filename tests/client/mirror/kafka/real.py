@@ -1,10 +1,11 @@
 """Real Kafka brokers, and what the tests do with them through Confluent's client."""
 
 import asyncio
-from contextlib import asynccontextmanager, contextmanager
+import time
+from contextlib import asynccontextmanager, closing, contextmanager
 
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from benchmarks.peers.kafka import config, jars
@@ -29,6 +30,7 @@ SMALL = {
     "log.cleaner.dedupe.buffer.size": str(4 << 20),
 }
 QUIET = {"log_level": 0}
+NOT_READY = {KafkaError.COORDINATOR_LOAD_IN_PROGRESS, KafkaError.COORDINATOR_NOT_AVAILABLE, KafkaError.NOT_COORDINATOR}
 
 
 @contextmanager
@@ -127,6 +129,14 @@ class Client:
         return Consumer(self.settings | {"group.id": group, "enable.auto.commit": False} | named)
 
     def commit(self, group, topic, offset, *metadata):
-        consumer = self.consumer(group)
-        consumer.commit(offsets=[TopicPartition(topic, 0, offset, *metadata)], asynchronous=False)
-        consumer.close()
+        """The first commit starts the coordinators, and librdkafka gives them less than half a second."""
+        deadline = time.monotonic() + PATIENCE_S
+        with closing(self.consumer(group)) as consumer:
+            while True:
+                try:
+                    consumer.commit(offsets=[TopicPartition(topic, 0, offset, *metadata)], asynchronous=False)
+                except KafkaException as error:
+                    if error.args[0].code() not in NOT_READY or time.monotonic() > deadline:
+                        raise
+                else:
+                    return
