@@ -1,7 +1,9 @@
 """A node answers at the edges of Kafka's rules as Kafka does, but for the differences that docs/kafka.md states."""
 
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
+from unittest.mock import patch
 
 import grpc
 import pytest
@@ -9,8 +11,10 @@ import pytest
 from penstock.client import InvalidRequestError, blocking
 from penstock.client.cli import run
 from penstock.testing import LocalBroker
+from penstock.testing.broker import LIMITS
 from penstock.v1 import topic_service_pb2 as pb
 from penstock.v1.topic_service_pb2_grpc import TopicServiceStub
+from tests.cluster.conftest import CALM
 from tests.kafka.access.raw_client import RawClient
 from tests.kafka.rules.asking import NO_ID, OF_TOPIC, TOPIC, Asker
 from tests.kafka.rules.cases import KINDS, LONG, Case, recorded
@@ -60,7 +64,9 @@ DIFFERENCES = {
 
 @pytest.fixture(scope="module")
 def broker() -> Iterator[LocalBroker]:
-    with LocalBroker() as started:
+    with patch.dict(LIMITS, CALM):
+        started = LocalBroker().start()
+    with closing(started):
         yield started
 
 

@@ -1,20 +1,26 @@
 """One Penstock node and one Kafka broker for all tests of a file. The second needs Kafka's jars."""
 
+from contextlib import closing
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
 from penstock.client.local.ports import free_ports
 from penstock.testing import LocalBroker
+from penstock.testing.broker import LIMITS
 from tests.certificates import Authority
 from tests.client.mirror.kafka.real import Client, kafka_cluster
+from tests.cluster.conftest import CALM
 
 SECURITY = "org.apache.kafka.common.security"
 
 
 @pytest.fixture(scope="package")
 def penstock():
-    with LocalBroker() as broker:
+    with patch.dict(LIMITS, CALM):
+        broker = LocalBroker().start()
+    with closing(broker):
         yield Client(broker.bootstrap)
 
 
