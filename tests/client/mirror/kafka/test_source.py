@@ -274,4 +274,4 @@ async def test_close_ends_calls_and_leaves_nothing(client):
     assert (await waiting)[0].fault.kind is SourceFaultKind.UNAVAILABLE
     with pytest.raises(SourceUnavailableError):
         await source.describe(lambda _: True)
-    assert (asyncio.all_tasks(), set(threading.enumerate())) == (tasks, threads)
+    assert (asyncio.all_tasks(), set(threading.enumerate()) - threads) == (tasks, set())  # older threads may end
