@@ -1,15 +1,30 @@
 """`penstock group` shows the members of groups that assign the work themselves, whichever node it asks."""
 
+from collections.abc import Iterator
+from pathlib import Path
+
 import grpc
 import pytest
 
 from penstock.client.local.cluster import DevCluster
+from penstock.client.local.plan import make_plan
+from penstock.client.local.ports import free_ports
 from penstock.v1 import group_service_pb2 as pb
 from penstock.v1.group_service_pb2_grpc import GroupServiceStub
+from tests.cluster.conftest import CALM
 from tests.kafka.access.raw_client import RawClient
 from tests.kafka.clients.programs import until
+from tests.nodes import formatted, running
+from tests.ports import base_port
 
 GROUP = "streams"
+
+
+@pytest.fixture
+def kafka(tmp_path: Path) -> Iterator[DevCluster]:
+    """Three nodes among which no coordinator moves: the member has one connection."""
+    with running(formatted(tmp_path, make_plan(free_ports(6), limits=CALM).with_kafka(base_port(3)))) as cluster:
+        yield cluster
 
 
 @pytest.mark.long
@@ -28,7 +43,7 @@ def test_a_group_with_members_is_not_empty(kafka: DevCluster) -> None:
             with grpc.insecure_channel(node.client) as channel:
                 groups = GroupServiceStub(channel)
                 until(lambda groups=groups: listed(groups, pb.GROUP_STATE_STABLE) == [(GROUP, 1)])
-                assert listed(groups, pb.GROUP_STATE_EMPTY) == []
+                until(lambda groups=groups: listed(groups, pb.GROUP_STATE_EMPTY) == [])  # a node waits 2 s for others
                 described = groups.DescribeGroup(pb.DescribeGroupRequest(group_id=GROUP))
                 assert described.group.state == pb.GROUP_STATE_STABLE
                 assert [(one.member_id, one.client_id) for one in described.members] == [(own["member_id"], "app")]
