@@ -17,6 +17,10 @@ DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDO
 ACK = END_STREAM = 1
 END_HEADERS = 4
 WAIT_S = 60
+PATIENT = {"keepalive_time_ms": 2_000 * WAIT_S, "keepalive_timeout_ms": 1_000 * WAIT_S}
+"""Both ends stand still with this process. After a few seconds of that, a node's would ping or drop the connection."""
+PATIENT_CHANNEL = PATIENT | {"min_reconnect_backoff_ms": 1_000 * WAIT_S}
+"""A node's channel of grpcio waits only half a second for the greeting, which this process's loop must send."""
 
 
 def options(**given: int) -> tuple[tuple[str, int], ...]:
@@ -103,13 +107,13 @@ class Served(NamedTuple):
         return self._replace(address=self.address._replace(host=host))
 
     def channel(self, library: str = "grpcio", **given: int) -> Any:
-        return channel_to(self.address, None, options(**given), on_loop=library == "nghttp2")
+        return channel_to(self.address, None, options(**PATIENT_CHANNEL | given), on_loop=library == "nghttp2")
 
 
 @contextlib.asynccontextmanager
 async def serving(library: str = "nghttp2", host: str = "127.0.0.1", **given: int) -> AsyncIterator[Served]:
     """Run a node's server, with other values for these options."""
-    server, service = new_server((), options(**given), on_loop=library == "nghttp2"), Service()
+    server, service = new_server((), options(**PATIENT | given), on_loop=library == "nghttp2"), Service()
     server.add_generic_rpc_handlers((service.handler(),))
     address = Address(host, server.add_insecure_port(str(Address(host, 0))))
     await server.start()
