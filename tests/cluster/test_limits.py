@@ -13,6 +13,8 @@ from penstock.client import PenstockError, blocking
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
+from penstock.client.network import retry
+from penstock.protocol.reasons import Reason
 from penstock.v1 import access_service_pb2 as pb
 from penstock.v1.access_service_pb2_grpc import AccessServiceStub
 from tests.cluster.test_metrics import exported, values
@@ -41,15 +43,17 @@ def said(cluster: DevCluster, limit: str) -> list[tuple[str, str, bool]]:
     ]
 
 
-def commit(cluster: DevCluster, name: str, timeout_ms: int = 60_000) -> None:
+def commit(cluster: DevCluster, name: str) -> None:
     with (
-        blocking.Producer(cluster.bootstrap, transactional_id=name, delivery_timeout_ms=timeout_ms) as producer,
+        blocking.Producer(cluster.bootstrap, transactional_id=name, delivery_timeout_ms=60_000) as producer,
         producer.transaction() as transaction,
     ):
         transaction.send("orders", name.encode())
 
 
-def test_transactional_ids_warn_then_refuse_then_make_room(cluster: DevCluster) -> None:
+def test_transactional_ids_warn_then_refuse_then_make_room(
+    cluster: DevCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     names = (f"job-{number}" for number in count())
     holder = "the coordinator of partition 0 of __transactions"
     with blocking.Admin(cluster.bootstrap) as admin:
@@ -62,8 +66,11 @@ def test_transactional_ids_warn_then_refuse_then_make_room(cluster: DevCluster) 
         for _ in range(more):
             commit(cluster, next(names))
         assert said(cluster, "transactional_ids") == expected
-    with pytest.raises(PenstockError, match=r"raise limits\.transactional_ids"):
-        commit(cluster, "refused", timeout_ms=1_500)
+    with monkeypatch.context() as patch:  # else it asks until its timeout, which may cut the last attempt short
+        is_retriable = retry.is_retriable
+        patch.setattr(retry, "is_retriable", lambda error: error.reason != Reason.OVERLOADED and is_retriable(error))
+        with pytest.raises(PenstockError, match=r"raise limits\.transactional_ids"):
+            commit(cluster, "refused")
     metrics = exported(cluster)
     assert [values(metrics, f"penstock_limit_{what}")["transactional_ids",] for what in ("used", "max")] == [10, 10]
     log = cluster.log_path(1).read_text()
