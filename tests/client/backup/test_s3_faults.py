@@ -1,9 +1,9 @@
 """A store in trouble, and stores that are stricter or simpler than others. The library is real; the clock is not."""
 
+import asyncio
 import base64
 import hashlib
 import os
-import socket
 import ssl
 from collections.abc import Iterator
 from datetime import timedelta
@@ -21,6 +21,7 @@ from penstock.client.backup.repository import BackupRepository, damaged_objects
 from penstock.client.backup.restore_job import RestoreOptions
 from penstock.client.backup.s3_store import LONGEST_PAUSE_S, MAX_SHOWN, S3ObjectStore
 from penstock.client.cli import run
+from penstock.client.local.ports import free_ports
 from tests.client.backup.bucket import Answer, Bucket, Fault, Request, error, serving
 from tests.client.backup.test_restoring import FIRST, NEW, SECOND, MemoryCluster, restored
 from tests.client.backup.world import write_backup
@@ -122,14 +123,12 @@ async def test_a_proxy_that_has_no_route_for_deleting_in_bulk(bucket: Bucket, cl
 async def test_a_request_that_hangs_for_more_than_the_minute_is_repeated(
     bucket: Bucket, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def hangs(_: Request) -> Fault:
-        bucket.fail()
-        clock.now_s += 300
-        return "hang"
-
     monkeypatch.setattr("penstock.client.backup.s3_store.REQUEST_TIMEOUT", timedelta(seconds=0.5))
-    bucket.fault = hangs
-    await clock.store().write("a", b"x")
+    bucket.fail("hang")
+    writing = asyncio.create_task(clock.store().write("a", b"x"))
+    await asyncio.sleep(0)  # the first request is under way, and may time out before the store sees it
+    clock.now_s += 300
+    await writing
     assert bucket.objects == {"p/a": b"x"}
 
 
@@ -176,8 +175,7 @@ def test_they_are_one_line_without_escapes_and_secrets(bucket: Bucket, capsys: p
 
 
 async def test_the_cause_of_a_failed_connection(bucket: Bucket, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as closed:
-        address = f"http://127.0.0.1:{closed.getsockname()[1]}"
+    address = f"http://127.0.0.1:{free_ports(1)[0]}"
     monkeypatch.setenv("AWS_ENDPOINT_URL", address)
     with pytest.raises(BackupError, match=f"the connection to {address} failed: Connection refused"):
         await clock.store().list("d/")
