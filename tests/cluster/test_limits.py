@@ -17,10 +17,11 @@ from penstock.client.network import retry
 from penstock.protocol.reasons import Reason
 from penstock.v1 import access_service_pb2 as pb
 from penstock.v1.access_service_pb2_grpc import AccessServiceStub
+from tests.cluster.conftest import CALM
 from tests.cluster.test_metrics import exported, values
 from tests.nodes import formatted, running
 
-LIMITS = {"transactions_topic_partitions": 1, "transactional_ids": 10, "kafka_connections": 5}
+LIMITS = CALM | {"transactions_topic_partitions": 1, "transactional_ids": 10, "kafka_connections": 5}
 
 
 @pytest.fixture(scope="module")

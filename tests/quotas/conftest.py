@@ -11,6 +11,7 @@ from penstock.client.blocking import Admin
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
+from tests.cluster.conftest import CALM
 from tests.nodes import formatted, running
 
 
@@ -18,7 +19,7 @@ from tests.nodes import formatted, running
 def node(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[DevCluster]:
     """One node with ports for both kinds of clients."""
     ports = free_ports(3)
-    plan = make_plan(ports[:2])
+    plan = make_plan(ports[:2], limits=CALM)
     plan = replace(plan, nodes=(replace(plan.nodes[0], kafka_port=ports[2]),))
     cluster = formatted(tmp_path_factory.mktemp("limited"), plan)
     with running(cluster):
