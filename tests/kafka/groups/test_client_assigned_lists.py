@@ -1,30 +1,22 @@
 """`penstock group` shows the members of groups that assign the work themselves, whichever node it asks."""
 
-from collections.abc import Iterator
-from pathlib import Path
-
 import grpc
 import pytest
 
 from penstock.client.local.cluster import DevCluster
-from penstock.client.local.plan import make_plan
-from penstock.client.local.ports import free_ports
 from penstock.v1 import group_service_pb2 as pb
 from penstock.v1.group_service_pb2_grpc import GroupServiceStub
 from tests.cluster.conftest import CALM
 from tests.kafka.access.raw_client import RawClient
 from tests.kafka.clients.programs import until
-from tests.nodes import formatted, running
-from tests.ports import base_port
 
 GROUP = "streams"
 
 
-@pytest.fixture
-def kafka(tmp_path: Path) -> Iterator[DevCluster]:
-    """Three nodes among which no coordinator moves: the member has one connection."""
-    with running(formatted(tmp_path, make_plan(free_ports(6), limits=CALM).with_kafka(base_port(3)))) as cluster:
-        yield cluster
+@pytest.fixture(scope="module")
+def kafka_limits():
+    """No coordinator moves: the member has one connection."""
+    return CALM
 
 
 @pytest.mark.long
