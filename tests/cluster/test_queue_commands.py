@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import signal
 import subprocess
 import sys
 import time
@@ -12,6 +13,7 @@ import grpc
 import pytest
 
 from penstock.client import (
+    Admin,
     InvalidRequestError,
     OutcomeUnknownError,
     QueueSettings,
@@ -294,6 +296,30 @@ def test_consume_does_not_end_before_its_worker_has_asked(shell, admin, jobs, mo
     until(lambda: admin.describe_queue(jobs.queue).partitions[0].end_offset == 0)
     jobs.send(1)  # a queue without workers looks at its topic once a second
     assert shell.text("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end")[0].split() == ["0"]
+
+
+def test_consume_does_not_end_while_the_leader_of_its_jobs_is_silent(start_cluster, capsys, monkeypatch):
+    """The leader goes on when the command has seen its worker at the queue."""
+
+    async def described(self, name):
+        if (found := await describe(self, name)).workers:
+            cluster.signal(leader, signal.SIGCONT)
+        return found
+
+    cluster, describe = start_cluster(4, queues_topic_partitions=1, **CALM), Admin.describe_queue
+    with blocking.Admin(cluster.bootstrap) as admin:
+        admin.create_queue("first")  # it makes `__queues`
+        (state,) = admin.describe_topic("__queues").partitions
+        (leader,) = set(cluster.node_ids) - set(state.replicas)
+        admin.create_topic("jobs", assignments=[[leader]])
+        admin.create_queue("jobs", ["jobs"])
+        until(lambda: admin.describe_queue("jobs").partitions[0].end_offset == 0)
+    with blocking.Producer(cluster.bootstrap) as producer:
+        producer.send("jobs", b"0")
+    cluster.signal(leader, signal.SIGSTOP)
+    monkeypatch.setattr(Admin, "describe_queue", described)
+    shell = Shell(capsys, cluster.plan.nodes[state.leader - 1].client)
+    assert shell.text("consume", "jobs", "--queue", "jobs", "--exit-at-end")[0].split() == ["0"]
 
 
 def test_what_admin_refuses(admin, jobs):

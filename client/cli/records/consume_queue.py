@@ -92,7 +92,7 @@ async def _until_end(job: QueueConsumeJob, consumer: Consumer, worker: str) -> N
                 continue
             left = [one for one in queue.partitions if one.topic in job.topics and not _is_at_end(one)]
             still = still + 1 if all(_may_be_held_up(one, queue) for one in left) else 0
-            if not left or still >= STILL_LOOKS:
+            if (not left or still >= STILL_LOOKS) and await _knows_ends(queue, admin, job):
                 return
 
 
@@ -105,8 +105,18 @@ async def _described(admin: Admin, job: QueueConsumeJob) -> QueueDescription | N
     return queue if {one.topic for one in queue.partitions} >= set(job.topics) else None
 
 
+async def _knows_ends(queue: QueueDescription, admin: Admin, job: QueueConsumeJob) -> bool:
+    """Ask the leaders: the queue counts its jobs up to the ends that it has heard of last."""
+    known = {(one.topic, one.partition): one.end_offset or 0 for one in queue.partitions}
+    for topic in job.topics:
+        ends = await admin.list_offsets(topic, isolation="read_committed")
+        if any(known.get((topic, one.partition), 0) < one.offset for one in ends):
+            return False
+    return True
+
+
 def _is_idle(worker: str, queue: QueueDescription) -> bool:
-    """Return whether a worker has asked for jobs and holds none. Before it asks, the queue's ends may be old."""
+    """Return whether a worker has asked for jobs and holds none."""
     return any(one.worker == worker and not one.leased for one in queue.workers)
 
 
