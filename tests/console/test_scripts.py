@@ -235,6 +235,21 @@ def test_csv_has_what_the_page_shows_of_a_value_with_a_schema(page: Page) -> Non
     assert page.evaluate(script) == 't,0,1,1970-01-01 00:00:00.000,\\xff,"{""n"":1}",\n'
 
 
+def test_a_click_on_show_more_survives_new_figures(page: Page) -> None:
+    script = """async () => {
+        const { Table } = await import("/static/lib/table.js");
+        window.table = new Table("Things", [{ name: "Thing", cell: String }]);
+        table.update([...Array(150).keys()]);
+        document.body.replaceChildren(table.element);
+    }"""
+    page.evaluate(script)
+    page.get_by_role("button", name="Show more").hover()
+    page.mouse.down()
+    page.evaluate("table.update(table.items)")
+    page.mouse.up()
+    assert page.evaluate("table.body.rows.length") == 150
+
+
 def test_a_click_in_a_table_survives_new_figures(page: Page) -> None:
     script = """async () => {
         const { Table } = await import("/static/lib/table.js");

@@ -58,7 +58,7 @@ export class Table {
   update(items) {
     this.items = items;
     // A click is lost if its link is replaced while the button is down.
-    if (this.body.matches("tbody:active")) setTimeout(() => this.update(this.items), PRESSED_MS);
+    if (this.element.matches("div:active")) setTimeout(() => this.update(this.items), PRESSED_MS);
     else this.draw();
   }
 
