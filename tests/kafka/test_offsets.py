@@ -59,7 +59,7 @@ def test_each_place_without_tiered_storage(client: RawClient, timestamp: int, ex
 
 
 def test_a_place_that_is_committed_with_its_epoch_is_no_divergence(kafka):
-    """Java's consumer commits so after a seek. The epoch of the last leader has no record."""
+    """The epoch of the last leader has no record."""
     node, at = kafka.plan.nodes[1], TopicPartition("elected", 0)
     with blocking.Admin(kafka.plan.nodes[0].bootstrap) as admin:
         admin.create_topic(at.topic, assignments=[[2]])

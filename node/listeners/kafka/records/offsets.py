@@ -88,7 +88,7 @@ async def _find(
 
 
 def _answer(index: int, partition: Partition, found: TimestampAndOffset) -> ListOffsetsPartitionResponse:
-    """Clients commit the epoch with the offset, as if they had read a record of it. The leader's may have none."""
+    """Clients may commit the epoch with the offset, as if they had read its records. The leader's may have none."""
     time_ms = NOTHING if found.timestamp_ms is None else found.timestamp_ms
     epoch = partition.epoch_for_position(found.offset, found.leader_epoch)
     return ListOffsetsPartitionResponse(index, ErrorCode.NONE, time_ms, found.offset, epoch)
