@@ -74,14 +74,18 @@ class LeaderReads:
         return response
 
 
-async def _batches(partition: Partition, request: pb.QueueReadRequest, start: int, end: int) -> list[LogBatch]:
-    """Read committed batches (rule 58). Raises DIVERGED and OFFSET_ABOVE_END also if none are asked for."""
+def _read_of(request: pb.QueueReadRequest, start: int) -> PartitionReadRequest:
     has_epoch = request.HasField("last_fetched_epoch") and request.offset >= start
     last_epoch, offset = request.last_fetched_epoch if has_epoch else None, max(start, request.offset)
-    read = PartitionReadRequest(
+    return PartitionReadRequest(
         offset, request.max_bytes or PEEK_BYTES, ISOLATION_READ_COMMITTED, request.leader_epoch, last_epoch
     )
-    if not (request.max_bytes or request.peek) and offset < end:
+
+
+async def _batches(partition: Partition, request: pb.QueueReadRequest, start: int, end: int) -> list[LogBatch]:
+    """Read committed batches (rule 58). Raises DIVERGED and OFFSET_ABOVE_END also if none are asked for."""
+    read = _read_of(request, start)
+    if not (request.max_bytes or request.peek) and read.offset < end:
         partition.check_position(read)
         return []
     try:
@@ -99,6 +103,7 @@ async def _wait(partition: Partition, request: pb.QueueReadRequest) -> None:
             end = partition.latest(request.leader_epoch, ISOLATION_READ_COMMITTED).offset
             if end != request.known_end or partition.log_start_offset > request.known_start:
                 return
+            partition.check_position(_read_of(request, partition.log_start_offset))  # another log may end there too
             progress.clear()
             await wait_with_timeout(progress, left_s)
     finally:
