@@ -24,7 +24,6 @@ from penstock.client import (
     not_before,
 )
 from penstock.client.admin import queues
-from penstock.client.cli.records.consume_queue import LOOK_INTERVAL_S
 from penstock.client.consumer.queue.coordinator import QueueCoordinatorClient
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
@@ -287,14 +286,20 @@ def test_consume_ends_when_jobs_wait_behind_delayed_ones(bootstrap, shell, admin
 
 def test_consume_does_not_end_before_its_worker_has_asked(shell, admin, jobs, monkeypatch):
     async def late(self, needs, **options):
-        await asyncio.sleep(2 * LOOK_INTERVAL_S)
+        await has_looked.wait()
         return await prepare(self, needs, **options)
 
-    prepare = QueueCoordinatorClient.prepare
-    monkeypatch.setattr(QueueCoordinatorClient, "prepare", late)
+    async def described(self, name):
+        found = await describe(self, name)
+        has_looked.set()
+        return found
+
+    prepare, describe, has_looked = QueueCoordinatorClient.prepare, Admin.describe_queue, asyncio.Event()
     jobs.create(admin)
     until(lambda: admin.describe_queue(jobs.queue).partitions[0].end_offset == 0)
     jobs.send(1)  # a queue without workers looks at its topic once a second
+    monkeypatch.setattr(QueueCoordinatorClient, "prepare", late)
+    monkeypatch.setattr(Admin, "describe_queue", described)
     assert shell.text("consume", jobs.topic, "--queue", jobs.queue, "--exit-at-end")[0].split() == ["0"]
 
 
