@@ -104,11 +104,12 @@ class Mirrored:
             final=final,
             min_metadata_version=self.version,
         )
-        while True:
-            (result,) = (await persistently(lambda: self.stub().CopyOffsets(request, timeout=TIMEOUT_S))).results
-            if not goes_by(result):
-                return result
-            await asyncio.sleep(0.02)
+        async with asyncio.timeout(TIMEOUT_S):
+            while True:
+                (result,) = (await persistently(lambda: self.stub().CopyOffsets(request, timeout=TIMEOUT_S))).results
+                if not goes_by(result):
+                    return result
+                await asyncio.sleep(0.02)
 
     async def state(self, **fields: Any) -> pb.MirrorStateResult:
         request = pb.UpdateMirrorStateRequest(partitions=[self.part(**fields)], min_metadata_version=self.version)

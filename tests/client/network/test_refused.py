@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from grpc import StatusCode
+from grpc.aio import AioRpcError, Metadata
 
 from penstock.client import Admin, Consumer, Producer, RequestTimeoutError, TopicPartition, UnavailableError, blocking
 from penstock.client.clock import SystemClock
@@ -14,6 +16,7 @@ from penstock.client.errors import RefusedError
 from penstock.client.network.addressee import ClusterIdentityGuard
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.retry import REFUSED_TIMEOUT_MS, CallRetryPolicy, RetryingCaller
+from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.client.reference_server import Cluster
 
@@ -144,3 +147,16 @@ async def test_only_where_all_addresses_refuse(other: str, is_soon: bool) -> Non
     with pytest.raises(RequestTimeoutError):
         await caller.call(lambda _: None, None, object, CallRetryPolicy(10_000))
     assert (clock.now_ms <= SOON_MS) == is_soon
+
+
+async def test_a_refusal_that_lasts_until_the_timeout_keeps_its_advice():
+    class Overloaded(Brokers):
+        async def ready(self, address):
+            raise AioRpcError(StatusCode.RESOURCE_EXHAUSTED, Metadata(), Metadata(), "raise limits.transactional_ids")
+
+    clock = HastyClock()
+    caller = RetryingCaller(Overloaded(), lambda: ("a",), clock, random.Random(1))
+    with pytest.raises(PenstockError, match=r"raise limits\.transactional_ids") as refused:
+        await caller.call(lambda _: None, None, object, CallRetryPolicy(10_000, write=True))
+    assert refused.value.reason is Reason.OVERLOADED
+    assert clock.now_ms >= 9_000
