@@ -1,13 +1,14 @@
 """The parts of a running node, for what clients and other nodes reach at its listeners."""
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import grpc
 
 from penstock.node.cluster.controller import Controller, ControllerClient
 from penstock.node.cluster.producer_ids import ProducerIdManager
 from penstock.node.guard.quotas.meter import QuotaManager
+from penstock.node.network.budget import NodeBudget
 from penstock.node.network.tls.credentials import ClientListenerTls, InterNodeTls
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.partitions.replicas import ReplicaManager
@@ -74,3 +75,5 @@ class BrokerComponents:
     """Stops the node so that its store can be compacted."""
     register_again: Callable[[], None]
     """Gives the running node a new registration."""
+    budget: NodeBudget = field(default_factory=NodeBudget)
+    """What the connections of all ports share."""

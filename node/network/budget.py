@@ -1,0 +1,201 @@
+"""The node's budget for its connections, at all ports together (ADR 60).
+
+It has two parts: the memory of connections that have not authenticated, and the work that connections begin in one turn
+of the event loop. Each connection has an account. The budget never reads or writes: it tells a connection when to wait
+and when to end. Loop thread only.
+"""
+
+import asyncio
+import heapq
+import itertools
+import logging
+from collections import Counter
+from collections.abc import Callable
+
+from penstock.node.process.clock import loop_s
+from penstock.node.process.log_output import RateLimitedLogger
+
+_log = logging.getLogger("penstock.node.network.budget")
+
+LOGIN_S = 10.0
+"""How long a connection may stay without authenticating."""
+UNAUTHENTICATED_BYTES = 40 << 20
+"""The memory of all connections that have not authenticated."""
+PLAIN_BYTES = 32 << 10
+TLS_BYTES = 96 << 10
+"""What such a connection counts for before it has sent anything."""
+TLS_COPIES = 2
+"""TLS keeps so many buffers that have grown to the size of the largest read."""
+TURN_US = 40_000
+UNAUTHENTICATED_TURN_US = 4_000
+"""The work that connections begin in one turn, in estimated microseconds. Each of the two kinds has its own."""
+REQUEST_US = 100
+"""The estimate for an ordinary request."""
+
+
+class _TurnBudget:
+    """The work that may begin in this turn, and the line of those who wait for a later one.
+
+    The line is start-time fair queuing: who has done the least since it formed goes first.
+    """
+
+    def __init__(self, limit_us: int) -> None:
+        self.limit_us = self.left_us = limit_us
+        self.line: list[tuple[int, int, Callable[[], None]]] = []
+        """A heap, by the work that each has done."""
+        self.served_us = 0
+        """The work of the one that has left the line last. Nobody counts as having done less."""
+        self._arrivals = itertools.count()
+        self._is_due = False
+
+    def wait(self, done_us: int, resume: Callable[[], None]) -> None:
+        heapq.heappush(self.line, (max(done_us, self.served_us), next(self._arrivals), resume))
+        self.renew_soon()
+
+    def renew_soon(self) -> None:
+        if not self._is_due:
+            self._is_due = True
+            asyncio.get_running_loop().call_soon(self._renew)
+
+    def _renew(self) -> None:
+        self._is_due, self.left_us = False, self.limit_us
+        try:
+            while self.line and self.left_us > 0:
+                self.served_us, _, resume = heapq.heappop(self.line)
+                resume()
+        finally:
+            if self.line:
+                self.renew_soon()
+
+
+class NodeBudget:
+    """The budget that all ports of a node share."""
+
+    def __init__(self) -> None:
+        self.turn = _TurnBudget(TURN_US)
+        self.unauthenticated_turn = _TurnBudget(UNAUTHENTICATED_TURN_US)
+        self.unauthenticated_bytes = 0
+        self._unauthenticated: dict[ConnectionAccount, int] = {}
+        """What each of these connections counts for."""
+        self._by_host = Counter[str]()
+        self._complaints = RateLimitedLogger(_log)
+
+    def count(self, account: "ConnectionAccount", size: int) -> None:
+        """Note the memory of a connection that has not authenticated, and abort connections while there is too much.
+
+        The address that holds the most loses a connection: the one that has held the most for the longest time. So a
+        client that authenticates at once is the last to go.
+        """
+        self._set(account, size)
+        while self.unauthenticated_bytes > UNAUTHENTICATED_BYTES:
+            now_s, sizes, by_host = loop_s(), self._unauthenticated, self._by_host
+            worst = max(sizes, key=lambda one: (by_host[one.host], sizes[one] * (now_s - one.since_s)))
+            self._complaints.say(f"too many connections have not authenticated; ended one from {worst.host}")
+            worst.close()
+            worst.abort()
+
+    def forget(self, account: "ConnectionAccount") -> None:
+        """Stop counting the memory of a connection."""
+        self._set(account, 0)
+        del self._unauthenticated[account]
+        if not self._by_host[account.host]:
+            del self._by_host[account.host]
+
+    def _set(self, account: "ConnectionAccount", size: int) -> None:
+        added = size - self._unauthenticated.get(account, 0)
+        self._unauthenticated[account] = size
+        self._by_host[account.host] += added
+        self.unauthenticated_bytes += added
+
+
+class ConnectionAccount:
+    """What one connection takes of the node's budget. A new one counts as authenticated."""
+
+    def __init__(self, budget: NodeBudget, transport: asyncio.BaseTransport) -> None:
+        self.host = str((transport.get_extra_info("peername") or ("",))[0])
+        self.is_authenticated = True
+        self.since_s = 0.0
+        """When the wait for the login began."""
+        self.abort: Callable[[], None] = transport.close
+        self._budget, self._turn = budget, budget.turn
+        self._is_tls = transport.get_extra_info("sslcontext") is not None
+        self._done_us = self._largest_read = self._held = 0
+        self._login: asyncio.TimerHandle | None = None
+        """Set while the connection's memory counts."""
+
+    # ---- before the login
+
+    def expect_login(self, abort: Callable[[], None], expire: Callable[[], None]) -> None:
+        """Count the connection as not authenticated, until `authenticated` or `close`.
+
+        `abort` must end it at once and drop what it holds. This method, `received` and `hold` of any connection may
+        call it. `expire` is called after LOGIN_S; the connection goes on counting if it stays.
+        """
+        self.close()
+        self.is_authenticated, self.abort, self.since_s = False, abort, loop_s()
+        self._turn, self._done_us = self._budget.unauthenticated_turn, 0
+        self._login = asyncio.get_running_loop().call_later(LOGIN_S, expire)
+        self._count()
+
+    def received(self, size: int) -> None:
+        """The transport has passed on so many bytes at once."""
+        if self._login is not None and self._is_tls and size > self._largest_read:
+            self._largest_read = size
+            self._count()
+
+    def hold(self, size: int) -> None:
+        """The connection now keeps so many bytes in all: of requests, and of responses that were not taken."""
+        if self._login is not None and size != self._held:
+            self._held = size
+            self._count()
+
+    def authenticated(self) -> None:
+        """The client has shown who it is, or need not."""
+        if not self.is_authenticated:
+            self.close()
+            self.is_authenticated, self._turn, self._done_us = True, self._budget.turn, 0
+
+    def close(self) -> None:
+        """The connection has ended."""
+        if self._login is not None:
+            self._login.cancel()
+            self._login = None
+            self._budget.forget(self)
+
+    def _count(self) -> None:
+        buffers = TLS_BYTES + TLS_COPIES * self._largest_read if self._is_tls else PLAIN_BYTES
+        self._budget.count(self, buffers + self._held)
+
+    # ---- work
+
+    def may_work(self) -> bool:
+        """Return whether this turn has room for more. If not, stop reading and call `wait`."""
+        return self._turn.left_us > 0
+
+    def spend(self, cost_us: int) -> None:
+        """Count work that has begun."""
+        turn = self._turn
+        turn.left_us -= cost_us
+        if turn.left_us * 4 < turn.limit_us * 3:  # so a node with little to do schedules nothing
+            turn.renew_soon()
+        if turn.line:
+            self._done_us = max(self._done_us, turn.served_us) + cost_us
+
+    def wait(self, resume: Callable[[], None]) -> None:
+        """Have `resume` called once, in a later turn that has room, also if the connection has ended by then."""
+        self._turn.wait(self._done_us, resume)
+
+    async def turn(self, cost_us: int) -> None:
+        """Wait until a turn has room, and count work that the caller then begins."""
+        if self.may_work():
+            self.spend(cost_us)
+            return
+        granted = asyncio.get_running_loop().create_future()
+
+        def grant() -> None:
+            if not granted.done():
+                self.spend(cost_us)
+                granted.set_result(None)
+
+        self.wait(grant)
+        await granted
