@@ -326,10 +326,9 @@ class QueueCoordinatorCore:
         context, record = self.context, pb.QueueLogRecord(metadata_version=self.context.image.version)
         waited = self._waits.take_due(context.now_ms, WAITING_INPUTS)
         ending = {self._touch(call.request.queue_id) for call in waited}
-        touched, self._touched = self._touched, {}
+        touched = self._touched
         for queue in touched:
-            if queue.serve():
-                self._touched[queue] = None
+            queue.serve()
             if queue in ending:  # with a full cache only a waiting call causes a read, and some calls never wait
                 self._reads += queue.reads.plan()
         for call in waited:
@@ -344,6 +343,7 @@ class QueueCoordinatorCore:
             write_changes(queue, record)
             dropped += queue.context.dropped
             queue.context.dropped = []
+        self._touched = {queue: None for queue in touched if queue.has_work}
         # The record of a new log start has the metadata version, also if no queue is left.
         value = record.SerializeToString() if record.queues or log_start_offset is not None else None
         self._log_bytes += 0 if value is None else len(value) + PARTITION_BYTES

@@ -377,8 +377,16 @@ class Queue:
 
     # ---- the end of a step
 
-    def serve(self) -> bool:
-        """Give jobs to the waiting calls. Return whether the next step has more to do."""
+    @property
+    def has_work(self) -> bool:
+        """Whether another step has something to do, also if nothing arrives. Each part of a step may leave some."""
+        context = self.context
+        if context.to_sweep or (context.unsent and self._sending < SENDING_PARCELS):
+            return True
+        return bool(self._awaited) and any(one.at_hand and self._is_awaited(one) for one in context.offering)
+
+    def serve(self) -> None:
+        """Give jobs to the waiting calls."""
         context = self.context
         for partition in list(context.to_sweep):
             if partition.sweep():
@@ -386,7 +394,6 @@ class Queue:
         for selection in list(self._awaited):
             if context.offering:
                 self._serve(selection)
-        return bool(context.to_sweep or (self._awaited and self._coordinator.changes >= STEP_CHANGES))
 
     def _serve(self, selection: Selection) -> None:
         """Repeats go first, partitions take turns, and the calls share what there is."""

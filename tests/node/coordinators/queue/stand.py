@@ -62,6 +62,10 @@ class Stand:
         self.core.on_committed(self.now_ms)
         self.run()
 
+    def alter(self, **settings):
+        info = self.image.queues[QUEUE]
+        self.image = replace(self.image, queues={QUEUE: replace(info, settings=info.settings._replace(**settings))})
+
     def elect_uncleanly(self, kept, end):
         """The new leader has only so many of the records, and takes new ones up to `end`."""
         self.epoch_starts = [*(min(start, kept) for start in self.epoch_starts), kept]
