@@ -72,6 +72,7 @@ LONG = (
     "cluster/",
     "console/",
     "deploy/",
+    "floods/",
     "kafka/",
     "node/parts/test_store_compaction.py",
     "node/schemas/test_checker.py",

@@ -15,6 +15,7 @@ LINUX = {
         "cluster/test_metrics.py::test_every_metric_is_documented_and_every_documented_one_is_there",
         "cluster/test_metrics.py::test_they_count_what_clients_do",
         "cluster/test_subscribe.py::test_readers_that_stand_still_take_little_memory",
+        "floods/",
         "storage/test_compactor.py::test_one_process_plans_for_many_logs_until_it_is_closed",
         "storage/test_compactor.py::test_who_stops_listening_leaves_no_process",
         "storage/test_segment_files.py::test_blocks_are_read_by_number_and_no_file_stays_open",
