@@ -6,7 +6,6 @@ that is described may change with time: records are kept for ever, and of a comp
 
 import hashlib
 import json
-import time
 from collections.abc import Iterator
 from dataclasses import asdict
 from typing import Any
@@ -14,11 +13,13 @@ from typing import Any
 import confluent_kafka
 
 from penstock.client import Acl, Record, TopicPartition, blocking
+from tests.released import mirror_contents, queue_contents
+from tests.released.calls import POLL_S, WAIT_S, until
 
-WAIT_S = 60
-POLL_S = 0.05
 KEYS = 20
 TRIMMED = 30
+BULK_RECORDS = 700
+"""Each has 1 KB. They fill more than half of the smallest journal, so a checkpoint moves them to a segment."""
 TOPIC_SETTINGS = {
     "min.insync.replicas": 1,
     "cleanup.policy": "compact,delete",
@@ -43,12 +44,15 @@ SCHEMA = '{"type":"record","name":"Order","fields":[{"name":"id","type":"long"}]
 def fill(bootstrap: str, kafka: str) -> None:
     """Write some of everything that nodes store. `kafka` is the address for Kafka's clients."""
     with blocking.Admin(bootstrap) as admin:
-        for topic, partitions in (("orders", 3), ("sums", 2), ("kafka", 2)):
+        for topic, partitions in (("orders", 3), ("sums", 2), ("kafka", 2), ("bulk", 1)):
             admin.create_topic(topic, partitions, 3)
         admin.create_topic("latest", 1, 3, {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0})
         admin.create_topic("settings", 1, 3, TOPIC_SETTINGS)
         _write(bootstrap)
         _write_with_kafka(kafka)
+        with blocking.Producer(bootstrap, compression="none") as producer:
+            for number in range(BULK_RECORDS):
+                producer.send("bulk", b"%04d" % number * 250)
         admin.trim_topic("orders", {1: TRIMMED})
         _read_in_groups(bootstrap, kafka)
         admin.register_schema("orders-value", SCHEMA)
@@ -56,7 +60,9 @@ def fill(bootstrap: str, kafka: str) -> None:
         admin.alter_user("alice", password="not a secret", roles=["writers"])
         admin.add_acls([Acl("Role:writers", "write", "topic", "orders", prefixed=True)])
         admin.set_quota({"producer_byte_rate": 1e9}, user="alice")
-        _await_compaction(admin)
+        queue_contents.fill(bootstrap, admin)
+        mirror_contents.fill(bootstrap, admin)
+        until(lambda: _is_compacted(admin), "the topic `latest` is compacted")
 
 
 def _write(bootstrap: str) -> None:
@@ -105,17 +111,21 @@ def _read_in_groups(bootstrap: str, kafka: str) -> None:
     member.close()
 
 
-def _await_compaction(admin: blocking.Admin) -> None:
-    deadline = time.monotonic() + WAIT_S
-    while {log.record_count for node in admin.list_logs(topics=["latest"]) for log in node.logs} != {KEYS}:
-        assert time.monotonic() < deadline, "the topic `latest` was not compacted"
-        time.sleep(POLL_S)
+def _is_compacted(admin: blocking.Admin) -> bool:
+    return {log.record_count for node in admin.list_logs(topics=["latest"]) for log in node.logs} == {KEYS}
 
 
 def describe(bootstrap: str) -> dict[str, Any]:
-    """Say what a reader finds, as JSON gives it back. Facts whose names end in `uncommitted` are in no backup."""
+    """Say what a reader finds, as JSON gives it back."""
     with blocking.Admin(bootstrap) as admin:
-        return json.loads(json.dumps(dict([*_topics(bootstrap, admin), *_metadata(admin)])))
+        facts = [*_topics(bootstrap, admin), *_metadata(admin)]
+        facts += [*queue_contents.describe(bootstrap, admin), *mirror_contents.describe(bootstrap)]
+    return json.loads(json.dumps(dict(facts)))
+
+
+def is_in_backup(fact: str) -> bool:
+    """Whether a restored cluster has a fact too. Aborted records, leases, totals and mirrors are in no backup."""
+    return not fact.endswith(("uncommitted", " live", " mirror"))
 
 
 def _topics(bootstrap: str, admin: blocking.Admin) -> Iterator[tuple[str, Any]]:
@@ -132,7 +142,7 @@ def _topics(bootstrap: str, admin: blocking.Admin) -> Iterator[tuple[str, Any]]:
 
 
 def _metadata(admin: blocking.Admin) -> Iterator[tuple[str, Any]]:
-    for group in ("billing", "kafka-group"):
+    for group in (each.group_id for each in admin.list_groups()):
         yield f"group {group}", sorted([*place, found.offset] for place, found in admin.group_offsets(group).items())
     for subject in admin.list_subjects().subjects:
         schema = admin.get_schema(subject.subject)

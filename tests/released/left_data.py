@@ -20,12 +20,19 @@ from penstock.client.local.cluster import PENSTOCKD, DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.released import contents
+from tests.released.calls import until
 from tests.released.releases import FIRST, RECORDED
 
 FOR_EVER_MS = 100 * 365 * 24 * 3600 * 1000
 CALM = {"session_timeout_ms": 60_000, "replica_lag_max_ms": 60_000}
 """No node leaves the in-sync replicas on a busy machine: each disk has every record."""
-SMALL = {"offsets_topic_partitions": 2, "transactions_topic_partitions": 2, "store_ballast_bytes": 1 << 20}
+SMALL = {
+    "offsets_topic_partitions": 2,
+    "transactions_topic_partitions": 2,
+    "queues_topic_partitions": 2,
+    "store_ballast_bytes": 1 << 20,
+    "store_journal_bytes": 1 << 20,
+}
 LEFT_OUT = ("node.log", "node.toml*", "process.json")
 """Files with paths and process ids of the machine that recorded."""
 
@@ -41,6 +48,7 @@ def leave(checkout: Path, record: Path) -> dict[str, Any]:
             cluster.start()
             cluster.wait_serving()
             contents.fill(cluster.bootstrap, cluster.bootstrap)
+            until(lambda: all(segments(cluster, node_id) for node_id in cluster.node_ids), "each store has a segment")
             found = contents.describe(cluster.bootstrap)
             backup = ["backup", "create", str(Path(scratch, "backup")), "-b", cluster.bootstrap]
             subprocess.run([*released, sys.executable, "-P", "-m", "penstock", *backup], check=True)
@@ -52,6 +60,11 @@ def leave(checkout: Path, record: Path) -> dict[str, Any]:
         _pack(Path(scratch, "dev"), record / "data.tar.xz")
         _pack(Path(scratch, "backup"), record / "backup.tar.xz")
     return found
+
+
+def segments(cluster: DevCluster, node_id: int) -> list[Path]:
+    """Return the segment files of a node."""
+    return [path for path in (cluster.data_dir(node_id) / "store" / "segments").rglob("*") if path.is_file()]
 
 
 def _pack(folder: Path, archive: Path) -> None:

@@ -28,6 +28,7 @@ machine = "m"
 durability = "commit"
 log_level = "info"
 log_format = "json"
+grpc_library = "grpcio"
 [listen]
 client = "127.0.0.1:9092"
 peer = "127.0.0.1:9093"

@@ -17,6 +17,8 @@ RELEASES = tuple(LIST.read_text().split())
 FIRST = RELEASES[0]
 """It had no transactions, schemas or backups: its data is not that of contents.py, and has tests of its own."""
 LATER = RELEASES[1:]
+SINCE_MIRRORS = RELEASES[2:]
+"""These have store format 6, queues and mirrors."""
 
 
 def read(release: str, name: str) -> Any:

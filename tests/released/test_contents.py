@@ -12,9 +12,9 @@ from penstock.client import blocking
 from penstock.client.cli import run
 from penstock.storage import Store
 from tests.nodes import fresh_cluster, running
-from tests.released import contents
-from tests.released.left_data import CALM, FOR_EVER_MS, unpack, unpack_backup
-from tests.released.releases import LATER, read
+from tests.released import contents, mirror_contents, queue_contents
+from tests.released.left_data import CALM, FOR_EVER_MS, segments, unpack, unpack_backup
+from tests.released.releases import LATER, SINCE_MIRRORS, read
 
 
 @pytest.fixture(scope="module", params=LATER)
@@ -47,12 +47,23 @@ def test_each_store_opens_with_all_logs_up_to_their_ends(release: str, tmp_path:
     assert not [found for found in ends if found not in topics.values()]
 
 
+@pytest.mark.parametrize("recent", SINCE_MIRRORS)
+def test_a_record_has_segments_a_queue_and_a_mirror(recent: str, tmp_path: Path) -> None:
+    cluster, recorded = unpack(tmp_path, recent), read(recent, "data.json")
+    assert all(segments(cluster, node_id) for node_id in cluster.node_ids)
+    assert all(recorded[f"queue work {count} live"] for count in ("done", "leased", "put_back", "delayed", "given_up"))
+    assert recorded["mirror mirrored states live"]
+
+
 @pytest.mark.long
 def test_everything_is_there_and_writing_goes_on(release: str, boot: str) -> None:
     recorded = read(release, "data.json")
     check(boot, recorded)
     with blocking.Producer(boot, transactional_id="sums") as producer, producer.transaction() as transaction:
         assert transaction.send("sums", b"more", partition=0).result().offset == recorded["topic sums latest"][0]
+    if release in SINCE_MIRRORS:
+        queue_contents.work_off(boot, is_restored=False)
+        mirror_contents.copy_more(boot)
 
 
 @pytest.mark.long
@@ -67,8 +78,10 @@ def test_the_backup_is_restored_whole(
     release: str, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
 ) -> None:
     backup = str(unpack_backup(tmp_path, release))
-    recorded = {name: value for name, value in read(release, "data.json").items() if not name.endswith("uncommitted")}
+    recorded = {name: value for name, value in read(release, "data.json").items() if contents.is_in_backup(name)}
     assert run(("backup", "verify", backup)) == 0
     with fresh_cluster(request, tmp_path_factory, offsets_retention_ms=FOR_EVER_MS, **CALM) as cluster:
         assert run(("backup", "restore", backup, "-b", cluster.bootstrap)) == 0
         check(cluster.bootstrap, recorded)
+        if release in SINCE_MIRRORS:
+            queue_contents.work_off(cluster.bootstrap, is_restored=True)

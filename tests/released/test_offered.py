@@ -1,6 +1,7 @@
 """What released versions offered is still offered: imports, arguments, commands, settings, messages (see record.py)."""
 
 import importlib
+import re
 import subprocess
 import sys
 import tomllib
@@ -59,6 +60,11 @@ def test_every_record_is_of_a_listed_release() -> None:
     assert sorted(path.name for path in RECORDED.iterdir() if path.is_dir()) == sorted(RELEASES)
 
 
+def test_the_manual_lists_every_release() -> None:
+    manual = (Path(__file__).parents[2] / "docs/releasing.md").read_text()
+    assert tuple(re.findall(r"^\| [\d.]+ \| `(\w+)` \|", manual, re.MULTILINE)) == RELEASES
+
+
 def test_what_is_taken_away_is_noticed() -> None:
     """The record names what today's code does not have: the same as code that has lost it."""
     api = deepcopy(read(FIRST, "api.json"))
@@ -103,6 +109,11 @@ def test_what_is_taken_away_is_noticed() -> None:
 )
 def test_which_signatures_take_the_calls_of_others(was: str, now: str, *, works: bool) -> None:
     assert (python_api.difference(f"def {was}", f"def {now}") is None) == works
+
+
+def test_a_compiled_function_counts_as_its_twin_in_python() -> None:
+    assert python_api.difference("def (a)", "def ") is None
+    assert python_api.difference("class (a)", "def ") is not None
 
 
 @pytest.mark.parametrize("old", MODULES)

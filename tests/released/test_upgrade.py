@@ -27,7 +27,7 @@ from tests.cluster.reading import healthy, read_all, until
 from tests.cluster.writing import check
 from tests.nodes import running
 from tests.released.released_code import unpack_code
-from tests.released.releases import RELEASES
+from tests.released.releases import RELEASES, SINCE_MIRRORS
 
 APPLICATION = str(Path(__file__).with_name("application.py"))
 LINE_BYTES = 1 << 28
@@ -118,6 +118,21 @@ async def go_back(cluster: DevCluster, admin: Admin, node_id: int, former: Seque
     await start(cluster, node_id, former)
 
 
+async def check_refusals(cluster: DevCluster) -> None:
+    """Queues and mirrors are refused while a node lacks them."""
+    async with raw_queue(cluster, create=False, letters=False) as queue:
+        with pytest.raises(PenstockError, match="UNSUPPORTED: this needs feature level 13"):
+            await queue.take()
+    async with Nodes(cluster) as nodes:  # a controller of the former version would make an ordinary topic
+        assert "needs feature level 14" in (await failure_of(Mirrored(nodes).create())).message
+
+
+async def do_a_job(cluster: DevCluster) -> None:
+    async with raw_queue(cluster, create=False, letters=False) as queue:
+        await queue.send(b"job")
+        assert await queue.settle(await queue.take_exactly(1)) == [OK]
+
+
 def digests(store: Path) -> dict[Path, int]:
     """Leaves out LMDB's table of readers, which each process starts anew."""
     files = (file for file in store.rglob("*") if file.is_file() and file.name != "lock.mdb")
@@ -151,22 +166,21 @@ async def test_no_application_notices_an_upgrade_and_every_record_stays_in_its_p
             for node_id in (1, 2):
                 await upgrade(cluster, admin, node_id)
                 await work()
-            async with raw_queue(cluster, create=False, letters=False) as queue:
-                with pytest.raises(PenstockError, match="UNSUPPORTED: this needs feature level 13"):
-                    await queue.take()
-            async with Nodes(cluster) as nodes:  # a controller of the former version would make an ordinary topic
-                assert "needs feature level 14" in (await failure_of(Mirrored(nodes).create())).message
-            await go_back(cluster, admin, 2, former)  # possible while one node has the former version
+            if release in SINCE_MIRRORS:  # The former version reads the disk that today's has written.
+                await do_a_job(cluster)
+                await stop(cluster, admin, 2)
+                await start(cluster, 2, former)
+            else:
+                await check_refusals(cluster)
+                await go_back(cluster, admin, 2, former)  # possible while one node has the former version
             await work()
-            assert not await has_uuid()
+            assert await has_uuid() == (release in SINCE_MIRRORS)
             for node_id in (2, 3):
                 await upgrade(cluster, admin, node_id)
                 await work()
             await until(has_uuid)
             await admin.set_quota({"producer_byte_rate": 1e9}, client_id="")
-            async with raw_queue(cluster, create=False, letters=False) as queue:
-                await queue.send(b"job")
-                assert await queue.settle(await queue.take_exactly(1)) == [OK]
+            await do_a_job(cluster)
             await healthy(cluster)
             await work()
             for topic, told in zip(applications, await work("end"), strict=True):
