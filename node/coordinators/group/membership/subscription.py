@@ -17,9 +17,13 @@ from penstock.protocol.limits import MAX_GROUP_PARTITIONS, MAX_PATTERN, MAX_SUBS
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import TopicInfo
 
-PATTERN_BYTES = 1 << 20
-"""Memory limit of a compiled pattern."""
-COMPILED_PATTERNS = 1_024
+PATTERN_BYTES = 128 << 10
+"""Memory limit of a compiled pattern. It limits time too: compiling can take the square of the size."""
+STORED_PATTERN_BYTES = 2 << 20
+"""The same for a pattern in the metadata. Earlier versions accepted 1 MiB, and RE2's tables of Unicode grow."""
+MAX_UNICODE_CLASSES = 16
+"""Each takes several KiB, which RE2 does not count where it leaves the class out of the program."""
+COMPILED_PATTERNS = 256
 MATCHED_PATTERNS = 256
 """For so many patterns, a catalog remembers what they select."""
 _LITERALS = re.compile(r"(?:[\w-]|\\[^\w\s])(?![*?{]|(?:\+\??)?(?:\(\?[\w-]*\)|\\Q))|", re.ASCII)
@@ -49,10 +53,10 @@ class SubscribableTopics:
         )
 
     def matching(self, pattern: str) -> frozenset[bytes]:
-        """Return the ids of the topics that a pattern selects. Raises INVALID_SUBSCRIPTION."""
+        """Return the ids of the topics that a checked or stored pattern selects. Raises INVALID_SUBSCRIPTION."""
         found = self._matched.get(pattern)
         if found is None:
-            matches, beginning = compiled(pattern).fullmatch, TopicPatternMatcher(pattern).beginning
+            matches, beginning = _compiled_as_stored(pattern).fullmatch, TopicPatternMatcher(pattern).beginning
             found = frozenset(one for name, one in self.ids.items() if name.startswith(beginning) and matches(name))
             if len(self._matched) < MATCHED_PATTERNS:
                 self._matched[pattern] = found
@@ -132,8 +136,6 @@ def check_subscription(topics: Iterable[str], pattern: str) -> MemberSubscriptio
         problem = topic_name_problem(name)
         if problem is not None:
             raise _invalid(problem)
-    if len(pattern) > MAX_PATTERN:
-        raise _invalid(f"the pattern has {len(pattern)} characters, the limit is {MAX_PATTERN}")
     if pattern:
         compiled(pattern)
     return MemberSubscription(names, pattern)
@@ -170,10 +172,26 @@ def missing_topic(
 
 @lru_cache(COMPILED_PATTERNS)
 def compiled(pattern: str) -> Any:
-    """Return a pattern of RE2. Raises INVALID_SUBSCRIPTION."""
+    """Return a client's pattern of RE2, in bounded time and memory. Raises INVALID_SUBSCRIPTION."""
+    if len(pattern) > MAX_PATTERN:
+        raise _invalid(f"the pattern has {len(pattern)} characters, the limit is {MAX_PATTERN}")
+    classes = pattern.lower().count(r"\p")
+    if classes > MAX_UNICODE_CLASSES:
+        raise _invalid(f"the pattern has {classes} Unicode classes, the limit is {MAX_UNICODE_CLASSES}")
+    return _compile(pattern, PATTERN_BYTES)
+
+
+def _compiled_as_stored(pattern: str) -> Any:
+    try:
+        return compiled(pattern)
+    except PenstockError:
+        return _compile(pattern, STORED_PATTERN_BYTES)
+
+
+def _compile(pattern: str, max_bytes: int) -> Any:
     options = re2.Options()
     options.log_errors = False
-    options.max_mem = PATTERN_BYTES
+    options.max_mem = max_bytes
     try:
         return re2.compile(pattern, options)
     except re2.error as error:

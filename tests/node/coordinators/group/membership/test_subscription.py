@@ -7,6 +7,7 @@ from penstock.node.coordinators.group.membership.subscription import (
     SubscribableTopics,
     SubscribableTopicsCache,
     check_subscription,
+    compiled,
     missing_topic,
 )
 from penstock.protocol.errors import PenstockError
@@ -65,12 +66,31 @@ def test_names_are_kept_in_order_and_once() -> None:
         # RE2 does not support this, to stay linear
         ([], r"(a)\1", "not a valid RE2 expression: invalid escape sequence"),
         ([], "(((a{100}){100}){100})", "not a valid RE2 expression"),
+        ([], "a{0,1000}" * 40, "pattern too large"),  # it would take seconds to compile
+        ([], "(?:" + r"\pL\PL" * 9 + "){0}", "18 Unicode classes"),
     ],
 )
 def test_what_cannot_be_a_subscription(topics: list[str], pattern: str, text: str) -> None:
     with pytest.raises(PenstockError, match=text) as caught:
         check_subscription(topics, pattern)
     assert caught.value.reason is Reason.INVALID_SUBSCRIPTION
+
+
+@pytest.mark.parametrize("pattern", [r"[\w.-]{1,249}", ".{1,249}", r"\pL+(\.[\pL\pN]+)*", "clicks|" * 142 + "orders"])
+def test_the_limits_leave_room_for_all_names(pattern: str, catalog: SubscribableTopics) -> None:
+    assert check_subscription([], pattern).selected(catalog) >= ids("orders", "clicks")
+
+
+@pytest.mark.parametrize("pattern", [r"\pL{1,20}", r"\pL?" * 20])
+def test_a_stored_pattern_beyond_the_limits_still_selects(pattern: str, catalog: SubscribableTopics) -> None:
+    with pytest.raises(PenstockError):
+        check_subscription([], pattern)
+    assert MemberSubscription(pattern=pattern).selected(catalog) == ids("orders", "clicks")
+
+
+def test_a_pattern_outside_a_subscription_has_the_same_limit() -> None:
+    with pytest.raises(PenstockError, match="1001 characters"):
+        compiled("a" * (MAX_PATTERN + 1))
 
 
 def test_only_what_is_newly_named_must_exist(catalog: SubscribableTopics) -> None:
