@@ -14,7 +14,11 @@ UV := PATH="$(abspath $(BIN)):$$PATH" uv
 VERSIONS := --constraints requirements.lock --build-constraints requirements.lock
 # For whoever activates the environment.
 PIP := 'pip>=25'
-FAILED = { echo "The installation failed; the reason is above. If it is the network, repeat the command when there is one." >&2; exit 1; }
+FAILED = { echo "The installation failed; the reason is above. If it is the network, repeat the command when there is one." >&2; $(OTHER_PYTHON); exit 1; }
+# The newest Python for which all that has C code has a wheel, and the newest that is tested (docs/install.md).
+PYTHON_WITH_WHEELS := 14
+PYTHON_TESTED := 15
+OTHER_PYTHON = $(BIN)/python -c 'import sys; sys.exit(sys.version_info[1] <= $(PYTHON_WITH_WHEELS))' && echo "If a package could not be built, it has no wheel for $$($(BIN)/python -V). Penstock runs on Python 3.11 to 3.$(PYTHON_TESTED); after 3.$(PYTHON_WITH_WHEELS) it needs a C compiler, Python's headers and patch. Try: rm -r $(VENV) && make PYTHON=python3.$(PYTHON_WITH_WHEELS) $(MAKECMDGOALS)" >&2
 
 define ENVIRONMENT
 @test -e $(BIN)/activate || $(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Penstock needs Python 3.11 or newer; $(PYTHON) is older. Try: make PYTHON=python3.12 $(MAKECMDGOALS)" >&2; exit 1; }

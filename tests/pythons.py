@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 ROOT = Path(__file__).resolve().parents[1]
 MINORS = range(11, 20)
-REQUIRED = (11, 12, 13, 14)
+REQUIRED = (11, 12, 13, 14, 15)
 """Supported minors; the others are tried where they are found."""
 
 

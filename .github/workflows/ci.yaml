@@ -42,3 +42,23 @@ jobs:
         if: runner.os == 'Linux'
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
+
+  # The README's commands. `make check` would first compile protoc: the pinned grpcio-tools has no wheel for this Python.
+  newest-python:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          cache: false
+      - name: Allow user namespaces, for the chaos suite's machines
+        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
+      - run: make demo test
