@@ -14,7 +14,7 @@ from typing import Any, Protocol
 import grpc
 
 from penstock.internal.v1 import replication_pb2 as pb
-from penstock.node.partitions.replication.events import FollowerPosition, ReplicaSessionKey
+from penstock.node.partitions.replication.events import FollowerPosition, InvariantViolationError, ReplicaSessionKey
 from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.node.partitions.replication.wire import (
     REQUESTS,
@@ -358,8 +358,11 @@ class ReplicaFetcher:
                 continue
             replica, session = known
             follower = None if replica.core is None else replica.core.follower
-            if follower is not None and (outputs := follower.on_progress(session, mark, start, passed, announced)):
-                replica.perform(outputs)
+            try:
+                if follower is not None and (outputs := follower.on_progress(session, mark, start, passed, announced)):
+                    replica.perform(outputs)
+            except InvariantViolationError:
+                replica.stop_broken()
         if whole is not None:
             self._take_orders(whole)
 

@@ -308,7 +308,7 @@ class ReplicaShell:
         try:
             outputs = step(core)
         except InvariantViolationError:
-            self._stop_broken()
+            self.stop_broken()
             return
         self.perform(outputs)
         if self.is_quiescent and core.is_timed:
@@ -317,17 +317,19 @@ class ReplicaShell:
     def perform(self, outputs: Outputs) -> None:
         """Perform the outputs of an event. The streams pass a message's events to the core themselves, in one loop.
 
-        They need not call this without outputs, unless the replica leads and is quiescent.
+        They need not call this without outputs, unless the replica leads and is quiescent. They call `stop_broken` if
+        the core raises InvariantViolationError.
         """
         try:
             for output in outputs:
                 self._HANDLERS[type(output)](self, output)
         except InvariantViolationError:
-            self._stop_broken()
+            self.stop_broken()
         if self.is_quiescent and self.core is not None and self.core.leader is not None:
             self._wake()
 
-    def _stop_broken(self) -> None:
+    def stop_broken(self) -> None:
+        """Log the InvariantViolationError that is being handled, and stop this replica."""
         LOG.exception(
             "partition %s: a rule of replication was broken; this replica stops until the node restarts", self.name
         )
@@ -385,8 +387,11 @@ class ReplicaShell:
         core = self.core
         if core is None or (self.is_quiescent and not (checkpoint and core.has_checkpoint)):
             return
-        if not self.failed and (outputs := core.tick(now_ms, checkpoint=checkpoint)):
-            self.perform(outputs)
+        try:
+            if not self.failed and (outputs := core.tick(now_ms, checkpoint=checkpoint)):
+                self.perform(outputs)
+        except InvariantViolationError:
+            self.stop_broken()
         passed = 0 if core.leader is None else core.leader.passed_offset
         if passed != self._passed:
             self._passed = passed
@@ -441,7 +446,11 @@ class ReplicaShell:
         if errors:
             self._on_failures(core, len(outcomes) - len(errors), errors, end)
             return
-        outputs = core.on_commits(len(outcomes), 0, end)
+        try:
+            outputs = core.on_commits(len(outcomes), 0, end)
+        except InvariantViolationError:
+            self.stop_broken()
+            return
         self.perform(outputs)
         if not outputs or core.leader is None:  # else WatermarkAdvanced has told the owner
             self._owner.advanced()
@@ -584,7 +593,11 @@ class ReplicaShell:
             self.on_refused(session)
             return
         follower = None if self.core is None else self.core.follower
-        outputs = [] if follower is None else follower.on_batches(session, spans)
+        try:
+            outputs = [] if follower is None else follower.on_batches(session, spans)
+        except InvariantViolationError:
+            self.stop_broken()
+            outputs = []
         if outputs and type(write := outputs[0]) is WriteFetchedBatches:
             del outputs[0]
             self._credits.append((link, size, cold))

@@ -14,7 +14,12 @@ from typing import Any, Protocol
 import grpc
 
 from penstock.internal.v1 import replication_pb2 as pb
-from penstock.node.partitions.replication.events import FollowerPosition, ReplicaSessionKey, ReplicaSessionRefusal
+from penstock.node.partitions.replication.events import (
+    FollowerPosition,
+    InvariantViolationError,
+    ReplicaSessionKey,
+    ReplicaSessionRefusal,
+)
 from penstock.node.partitions.replication.leader import LeaderCore
 from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.node.partitions.replication.tail import LogTailCache
@@ -371,7 +376,11 @@ class FollowerStream:
         slots, follower = self._slots, self.node_id
         for number, position in fetches:
             if (slot := slots.get(number)) is not None and (leader := slot.core.leader) is not None:
-                outputs = leader.on_fetch(follower, slot.session, position)
+                try:
+                    outputs = leader.on_fetch(follower, slot.session, position)
+                except InvariantViolationError:
+                    slot.replica.stop_broken()
+                    continue
                 if outputs or slot.replica.is_quiescent:
                     slot.replica.perform(outputs)
 

@@ -12,6 +12,8 @@ import pytest
 from penstock.internal.v1 import replication_pb2, replication_pb2_grpc
 from penstock.node.partitions import PartitionReadRequest
 from penstock.node.partitions.replicas import ReplicationOptions
+from penstock.node.partitions.replication.events import InvariantViolationError
+from penstock.node.process.clock import monotonic_ms
 from penstock.protocol.batch import ProducerStamp
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -63,6 +65,35 @@ async def test_acks_of_each_kind_answer_with_their_durability(cluster: TestClust
         result = await send(cluster.leader.partition, request_of(b"x", acks=acks))
         assert result.durability == common_pb2.DURABILITY_COMMIT
     await cluster.until_equal()
+
+
+@pytest.mark.parametrize(
+    ("role", "event"),
+    [("leader", "on_fetch"), ("follower", "on_batches"), ("follower", "on_progress"), ("", "on_commits"), ("", "tick")],
+)
+async def test_a_broken_invariant_stops_only_its_replica(
+    cluster: TestCluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, role: str, event: str
+) -> None:
+    """These events do not pass `ReplicaShell.run`."""
+    await produce(cluster, 1)
+    await cluster.until_equal()
+    node = cluster.nodes[3] if role == "follower" else cluster.leader
+    shell = node.partition.shell
+    core = getattr(shell.core, role) if role else shell.core
+    usual = getattr(type(core), event)
+
+    def broken(self: Any, *arguments: Any, **named: Any) -> Any:
+        if self is core:
+            raise InvariantViolationError("on purpose")
+        return usual(self, *arguments, **named)
+
+    monkeypatch.setattr(type(core), event, broken)
+    cluster.leader.partition.append_batch(request_of(b"x"), lambda _: None)
+    if event == "tick":
+        shell.tick(monotonic_ms())
+    await until(lambda: shell.failed, "the replica has stopped")
+    assert "a rule of replication was broken" in caplog.text
+    assert node.fatal == []
 
 
 async def test_a_killed_follower_leaves_the_isr_at_once_and_comes_back(cluster: TestCluster) -> None:
