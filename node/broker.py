@@ -234,15 +234,10 @@ class Broker:
         config, limits, platform = self.config, self.config.limits, self._platform
         self._peers, writing, reading = (self._new_channels(stack, options) for options in ((), FOR_RECORDS, ()))
         self._controller = Controller(self._raft, self._view, limits, self._refuses, platform.secret_rng)
-        self._client = ControllerClient(
-            config.node_id,
-            self._controller,
-            lambda: self._raft.leader,
-            self._peers.to,
-            lambda: f"internal-{platform.unique_name()}",
-        )
-        self._raft.on_leadership.append(self._client.on_leadership)
-        self._session = BrokerLifecycleManager(self._registration, self._client, self._view, limits)
+        self._client = self._new_controller_client(self._peers)
+        # The session and changes of the ISR have connections that no client's call uses, as consensus and replication.
+        self._own_client = self._new_controller_client(self._new_channels(stack, ()))
+        self._session = BrokerLifecycleManager(self._registration, self._own_client, self._view, limits)
         self._session.store_state = lambda: STORE_STATES[self._store.room.state]
         self._transactions = TransactionSubsystem(config, self._view, self._peers.to)
         self._replicas = ReplicaManager(
@@ -260,7 +255,7 @@ class Broker:
                 rng=platform.rng,
                 dial=self._peers.dial,
                 refuses=self._refuses,
-                alter=lambda request: self._client.alter_partitions(request, ALTER_TIMEOUT_S),
+                alter=lambda request: self._own_client.alter_partitions(request, ALTER_TIMEOUT_S),
                 connection_refused=self._report_unreachable,
                 fatal=self._fatal,
                 store_is_full=lambda: self._store.room.state is DiskSpaceState.FULL,
@@ -325,6 +320,17 @@ class Broker:
         self._queues = self._new_queues(reading)
         stack.callback(self._queues.close)
 
+    def _new_controller_client(self, channels: PeerChannelPool) -> ControllerClient:
+        client = ControllerClient(
+            self.config.node_id,
+            self._controller,
+            lambda: self._raft.leader,
+            channels.to,
+            lambda: f"internal-{self._platform.unique_name()}",
+        )
+        self._raft.on_leadership.append(client.on_leadership)
+        return client
+
     def _new_queues(self, channels: PeerChannelPool) -> QueueSubsystem:
         parts = QueueSubsystemDependencies(
             config=self.config,
@@ -344,7 +350,7 @@ class Broker:
     def _new_channels(self, stack: contextlib.AsyncExitStack, overrides: ChannelOptions) -> PeerChannelPool:
         """Return new connections to the other nodes.
 
-        Records of clients have connections of their own: on a slow network, heartbeats would wait behind them.
+        Records of clients have connections of their own: on a slow network, small calls would wait behind them.
         """
         open_channel = partial(self._platform.channel, overrides=overrides)
         channels = PeerChannelPool(self._find_peer, self._raft.addressee, open_channel, self._peer_credentials)
@@ -357,7 +363,7 @@ class Broker:
     async def _send_unreachable(self, node_id: int) -> None:
         """Tell the controller. If the message is lost, the controller finds out by itself."""
         with contextlib.suppress(PenstockError):
-            await self._client.report_unreachable(node_id, REPORT_TIMEOUT_S)
+            await self._own_client.report_unreachable(node_id, REPORT_TIMEOUT_S)
 
     async def _refuses(self, node_id: int) -> bool:
         peer = self._find_peer(node_id)

@@ -1,12 +1,16 @@
 """Busy worlds: one that ends well, what keeps a world from its rest, and that seeds of other worlds mean the same."""
 
 import dataclasses
+from typing import Any
 from unittest import mock
+
+import pytest
 
 from tests.simulation import busy
 from tests.simulation.busy import options_of
 from tests.simulation.cluster import rest
 from tests.simulation.cluster.world import World
+from tests.simulation.kernel.rpc_channel import SimChannel
 
 SEED = 4
 
@@ -15,6 +19,24 @@ def test_a_busy_world_comes_to_rest_and_ends_well() -> None:
     result = busy.run(SEED)
     assert result.failure is None, f"replay: make replay WORLD=busy SEED={SEED}"
     assert result.facts["compactions"]
+
+
+@pytest.mark.long
+def test_a_nodes_session_and_isr_changes_share_no_channel_with_calls_of_clients() -> None:
+    called: dict[SimChannel, set[str]] = {}
+    usual = SimChannel.unary_unary
+
+    def noted(channel: SimChannel, method: str, *codec: Any, **named: Any) -> Any:
+        called.setdefault(channel, set()).add(method.rpartition("/")[2])
+        return usual(channel, method, *codec, **named)
+
+    with mock.patch.object(SimChannel, "unary_unary", noted):
+        busy.run(SEED)
+    of_nodes = [methods for channel, methods in called.items() if "Publish" not in methods]  # clients make all stubs
+    own = {"Register", "Heartbeat", "Leave", "AlterPartitions", "ReportUnreachable"}
+    assert any("Heartbeat" in methods for methods in of_nodes)
+    assert any(methods - own for methods in of_nodes)
+    assert all(methods <= own for methods in of_nodes if methods & own)
 
 
 class Disturbed(World):
