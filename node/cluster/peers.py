@@ -55,6 +55,12 @@ FOR_RECORDS: ChannelOptions = (*BETWEEN_NODES, ("grpc.keepalive_timeout_ms", 9_0
 It cannot be longer: TCP doubles its pauses, so after a silence a connection may rest for half of this time.
 """
 
+MAX_STREAMS_BETWEEN_NODES = 1_000_000
+"""Of one connection. It carries the calls of all clients of a node, three for each subscriber, and further ones would
+wait without a word. So this is more than a node has memory for: the limits are at the ports for clients."""
+AT_PEER_LISTENER: ChannelOptions = (*BETWEEN_NODES, ("grpc.max_concurrent_streams", MAX_STREAMS_BETWEEN_NODES))
+"""For the server that other nodes call."""
+
 OpenChannel = Callable[[Endpoint, grpc.ChannelCredentials | None], grpc.aio.Channel]
 
 

@@ -11,6 +11,7 @@ from penstock.internal.v1 import applied_pb2_grpc, controller_pb2_grpc, forward_
 from penstock.node.cluster.controller import controller_service
 from penstock.node.cluster.metadata_propagation import AppliedMetadataVersionService
 from penstock.node.cluster.metadata_restore import MetadataRestorer
+from penstock.node.cluster.peers import AT_PEER_LISTENER
 from penstock.node.guard.quotas.interceptor import QuotaInterceptor
 from penstock.node.listeners.metrics.requests import GrpcRequestCounter
 from penstock.node.parts.node_parts import BrokerComponents
@@ -32,7 +33,6 @@ from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.peer_check import peer_checks
 from penstock.node.services.subscriptions.relayed import reading_of_metadata, relayed
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.keepalive import BETWEEN_NODES
 from penstock.protocol.reasons import Reason
 from penstock.v1 import cluster_service_pb2_grpc, schema_service_pb2_grpc, topic_service_pb2_grpc
 
@@ -50,7 +50,7 @@ class GrpcServers:
             QuotaInterceptor(parts.quotas),
         )
         addressee = PeerAddresseeInterceptor(lambda: parts.raft.addressee(parts.config.node_id))
-        self.peer = parts.platform.server((*peer_checks(parts.config.peer_tls), addressee), BETWEEN_NODES)
+        self.peer = parts.platform.server((*peer_checks(parts.config.peer_tls), addressee), AT_PEER_LISTENER)
         self._peer_services = at_both_paths(self.peer)
         self.client = parts.platform.server(interceptors)
         reader = MetadataReader(parts.view, parts.has_served)

@@ -9,6 +9,7 @@ import asyncio
 import random
 import socket
 import ssl
+import sys
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Self
@@ -49,7 +50,9 @@ class LoopChannel:
     """A channel with what nodes and generated stubs use of grpc.aio.Channel."""
 
     def __init__(self, address: Address, tls: ssl.SSLContext | None, options: ChannelOptions) -> None:
-        self._address, self._tls, self._limits = address, tls, limits_of(options)
+        self._address, self._tls = address, tls
+        # Each caller limits what it asks for. A limit on their sum would fail calls because of the others' responses.
+        self._limits = limits_of(options)._replace(held_bytes=sys.maxsize)
         self._state = State.IDLE
         self._changed = asyncio.Event()  # another one for each state
         self._failure = ""

@@ -9,7 +9,10 @@ import socket
 import grpc
 import pytest
 
+from penstock.node.cluster.peers import AT_PEER_LISTENER
 from penstock.node.network.addresses import host_of
+from penstock.node.network.loop_grpc.options import HELD_MESSAGES
+from penstock.node.services.rpc.server import MAX_STREAMS_PER_CONNECTION
 from penstock.protocol.bearer import MAX_HEADERS_BYTES
 from penstock.protocol.keepalive import WINDOW_BYTES
 from tests.nghttp2 import LIBRARIES, needs_nghttp2
@@ -93,6 +96,31 @@ async def test_calls_beyond_the_limit_of_streams_wait_for_their_turn(client: str
         served.service.go.set()
         assert await asyncio.gather(*calls) == [b"%d" % number for number in range(9)]
         assert served.service.most_running == 3
+
+
+@servers
+@clients
+async def test_more_calls_wait_between_nodes_than_a_client_may_have(server: str, client: str) -> None:
+    at_peers = {name.removeprefix("grpc."): value for name, value in AT_PEER_LISTENER}
+    async with serving(server, **at_peers) as served, served.channel(client) as channel:
+        calls: list[grpc.aio.UnaryUnaryCall[bytes, bytes]] = []
+        while len(calls) <= MAX_STREAMS_PER_CONNECTION:  # in steps, because grpcio's server refuses a larger burst
+            calls.extend(channel.unary_unary("/t.T/Wait")(b"") for _ in range(250))
+            await served.service.until(lambda: served.service.began == len(calls))
+        served.service.go.set()
+        assert set(await asyncio.gather(*calls)) == {b""}
+
+
+@needs_nghttp2
+@clients
+async def test_responses_that_are_not_read_yet_end_no_call(client: str) -> None:
+    size = 1 << 16
+    async with (
+        serving() as served,
+        served.channel(client, max_receive_message_length=size, http2__lookahead_bytes=size) as channel,
+    ):
+        calls = [channel.unary_unary("/t.T/Zeros")(b"60000") for _ in range(4 * HELD_MESSAGES)]
+        assert {await call.code() for call in calls} == {Code.OK}
 
 
 async def _round_trips(channel: grpc.aio.Channel) -> None:
