@@ -55,6 +55,8 @@ class MetadataUpdater:
         self.listeners: list[Callable[[], None]] = []
         self.operation = "DESCRIBE"
         """What the client does with topics. Errors name it, so that one new right is enough."""
+        self.refresh_interval_ms = REFRESH_INTERVAL_MS
+        """How often it asks although the watch is silent and nothing has failed."""
         self._user = ""
         """Who the client is. It asks for that when it may not see a topic."""
         self.refusal: PenstockError | None = None
@@ -202,7 +204,7 @@ class MetadataUpdater:
         last: PenstockError | None = None
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(REFRESH_INTERVAL_MS / 1000):
+                async with asyncio.timeout(self.refresh_interval_ms / 1000):
                     await self._stale.wait()
             asked = self._stale.is_set()
             self._stale.clear()

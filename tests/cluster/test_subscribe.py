@@ -150,6 +150,12 @@ def test_a_position_of_a_stream_that_has_ended_is_refused(nodes: list[Node]) -> 
     assert refused.reason is Reason.SUBSCRIPTION_ENDED
 
 
+def test_a_stream_that_waits_for_records_ends_when_an_acknowledgement_is_overdue(nodes: list[Node]) -> None:
+    topic = nodes[0].new_topic(partitions=1, records=1)
+    stream = nodes[0].subscribe(topics=[topic], group=new_name("group"), acknowledge_timeout={"seconds": 1})
+    assert refusal(stream).reason is Reason.SUBSCRIPTION_ENDED
+
+
 def test_two_subscribers_share_a_group_and_one_takes_over_what_the_other_left(nodes: list[Node]) -> None:
     topic = nodes[0].new_topic(partitions=4)
     streams = [nodes[at].subscribe(topics=[topic], group=topic, max_records=5) for at in (0, 1)]

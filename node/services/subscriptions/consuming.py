@@ -14,14 +14,24 @@ from penstock.client.consumer.runtime import ConsumerRuntime, ConsumerRuntimeSet
 from penstock.client.errors import UnavailableError
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.records import Timestamp, TopicPartition
-from penstock.node.services.subscriptions.relayed import path_at_peers
+from penstock.node.services.subscriptions.relayed import RELAYED, path_at_peers
 from penstock.node.services.subscriptions.requests import SubscribeOptions
+from penstock.node.settings.config import NodeLimits
+from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.v1.group_service_pb2 import JoinResponse
 
 PREFETCH_BYTES = 1024 * 1024
 """Of each subscriber. One batch of each leader may exceed it."""
 POLL_MARGIN_MS = 60_000
 """The stream ends before its member counts as dead for not asking for records."""
+REFRESH_INTERVAL_MS = 60_000
+"""Of metadata, beside the watch and the refresh after each error. A client's 10 s would be a third of the idle work."""
+SESSION_MS = (10_000, 30_000)
+"""The shortest and the longest session timeout of a subscriber."""
+SESSION_STEP_MS = 30
+"""For each subscriber of the node. Heartbeats are nearly all that idle ones cost, so a crowd sends them less often."""
+JOIN = "/penstock.v1.GroupService/Join"
 
 
 class PeerRelayChannel:
@@ -49,7 +59,11 @@ class PeerRelayChannel:
         return self._calls("stream_stream", method, codec)
 
     def _calls(self, kind: str, method: str, codec: dict[str, Any]) -> Callable[..., Any]:
+        if method not in RELAYED:  # each consumer makes the stubs of all services, and they take memory
+            return _not_relayed
         path = path_at_peers(method)
+        if method == JOIN:
+            codec = codec | {"response_deserializer": join_response}
 
         def call(*args: Any, **options: Any) -> Any:
             channel = self._present()
@@ -77,6 +91,24 @@ class PeerRelayChannel:
         """Do nothing: see the class."""
 
 
+def join_response(data: bytes) -> JoinResponse:
+    """Parse a response, without the coordinator's interval of at most 3 s. The member then goes by its session."""
+    response = JoinResponse.FromString(data)
+    if response.HasField("joined"):
+        response.joined.ClearField("heartbeat_interval")
+    return response
+
+
+def session_timeout_ms(subscribers: int, limits: NodeLimits) -> int:
+    """Return the session timeout of a new member at a node with so many subscribers."""
+    wanted_ms = max(SESSION_MS[0], min(SESSION_STEP_MS * subscribers, SESSION_MS[1]))
+    return max(limits.group_session_timeout_min_ms, min(wanted_ms, limits.group_session_timeout_max_ms))
+
+
+def _not_relayed(*_: Any, **__: Any) -> Any:
+    raise PenstockError(Reason.UNSUPPORTED, "nodes do not make this call for their subscribers")
+
+
 @dataclass(frozen=True, slots=True)
 class EmbeddedConsumerBootstrap:
     """The address and the channels by which a consumer in this node reaches the cluster."""
@@ -88,7 +120,11 @@ class EmbeddedConsumerBootstrap:
 
 
 def reading_for(
-    options: SubscribeOptions, topics: tuple[str, ...], client_id: str, cluster: EmbeddedConsumerBootstrap
+    options: SubscribeOptions,
+    topics: tuple[str, ...],
+    client_id: str,
+    cluster: EmbeddedConsumerBootstrap,
+    session_ms: int,
 ) -> ConsumerRuntime:
     """Make what a subscriber reads with. `topics`: without a group, also those that the pattern selects."""
     config = ConsumerConfig(
@@ -97,8 +133,11 @@ def reading_for(
         prefetch_bytes=PREFETCH_BYTES,
         max_response_bytes=PREFETCH_BYTES,
     )
-    settings = ConsumerRuntimeSettings((cluster.address,), config, _group(options, client_id), topics)
-    return ConsumerRuntime(settings, _dependencies(cluster), lambda: None)
+    settings = ConsumerRuntimeSettings((cluster.address,), config, _group(options, client_id, session_ms), topics)
+    reading = ConsumerRuntime(settings, _dependencies(cluster), lambda: None)
+    reading.session.metadata.want(topics)  # or it would watch nothing first, and then ask and watch again
+    reading.session.metadata.refresh_interval_ms = REFRESH_INTERVAL_MS
+    return reading
 
 
 async def start(reading: ConsumerRuntime, offsets: Mapping[tuple[str, int], int]) -> None:
@@ -122,7 +161,7 @@ def _start(options: SubscribeOptions) -> Start:
     return "latest" if options.latest else "earliest"
 
 
-def _group(options: SubscribeOptions, client_id: str) -> GroupConfig | None:
+def _group(options: SubscribeOptions, client_id: str, session_ms: int) -> GroupConfig | None:
     if not options.group:
         return None
     return GroupConfig(
@@ -130,6 +169,7 @@ def _group(options: SubscribeOptions, client_id: str) -> GroupConfig | None:
         topics=options.topics,
         pattern=options.pattern or None,
         client_id=client_id or None,
+        session_timeout_ms=session_ms,
         max_poll_interval_ms=options.acknowledge_timeout_ms + POLL_MARGIN_MS,
         auto_commit=False,
     )

@@ -1,13 +1,16 @@
 """Subscribe and Acknowledge, on any node: who may read, how many streams there are, and which node has which.
 
 Invariant: whatever ends a stream, its consumer is closed, and counts until then.
+
+Subscribers begin, send and end in turns. Thousands at once would keep the event loop from the node's own heartbeats.
 """
 
 import asyncio
 import contextlib
+import contextvars
 import logging
 import secrets
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -24,7 +27,7 @@ from penstock.node.process.clock import loop_s
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.coordination.group_service import check_topics
 from penstock.node.services.rpc.status import Context
-from penstock.node.services.subscriptions.consuming import EmbeddedConsumerBootstrap, reading_for
+from penstock.node.services.subscriptions.consuming import EmbeddedConsumerBootstrap, reading_for, session_timeout_ms
 from penstock.node.services.subscriptions.relayed import path_at_peers
 from penstock.node.services.subscriptions.requests import SubscribeAckToken, SubscribeOptions, options_of, over
 from penstock.node.services.subscriptions.subscription import SubscribeCallContext, SubscribeStreamHandler
@@ -44,6 +47,16 @@ FORWARD_S = 30.0
 """For calls without a deadline."""
 CONNECT_S = 2.0
 CLOSE_S = 5.0
+CHECK_S = 1.0
+"""How often all streams are checked for whether they may go on."""
+STARTING = 64
+"""So many consumers start at a time. If more did than the node gets through, they would time out and begin again."""
+STARTING_S = 5.0
+"""A consumer that takes longer to start makes room for the next one: its group may be full, or lack a coordinator."""
+TURN_CONSUMERS = 2
+"""So many consumers start or close in a turn of the event loop. Each takes milliseconds, with the calls that follow."""
+TURN_RESPONSES = 32
+"""So many responses are sent in a turn."""
 _NO_ANSWER = frozenset({Reason.NOT_SERVING, Reason.OUTCOME_UNKNOWN})
 _log = logging.getLogger("penstock.node.services.subscriptions.service")
 
@@ -74,6 +87,10 @@ class SubscriptionService:
         self._streams: dict[str, _SubscribeStreamSlot] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._is_stopping = False
+        self._starting = asyncio.Semaphore(STARTING)
+        self._consumer_turns = asyncio.Semaphore(TURN_CONSUMERS)
+        self._response_turns = asyncio.Semaphore(TURN_RESPONSES)
+        self._next_check: asyncio.TimerHandle | None = None
 
     def handler(self) -> grpc.GenericRpcHandler:
         """Return the calls for clients. The responses of Subscribe are already serialized."""
@@ -94,6 +111,7 @@ class SubscriptionService:
         try:
             async with asyncio.timeout(None) as limit:
                 stream = self._streams[name] = _SubscribeStreamSlot(options.group, limit)
+                self._check_later()
                 try:
                     with connected(self._quotas, context) as meter:
                         await self._serve(name, stream, options, context, meter)
@@ -119,15 +137,37 @@ class SubscriptionService:
             text = f"this node serves {most} subscribers already: {CountLimit.SUBSCRIBERS.remedy}"
             raise PenstockError(Reason.OVERLOADED, text)
 
+    def _check_later(self) -> None:
+        if self._streams and self._next_check is None:
+            loop = asyncio.get_running_loop()
+            self._next_check = loop.call_later(CHECK_S, self._check_streams, context=contextvars.Context())
+
+    def _check_streams(self) -> None:
+        self._next_check = None
+        self._check_later()
+        for stream in self._streams.values():
+            if stream.subscription is not None:
+                stream.subscription.look()
+
     async def _serve(
         self, name: str, stream: _SubscribeStreamSlot, options: SubscribeOptions, context: Context, meter: QuotaMeter
     ) -> None:
+        async with _place(self._starting, STARTING_S):
+            await _take_turn(self._consumer_turns)
+            stream.subscription = self._new_subscription(name, options, context, meter)
+            await stream.subscription.start()
+        await stream.subscription.run()
+
+    def _new_subscription(
+        self, name: str, options: SubscribeOptions, context: Context, meter: QuotaMeter
+    ) -> SubscribeStreamHandler:
         agents = [str(value) for key, value in context.invocation_metadata() or () if key == "user-agent"]
         cluster = EmbeddedConsumerBootstrap(str(self._config.client_advertise), self._channel_to)
         client_id = client_id_of("".join(agents[:1]))[:MAX_MEMBER_ID]
-        reading = reading_for(options, self._topics(options), client_id, cluster)
+        session_ms = session_timeout_ms(len(self._streams), self._config.limits)
+        reading = reading_for(options, self._topics(options), client_id, cluster, session_ms)
         position = partial(SubscribeAckToken, options.group, self._config.node_id, name)
-        stream.subscription = SubscribeStreamHandler(
+        return SubscribeStreamHandler(
             options,
             reading,
             SubscribeCallContext(
@@ -136,9 +176,9 @@ class SubscriptionService:
                 check=self._checker(PERMISSIONS.get(), options),
                 position=lambda number: str(position(number)),
                 group=lambda: self._locator.image.groups.get(options.group),
+                turn=partial(_take_turn, self._response_turns),
             ),
         )
-        await stream.subscription.run()
 
     async def _end(self, name: str, stream: _SubscribeStreamSlot) -> None:
         """Close the consumer, also if this is cancelled meanwhile."""
@@ -150,6 +190,7 @@ class SubscriptionService:
     async def _close(self, name: str, stream: _SubscribeStreamSlot) -> None:
         try:
             if stream.subscription is not None:
+                await _take_turn(self._consumer_turns)
                 await stream.subscription.close()
         except PenstockError as error:
             _log.warning("the consumer of a subscriber did not end well: %s", error)
@@ -258,6 +299,22 @@ class SubscriptionService:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_S):
                 await asyncio.gather(*(stream.is_over.wait() for stream in streams))
+
+
+@contextlib.asynccontextmanager
+async def _place(places: asyncio.Semaphore, most_s: float) -> AsyncIterator[None]:
+    """Wait, in order, for a place. It is free again after the block, or after this time."""
+    await places.acquire()
+    with contextlib.ExitStack() as held:  # it releases only once
+        held.callback(places.release)
+        held.callback(asyncio.get_running_loop().call_later(most_s, held.close).cancel)
+        yield
+
+
+async def _take_turn(places: asyncio.Semaphore) -> None:
+    """Wait, in order, for a place in a turn of the event loop. It is free again in the next turn."""
+    await places.acquire()
+    asyncio.get_running_loop().call_soon(places.release)
 
 
 def _check_permissions(permissions: CallerPermissions, options: SubscribeOptions) -> None:

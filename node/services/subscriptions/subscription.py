@@ -31,7 +31,9 @@ from penstock.v1.group_service_pb2 import GROUP_STATE_STABLE
 LOOK_S = 1.0
 """How often a member that waits for acknowledgements tells its group that it is there."""
 POLL_S = 0.5
-"""How long to wait for records before the stream checks again whether it may go on."""
+"""How long to wait for records before a stream with `until_end` checks again whether it is at the end."""
+IDLE_POLL_S = 60.0
+"""The same for other streams, which `look` wakes if they must end. Thousands of short polls would fill a node."""
 
 
 class SubscriberAckHandler:
@@ -169,10 +171,12 @@ class SubscribeCallContext:
     """Returns the text that stands for a response."""
     group: Callable[[], ConsumerGroupMetadata | None]
     """Returns the group in the latest metadata."""
+    turn: Callable[[], Awaitable[None]]
+    """Returns when the event loop has time for another response."""
 
 
 class SubscribeStreamHandler:
-    """The server's side of one Subscribe stream. Run it once, then close it. Loop thread only."""
+    """The server's side of one Subscribe stream. Start and run it once, then close it. Loop thread only."""
 
     def __init__(self, options: SubscribeOptions, reading: ConsumerRuntime, client: SubscribeCallContext) -> None:
         self._options = options
@@ -186,17 +190,37 @@ class SubscribeStreamHandler:
                 reading.group, options.max_unacknowledged, options.acknowledge_timeout_ms, monotonic_ms
             )
 
+    async def start(self) -> None:
+        """Start the consumer. In a group, return when it has joined or failed to. Raises PenstockError."""
+        await consuming.start(self._reading, self._options.offsets)
+        if (group := self._reading.group) is not None:
+            with group.waiting():
+                await self._reading.fetcher.wait(lambda: group.membership.joined)
+
     async def run(self) -> None:
         """Send records until there are no more to wait for. Raises PenstockError."""
-        await consuming.start(self._reading, self._options.offsets)
         await self._pause(0)  # for earlier streams
+        poll_s = POLL_S if self._options.until_end else IDLE_POLL_S
         while not (self._options.until_end and await self._is_at_end()):
-            self._client.check()
             room = self._options.max_records
             if self.acknowledgements is not None:
                 room = min(room, await self.acknowledgements.room())
                 await self._gather(self.acknowledgements, room)
-            await self._send(await self._reading.polling.poll(room, POLL_S))
+            records = await self._reading.polling.poll(room, poll_s)
+            self._client.check()
+            await self._send(records)
+
+    def look(self) -> None:
+        """Make the poll raise if the stream may not go on."""
+        fetcher = self._reading.fetcher
+        try:
+            self._client.check()
+            if self.acknowledgements is not None:
+                self.acknowledgements.check_time()
+        except PenstockError as error:
+            if not fetcher.errors:
+                fetcher.errors.append(error)
+                fetcher.wake()
 
     async def _gather(self, acknowledgements: SubscriberAckHandler, room: int) -> None:
         """Let records come together while the client is busy with others. They are not its own before they are sent."""
@@ -219,11 +243,13 @@ class SubscribeStreamHandler:
         acknowledgements = self.acknowledgements
         if acknowledgements is None:
             for part in divided(records):
+                await self._client.turn()
                 payload = response(part, as_text=self._options.as_text)
                 await self._client.send(payload)
                 await self._pause(len(payload))
             return
         for number, part in [(acknowledgements.sent(part), part) for part in divided(records)]:
+            await self._client.turn()
             if self._options.auto_acknowledge:
                 await acknowledgements.acknowledge(number, all_before=False)
             payload = response(part, self._client.position(number), as_text=self._options.as_text)
