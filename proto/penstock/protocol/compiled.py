@@ -8,6 +8,7 @@ __all__ = [
     "check_wanted",
     "checked_header",
     "checked_kafka_header",
+    "count_fields",
     "decline",
     "decline_to_write",
     "read_records",
@@ -70,9 +71,9 @@ except ImportError:
 
 try:
     check_wanted()
-    from penstock.protocol.compiled_messages import read_tuple, write_tuple
+    from penstock.protocol.compiled_messages import count_fields, read_tuple, write_tuple
 except ImportError:
-    read_tuple = write_tuple = decline_message
+    count_fields = read_tuple = write_tuple = decline_message
 
 try:
     check_wanted()

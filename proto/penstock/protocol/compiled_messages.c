@@ -237,7 +237,44 @@ static PyObject *write_tuple(PyObject *module, PyObject *const *arguments, Py_ss
     return data;
 }
 
+/* ---- counting, as `_count` in object_count.py */
+
+enum { MOST_DEPTH = 32 };
+
+static void count_in(PyObject *layout, Span span, int depth, uint64_t *objects, uint64_t *fields)
+{
+    uint64_t tag, number;
+    while (span.at < span.end) {
+        const uint8_t *begin = span.at;
+        int kind = read_varint(&span, &tag) && tag <= UINT32_MAX && depth < MOST_DEPTH ? (int)(tag & 7) : 7;
+        uint64_t size = kind == 1 ? 8 : kind == 5 ? 4 : 0;
+        int is_usual = size || (kind == 0 && read_varint(&span, &number)) || (kind == 2 && read_varint(&span, &size));
+        if (!is_usual || size > (uint64_t)(span.end - span.at)) {
+            *objects += (uint64_t)(span.end - begin);
+            return;
+        }
+        Span content = {span.at, span.at + size};
+        span.at += size, ++*fields;
+        PyObject *inner = tag >> 3 < (uint64_t)PyList_Size(layout) ? PyList_GetItem(layout, (Py_ssize_t)(tag >> 3)) : Py_None;
+        *objects += inner == Py_None ? 0 : inner == Py_True && kind == 2 ? size : 1;
+        if (kind == 2 && PyList_Check(inner))
+            count_in(inner, content, depth + 1, objects, fields);
+    }
+}
+
+static PyObject *count_fields(PyObject *module, PyObject *const *arguments, Py_ssize_t count)
+{
+    (void)module;
+    Span data;
+    uint64_t objects = 0, fields = 0;
+    if (count != 2 || !PyList_Check(arguments[0]) || !span_of(arguments[1], &data))
+        return declined();
+    count_in(arguments[0], data, 0, &objects, &fields);
+    return Py_BuildValue("KK", (unsigned long long)objects, (unsigned long long)fields);
+}
+
 static PyMethodDef functions[] = {
+    {"count_fields", (PyCFunction)(void (*)(void))count_fields, METH_FASTCALL, "See object_count.py."},
     {"read_tuple", (PyCFunction)(void (*)(void))read_tuple, METH_FASTCALL, "See compiled.py."},
     {"write_tuple", (PyCFunction)(void (*)(void))write_tuple, METH_FASTCALL, "See compiled.py."},
     {NULL, NULL, 0, NULL},

@@ -1,0 +1,78 @@
+"""Counts the objects that a serialized protobuf message becomes, without parsing it. Pure.
+
+An empty record takes two bytes in a request and some hundred in memory, so a limit of bytes does not bound the cost.
+"""
+
+from typing import Any
+
+from google.protobuf.descriptor import FieldDescriptor
+
+from penstock.protocol.compiled import count_fields
+
+FIELDS_PER_OBJECT = 16
+"""So many plain fields cost as much as an object. A message may repeat one any number of times."""
+MOST_DEPTH = 32
+_NOT_PACKED = {FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES}
+_FIXED_BYTES = {1: 8, 5: 4}
+
+Layout = list[Any]
+"""By the number of a field: the layout of a message, True for a list of numbers, False for one of texts, else None."""
+
+
+def layout_of(message: Any, depth: int = 0) -> Layout:
+    """Return the layout for the descriptor of a message."""
+    layout: Layout = [None] * (1 + max(message.fields_by_number, default=0))
+    for field in message.fields:
+        if field.message_type is not None:
+            layout[field.number] = layout_of(field.message_type, depth + 1) if depth < MOST_DEPTH else []
+        elif field.is_repeated:
+            layout[field.number] = field.type not in _NOT_PACKED
+    return layout
+
+
+def count_objects(layout: Layout, data: bytes, most: int) -> int:
+    """Return how many nested messages and items of lists the message has, or any number above `most` if it has more.
+
+    Each byte counts as an object in packed numbers, and from where a message is not as encoders write it.
+    """
+    objects, fields = count_fields(layout, data) or _count(layout, memoryview(data), 0, most)
+    fields //= FIELDS_PER_OBJECT
+    return int(objects if objects > fields else fields)
+
+
+def _count(layout: Layout, data: memoryview, depth: int, most: int) -> tuple[int, int]:
+    at = objects = fields = 0
+    while at < len(data) and objects <= most and fields // FIELDS_PER_OBJECT <= most:
+        field = _field(data, at) if depth < MOST_DEPTH else None
+        if field is None:
+            return objects + len(data) - at, fields
+        tag, begin, at = field
+        inner, has_length = layout[tag >> 3] if tag >> 3 < len(layout) else None, tag & 7 == 2
+        objects += 0 if inner is None else at - begin if inner is True and has_length else 1
+        fields += 1
+        if has_length and isinstance(inner, list):
+            more_objects, more_fields = _count(inner, data[begin:at], depth + 1, most - objects)
+            objects, fields = objects + more_objects, fields + more_fields
+    return objects, fields
+
+
+def _field(data: memoryview, at: int) -> tuple[int, int, int] | None:
+    """Return the tag of a field, and where its content begins and ends. None: it is malformed, or a group."""
+    tag, at = _varint(data, at)
+    if not 0 <= tag < 1 << 32:
+        return None
+    size = _FIXED_BYTES.get(tag & 7, -1)
+    if tag & 7 in {0, 2}:
+        number, at = _varint(data, at)
+        size = number if tag & 7 == 2 or number < 0 else 0
+    return (tag, at, at + size) if 0 <= size <= len(data) - at else None
+
+
+def _varint(data: memoryview, at: int) -> tuple[int, int]:
+    """Return a number, or -1 if there is none, and where it ends."""
+    number = 0
+    for place, byte in enumerate(data[at : at + 10]):
+        number |= (byte & 0x7F) << 7 * place
+        if byte < 0x80:
+            return number if number < 1 << 64 else -1, at + place + 1
+    return -1, at
