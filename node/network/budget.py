@@ -9,9 +9,13 @@ import asyncio
 import heapq
 import itertools
 import logging
+import socket
+import ssl
 from collections import Counter
 from collections.abc import Callable
+from typing import Any, cast
 
+from penstock.node.network.tls.accepted import limit_reads, shake_hands
 from penstock.node.process.clock import loop_s
 from penstock.node.process.log_output import RateLimitedLogger
 
@@ -22,15 +26,17 @@ LOGIN_S = 10.0
 UNAUTHENTICATED_BYTES = 40 << 20
 """The memory of all connections that have not authenticated."""
 PLAIN_BYTES = 32 << 10
-TLS_BYTES = 96 << 10
-"""What such a connection counts for before it has sent anything."""
-TLS_COPIES = 2
-"""TLS keeps so many buffers that have grown to the size of the largest read."""
+TLS_BYTES = 128 << 10
+"""What such a connection counts for besides what it holds."""
 TURN_US = 40_000
 UNAUTHENTICATED_TURN_US = 4_000
 """The work that connections begin in one turn, in estimated microseconds. Each of the two kinds has its own."""
 REQUEST_US = 100
 """The estimate for an ordinary request."""
+
+
+def _nothing() -> None:
+    """Stands for a callback that is not needed."""
 
 
 class _TurnBudget:
@@ -80,6 +86,26 @@ class NodeBudget:
         self._by_host = Counter[str]()
         self._complaints = RateLimitedLogger(_log)
 
+    async def begin_tls(
+        self, connection: socket.socket, protocol: asyncio.BaseProtocol, context: ssl.SSLContext, timeout_s: float
+    ) -> None:
+        """Begin a protocol over TLS. The handshake counts as a connection that has not authenticated.
+
+        Raises OSError. The calling task is cancelled if the connection must make room.
+        """
+        account, arrived = ConnectionAccount(self, None, connection.getpeername()[0]), 0
+
+        def on_bytes(size: int) -> None:
+            nonlocal arrived
+            arrived += size
+            account.hold(arrived)
+
+        account.expect_login(cast("Any", asyncio.current_task()).cancel, _nothing)
+        try:
+            await shake_hands(connection, protocol, context, timeout_s, on_bytes)
+        finally:
+            account.close()
+
     def count(self, account: "ConnectionAccount", size: int) -> None:
         """Note the memory of a connection that has not authenticated, and abort connections while there is too much.
 
@@ -91,8 +117,9 @@ class NodeBudget:
             now_s, sizes, by_host = loop_s(), self._unauthenticated, self._by_host
             worst = max(sizes, key=lambda one: (by_host[one.host], sizes[one] * (now_s - one.since_s)))
             self._complaints.say(f"too many connections have not authenticated; ended one from {worst.host}")
+            abort = worst.abort
             worst.close()
-            worst.abort()
+            abort()
 
     def forget(self, account: "ConnectionAccount") -> None:
         """Stop counting the memory of a connection."""
@@ -111,15 +138,17 @@ class NodeBudget:
 class ConnectionAccount:
     """What one connection takes of the node's budget. A new one counts as authenticated."""
 
-    def __init__(self, budget: NodeBudget, transport: asyncio.BaseTransport) -> None:
-        self.host = str((transport.get_extra_info("peername") or ("",))[0])
+    def __init__(self, budget: NodeBudget, transport: asyncio.BaseTransport | None, host: str = "") -> None:
+        """`host` is for a connection that has no transport yet, since its handshake of TLS has only begun."""
+        self.host = host if transport is None else str((transport.get_extra_info("peername") or ("",))[0])
         self.is_authenticated = True
         self.since_s = 0.0
         """When the wait for the login began."""
-        self.abort: Callable[[], None] = transport.close
+        self.abort: Callable[[], None] = _nothing
         self._budget, self._turn = budget, budget.turn
-        self._is_tls = transport.get_extra_info("sslcontext") is not None
-        self._done_us = self._largest_read = self._held = 0
+        self._is_tls = transport is None or transport.get_extra_info("sslcontext") is not None
+        self._transport = transport
+        self._done_us = self._held = 0
         self._login: asyncio.TimerHandle | None = None
         """Set while the connection's memory counts."""
 
@@ -135,13 +164,11 @@ class ConnectionAccount:
         self.is_authenticated, self.abort, self.since_s = False, abort, loop_s()
         self._turn, self._done_us = self._budget.unauthenticated_turn, 0
         self._login = asyncio.get_running_loop().call_later(LOGIN_S, expire)
+        self._limit_reads(is_limited=True)
         self._count()
 
     def received(self, size: int) -> None:
         """The transport has passed on so many bytes at once."""
-        if self._login is not None and self._is_tls and size > self._largest_read:
-            self._largest_read = size
-            self._count()
 
     def hold(self, size: int) -> None:
         """The connection now keeps so many bytes in all: of requests, and of responses that were not taken."""
@@ -154,17 +181,21 @@ class ConnectionAccount:
         if not self.is_authenticated:
             self.close()
             self.is_authenticated, self._turn, self._done_us = True, self._budget.turn, 0
+            self._limit_reads(is_limited=False)
 
     def close(self) -> None:
         """The connection has ended."""
         if self._login is not None:
             self._login.cancel()
-            self._login = None
+            self._login, self.abort = None, _nothing  # or the connection would be in a cycle, with its buffers
             self._budget.forget(self)
 
     def _count(self) -> None:
-        buffers = TLS_BYTES + TLS_COPIES * self._largest_read if self._is_tls else PLAIN_BYTES
-        self._budget.count(self, buffers + self._held)
+        self._budget.count(self, (TLS_BYTES if self._is_tls else PLAIN_BYTES) + self._held)
+
+    def _limit_reads(self, *, is_limited: bool) -> None:
+        if self._is_tls and self._transport is not None:
+            limit_reads(self._transport, is_limited=is_limited)
 
     # ---- work
 

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, cast
 
 from penstock._system import peer_has_closed
+from penstock.node.network.budget import NodeBudget
 from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.network.tls.protocol_detection import DetectedProtocol, opening_of
 from penstock.node.process.clock import loop_s
@@ -92,6 +93,7 @@ class ConnectionAcceptor:
         self._sockets = listening_sockets(endpoint)
         self._accepting: list[asyncio.Task[None]] = []
         self._beginning: dict[asyncio.Task[None], float] = {}  # and since when
+        self._unstarted: set[socket.socket] = set()  # a task that is cancelled before its start closes nothing
         self._has_room = asyncio.Event()
         self._complaints = RateLimitedLogger(_log)
         self._begun = 0  # in this turn of the loop
@@ -106,6 +108,8 @@ class ConnectionAcceptor:
         """Close the port, and the connections that have not begun."""
         for task in (*self._accepting, *self._beginning):
             task.cancel()
+        while self._unstarted:
+            self._unstarted.pop().close()
         for port in self._sockets:
             for task in self._accepting[:1]:
                 task.get_loop().remove_reader(port)  # before another socket gets its number
@@ -128,6 +132,7 @@ class ConnectionAcceptor:
                 raise
             task = loop.create_task(self._begin(connection, unmapped(str(address[0]))))
             self._beginning[task] = loop.time()
+            self._unstarted.add(connection)
             task.add_done_callback(self._end)
 
     async def _make_room(self) -> None:
@@ -148,6 +153,7 @@ class ConnectionAcceptor:
         self._has_room.set()
 
     async def _begin(self, connection: socket.socket, host: str) -> None:
+        self._unstarted.discard(connection)
         with contextlib.ExitStack() as unserved:
             unserved.callback(connection.close)
             try:
@@ -235,8 +241,6 @@ def _set(readable: "asyncio.Future[None]") -> None:
 # ---- a port for the protocols of asyncio
 
 HANDSHAKE_S = 10.0
-SHUTDOWN_S = 5.0
-"""How long a connection that is closed waits for the client's part of it."""
 
 NewProtocol = Callable[[], asyncio.BaseProtocol]
 ServeHttp2 = Callable[[socket.socket], Awaitable[None]]
@@ -250,12 +254,18 @@ class ListeningPort(Protocol):
 
 
 async def open_port(
-    endpoint: Endpoint, new_protocol: NewProtocol, tls: ClientListenerTls | None, serve_http2: ServeHttp2 | None = None
+    endpoint: Endpoint,
+    new_protocol: NewProtocol,
+    tls: ClientListenerTls | None,
+    serve_http2: ServeHttp2 | None = None,
+    budget: NodeBudget | None = None,
 ) -> ListeningPort:
     """Open a port whose connections get a protocol each, which begins after the handshake. Raises OSError.
 
     `serve_http2` takes the connections whose clients want HTTP/2 over TLS, before anything was read of them.
+    Handshakes count in `budget`, or else in one of this port.
     """
+    handshakes = budget or NodeBudget()
     if tls is None:
         loop = asyncio.get_running_loop()
         if endpoint.is_wildcard:  # asyncio would serve only IPv6 on [::]
@@ -267,23 +277,11 @@ async def open_port(
             await serve_http2(connection)
         elif opening is DetectedProtocol.PLAIN and not tls.plaintext:
             raise ConnectionRefusedError("it uses no TLS")
+        elif opening is DetectedProtocol.PLAIN:
+            await asyncio.get_running_loop().connect_accepted_socket(new_protocol, connection)
         else:
-            await _begin(connection, new_protocol, None if opening is DetectedProtocol.PLAIN else tls)
+            await handshakes.begin_tls(connection, new_protocol(), tls.context(), HANDSHAKE_S)
 
     acceptor = ConnectionAcceptor(endpoint, serve)
     acceptor.start()
     return acceptor
-
-
-async def _begin(connection: socket.socket, new_protocol: NewProtocol, tls: ClientListenerTls | None) -> None:
-    loop = asyncio.get_running_loop()
-    if tls is None:
-        await loop.connect_accepted_socket(new_protocol, connection)
-        return
-    await loop.connect_accepted_socket(
-        new_protocol,
-        connection,
-        ssl=tls.context(),
-        ssl_handshake_timeout=HANDSHAKE_S,
-        ssl_shutdown_timeout=SHUTDOWN_S,
-    )

@@ -1,0 +1,100 @@
+"""The TLS of an accepted connection, which reads in small pieces until its client is known. Loop thread only.
+
+The event loop's TLS reads 256 KiB at once, into two buffers that never shrink. That is most of what a stranger's
+connection could cost. So a protocol of this module stands between it and the socket.
+"""
+
+import asyncio
+import socket
+import ssl
+from asyncio import sslproto
+from collections.abc import Callable
+from typing import Any
+
+import uvloop
+
+SMALL_READ_BYTES = 16 << 10
+SHUTDOWN_S = 5.0
+"""How long a connection that is closed waits for the client's part of it."""
+
+_open: dict[int, "_SizedReads"] = {}
+"""By the number of the socket, which is all that the transport above TLS shows of the one below."""
+
+
+class _SizedReads(asyncio.BufferedProtocol):
+    """Passes all that happens to a socket on to its TLS."""
+
+    def __init__(self, tls: Any, number: int, on_handshake_bytes: Callable[[int], None]) -> None:
+        self._tls, self._number = tls, number
+        self.on_handshake_bytes: Callable[[int], None] | None = on_handshake_bytes
+        self.is_limited = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        _open[self._number] = self
+        self._tls.connection_made(transport)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if _open.get(self._number) is self:
+            del _open[self._number]
+        self._tls.connection_lost(exc)
+
+    def get_buffer(self, sizehint: int) -> Any:
+        room = self._tls.get_buffer(sizehint)
+        return room[:SMALL_READ_BYTES] if self.is_limited or self.on_handshake_bytes else room
+
+    def buffer_updated(self, nbytes: int) -> None:
+        if self.on_handshake_bytes is not None:
+            self.on_handshake_bytes(nbytes)
+        self._tls.buffer_updated(nbytes)
+
+    def eof_received(self) -> Any:
+        return self._tls.eof_received()
+
+    def pause_writing(self) -> None:
+        self._tls.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._tls.resume_writing()
+
+
+async def shake_hands(
+    connection: socket.socket,
+    protocol: asyncio.BaseProtocol,
+    context: ssl.SSLContext,
+    timeout_s: float,
+    on_bytes: Callable[[int], None],
+) -> None:
+    """Begin a protocol over TLS on a socket. `on_bytes` is told of each read of the handshake. Raises OSError."""
+    loop = asyncio.get_running_loop()
+    kind: Any = uvloop.loop.SSLProtocol if isinstance(loop, uvloop.Loop) else sslproto.SSLProtocol  # type: ignore[attr-defined]  # the stubs lack it
+    done = loop.create_future()
+    tls = kind(
+        loop,
+        protocol,
+        context,
+        done,
+        server_side=True,
+        ssl_handshake_timeout=timeout_s,
+        ssl_shutdown_timeout=SHUTDOWN_S,
+    )
+    reads, transport = _SizedReads(tls, connection.fileno(), on_bytes), None
+    try:
+        transport, _ = await loop.connect_accepted_socket(lambda: reads, connection)
+        await done
+    except BaseException:
+        if not done.cancel() and not done.cancelled():
+            done.exception()  # the loop would report an error that nobody has asked for
+        if transport is not None:
+            transport.abort()
+        raise
+    finally:
+        reads.on_handshake_bytes = None
+
+
+def limit_reads(transport: Any, *, is_limited: bool) -> None:
+    """Have a transport of `shake_hands` read in small pieces, and no more than one while it is paused; or as usual."""
+    connection = transport.get_extra_info("socket")
+    reads = None if connection is None else _open.get(connection.fileno())
+    if reads is not None and not transport.is_closing():
+        reads.is_limited = is_limited
+        transport.set_read_buffer_limits(*((1, 0) if is_limited else ()))
