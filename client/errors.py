@@ -204,6 +204,7 @@ _CLASSES: dict[Reason, type[PenstockError]] = {
     Reason.INVALID_REPLICATION_FACTOR: InvalidRequestError,
     Reason.INVALID_TIMESTAMP: InvalidRequestError,
     Reason.KEY_REQUIRED: InvalidRequestError,
+    Reason.REQUEST_TOO_LARGE: InvalidRequestError,
     Reason.UNKNOWN_TOPIC: UnknownTopicError,
     Reason.UNKNOWN_PARTITION: UnknownPartitionError,
     Reason.TOPIC_EXISTS: TopicExistsError,

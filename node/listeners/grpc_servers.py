@@ -4,6 +4,7 @@ Contains no other logic.
 """
 
 import contextlib
+from functools import partial
 
 import grpc
 
@@ -14,6 +15,9 @@ from penstock.node.cluster.metadata_restore import MetadataRestorer
 from penstock.node.cluster.peers import AT_PEER_LISTENER
 from penstock.node.guard.quotas.interceptor import QuotaInterceptor
 from penstock.node.listeners.metrics.requests import GrpcRequestCounter
+from penstock.node.network.budget import NodeBudget
+from penstock.node.network.loop_grpc.memory import LEAST_REQUEST_BYTES, CallMemory
+from penstock.node.network.loop_grpc.server import Admission, LoopServer
 from penstock.node.parts.node_parts import BrokerComponents
 from penstock.node.parts.store_compaction import StoreCompactionHandler
 from penstock.node.schemas.registrar import SchemaRegistrar
@@ -30,7 +34,9 @@ from penstock.node.services.rpc.addressee_check import (
     at_both_paths,
 )
 from penstock.node.services.rpc.metadata_reader import MetadataReader
-from penstock.node.services.rpc.peer_check import peer_checks
+from penstock.node.services.rpc.peer_check import is_node, peer_checks
+from penstock.node.services.rpc.requests import RequestReader
+from penstock.node.services.rpc.server import MAX_CALLS, options_for_clients
 from penstock.node.services.subscriptions.relayed import reading_of_metadata, relayed
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -46,13 +52,14 @@ class GrpcServers:
         interceptors = (
             GrpcRequestCounter(parts.replicas.counters),
             ClientAddresseeInterceptor(lambda: parts.raft.addressee(parts.config.node_id)),
-            *parts.access.interceptors,
+            *parts.access.interceptors(RequestReader(parts.config.limits.request_objects)),
             QuotaInterceptor(parts.quotas),
         )
         addressee = PeerAddresseeInterceptor(lambda: parts.raft.addressee(parts.config.node_id))
         self.peer = parts.platform.server((*peer_checks(parts.config.peer_tls), addressee), AT_PEER_LISTENER)
         self._peer_services = at_both_paths(self.peer)
-        self.client = parts.platform.server(interceptors)
+        self.client = parts.platform.server(interceptors, options_for_clients(parts.config.limits))
+        self._share_budget()
         reader = MetadataReader(parts.view, parts.has_served)
         groups, passed_on = parts.groups.handlers(reader)
         self._add_peer_services(passed_on)
@@ -65,6 +72,18 @@ class GrpcServers:
         parts.access.add_service(self.client, reader)
         parts.transactions.add_services(self.client, self._peer_services)
         parts.queues.add_services(self.client, self._peer_services, reader, parts.quotas)
+
+    def _share_budget(self) -> None:
+        """Put the connections under the node's budget. grpcio has no means for that."""
+        parts, limits = self._parts, self._parts.config.limits
+        if not (isinstance(self.client, LoopServer) and isinstance(self.peer, LoopServer)):
+            return
+        responses = limits.response_node_bytes + limits.subscribers * limits.consume_response_bytes
+        memory = CallMemory(max(limits.produce_node_bytes, LEAST_REQUEST_BYTES), responses)
+        is_open = not parts.access.authorizer.enforces
+        self.client.admit_by(Admission(parts.budget, lambda _: is_open, memory, MAX_CALLS + limits.subscribers))
+        own = NodeBudget()  # other nodes never wait behind clients
+        self.peer.admit_by(Admission(own, partial(is_node, parts.config.peer_tls)))
 
     def _add_peer_services(self, groups: grpc.GenericRpcHandler) -> None:
         parts, peer = self._parts, self._peer_services

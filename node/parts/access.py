@@ -13,7 +13,7 @@ from penstock.node.guard.access.authentication import Authenticator
 from penstock.node.guard.access.authorizer import Authorizer
 from penstock.node.guard.access.first_administrator import forget_administrator, named_administrator
 from penstock.node.guard.access.guard import AccessGuard
-from penstock.node.guard.access.interceptor import AccessInterceptor, CredentialLeases
+from penstock.node.guard.access.interceptor import AccessInterceptor, AuthenticationInterceptor, CredentialLeases
 from penstock.node.guard.access.web_tokens import JwtVerifier
 from penstock.node.network.tls.subject import subject_of_call
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
@@ -67,14 +67,14 @@ class AccessControlSubsystem:
         """What stands before the APIs. None: everybody may do everything, and nothing is written down."""
         self.changes = AccessChangeSubmitter(view, controller, others)
 
-    @property
-    def interceptors(self) -> tuple[grpc.aio.ServerInterceptor, ...]:
-        """What guards the public gRPC API."""
+    def interceptors(self, reader: grpc.aio.ServerInterceptor) -> tuple[grpc.aio.ServerInterceptor, ...]:
+        """Return what guards the public gRPC API, with the one that reads a call's request at its place among them."""
         if self.guard is None:
-            return ()
+            return (reader,)
         leases = CredentialLeases(self.authorizer.is_revoked, self._wall.now_ms)
         self._view.subscribe(lambda old, new: None if old.access is new.access else leases.check())
-        return (AccessInterceptor(self.guard, leases, partial(getattr, self._view, "image"), subject_of_call),)
+        access = AccessInterceptor(self.guard, leases, partial(getattr, self._view, "image"))
+        return AuthenticationInterceptor(self.guard, subject_of_call), reader, access
 
     async def found(self) -> None:
         """Tell the cluster of the administrator that was named when this node was formatted."""

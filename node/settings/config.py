@@ -17,6 +17,7 @@ from penstock.node.settings.tls import ClientTlsSettings, PeerTlsSettings, clien
 from penstock.protocol.address import Address
 from penstock.protocol.limits import (
     MAX_PARTITIONS_PER_TOPIC,
+    MAX_REQUEST_OBJECTS,
     MAX_TRANSACTION_TIMEOUT_MS,
     MAX_TRANSACTIONAL_IDS,
     TRANSACTION_TIMEOUT_CEILING_MS,
@@ -63,7 +64,8 @@ class NodeLimits:
     produce_node_bytes: int = 64 * 1024 * 1024
     """Unanswered records of all clients; above this, the node stops reading from them. As much again may wait of
     Kafka's clients, and of what other nodes pass on for `Publish`. Large requests [wait
-    earlier](docs/performance.md#overload). At least what the disks write in a second."""
+    earlier](docs/performance.md#overload). At least what the disks write in a second. A higher value also raises the
+    [memory for gRPC requests](docs/operations/sizing.md#memory) that are arriving."""
     consume_response_bytes: int = 1024 * 1024
     """Size of a response if the client does not specify it."""
     replication_credit_bytes: int = 8 * 1024 * 1024
@@ -140,6 +142,12 @@ class NodeLimits:
     """Memory for the contents of jobs, in all queues that the node coordinates. What does not fit is read again."""
     queue_open_jobs: int = 2_000_000
     """Most [open jobs](docs/operations/limits.md) in all queues that the node coordinates. Each takes 0.5 KB."""
+    request_objects: int = MAX_REQUEST_OBJECTS
+    """Most records, headers and other items in a gRPC request; what is inside a batch does not count. Each takes about
+    0.6 KB, and stops the event loop for 5 microseconds."""
+    response_node_bytes: int = 256 * 1024 * 1024
+    """Responses that wait for gRPC clients to take them, besides `consume_response_bytes` for each of `subscribers`;
+    above this, the calls that have waited longest end."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -86,6 +86,8 @@ class Wire(asyncio.Transport):
     def resume_reading(self) -> None:
         """It never pauses."""
 
+    pause_reading = resume_reading
+
     def can_write_eof(self) -> bool:
         return False
 
@@ -171,4 +173,4 @@ def test_messages_do_not_depend_on_how_their_data_is_cut(sent: list[bytes], cuts
         if data.draw(st.booleans()):
             taken += iter(inbox.take, None)
     taken += iter(inbox.take, None)
-    assert (taken, inbox.is_empty, inbox.taken_bytes) == (sent, True, len(whole))
+    assert (taken, inbox.is_empty, inbox.unread_bytes) == (sent, True, 0)

@@ -13,11 +13,13 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
-from penstock.node.guard.access.authorizer import PERMISSIONS, CallerPermissions
-from penstock.node.guard.access.call_rules import RULES, MethodAccessRule
+from penstock.node.guard.access.authorizer import PERMISSIONS
+from penstock.node.guard.access.call_rules import RULES
 from penstock.node.guard.access.guard import AccessGuard, CallerCredentials
 from penstock.node.guard.access.identity import CallerIdentity
 from penstock.node.network.addresses import host_of
+from penstock.node.network.handlers import guarded
+from penstock.node.network.loop_grpc.budgeted_call import authenticate
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage
@@ -96,6 +98,11 @@ class CredentialLeases:
         finally:
             self._open.discard(lease)
 
+    def check_expiry(self, identity: CallerIdentity) -> None:
+        """Raise UNAUTHENTICATED if the caller's token has expired while its request arrived."""
+        if identity.expires_ms and identity.expires_ms <= self._wall_ms():
+            raise PenstockError(Reason.UNAUTHENTICATED, "the token has expired")
+
     def check(self) -> None:
         """Users have changed: end the streams of those that have lost what they showed."""
         for lease in self._open:
@@ -110,21 +117,43 @@ if TYPE_CHECKING:
 Context = grpc.aio.ServicerContext[Any, Any]
 
 
-class AccessInterceptor(grpc.aio.ServerInterceptor):
-    """The gRPC interceptor that authenticates and authorizes each call.
+class AuthenticationInterceptor(grpc.aio.ServerInterceptor):
+    """The gRPC interceptor that finds out who calls, before the request is read, and sets what the caller may do.
 
     It raises PenstockError, so an interceptor that maps errors must stand before it.
     """
 
-    def __init__(
-        self,
-        guard: AccessGuard,
-        leases: CredentialLeases,
-        image: Callable[[], MetadataImage],
-        subject_of: Callable[[Mapping[str, Iterable[bytes]]], str | None],
-    ) -> None:
+    def __init__(self, guard: AccessGuard, subject_of: Callable[[Mapping[str, Iterable[bytes]]], str | None]) -> None:
         """`subject_of`: see tls/subject.subject_of_call."""
+        self._guard = guard
         self._subject_of = subject_of
+
+    async def intercept_service(
+        self,
+        continuation: Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]],
+        handler_call_details: grpc.HandlerCallDetails,
+    ) -> "Handler | None":
+        """Return the guarded handler of the call, or None if the method does not exist."""
+        handler = await continuation(handler_call_details)
+        return None if handler is None else guarded(handler, partial(self._enter, handler_call_details.method))
+
+    async def _enter(self, method: str, context: Context) -> None:
+        rule, name = RULES.get(method), method.rpartition("/")[2]
+        if rule is None:
+            raise PenstockError(Reason.ACCESS_DENIED, f"nobody may call {method}: it has no rule")
+        shown = CallerCredentials(
+            host_of(context.peer()), _authorization(context), self._subject_of(context.auth_context())
+        )
+        identity = await self._guard.identify(shown, name, admits_everybody=rule.for_everybody)
+        if identity.is_known or not rule.for_everybody:
+            authenticate(context)
+        PERMISSIONS.set(self._guard.permissions(identity, name))
+
+
+class AccessInterceptor(grpc.aio.ServerInterceptor):
+    """The gRPC interceptor that authorizes each call. It stands behind AuthenticationInterceptor."""
+
+    def __init__(self, guard: AccessGuard, leases: CredentialLeases, image: Callable[[], MetadataImage]) -> None:
         self._guard = guard
         self._leases = leases
         self._image = image
@@ -144,42 +173,28 @@ class AccessInterceptor(grpc.aio.ServerInterceptor):
             return grpc.unary_unary_rpc_method_handler(partial(self._unary, handler.unary_unary, method), *codec)
         behavior = handler.unary_stream or handler.stream_stream
         yields = inspect.isasyncgenfunction(behavior)
-        guarded = partial(self._generate if yields else self._stream, behavior, method)
+        leased = partial(self._generate if yields else self._stream, behavior)
         if handler.unary_stream:
-            return grpc.unary_stream_rpc_method_handler(guarded, *codec)
-        return grpc.stream_stream_rpc_method_handler(guarded, *codec)
-
-    async def _enter(self, method: str, context: Context) -> tuple[MethodAccessRule, CallerPermissions]:
-        """Find out who calls, and set what it may do."""
-        rule, name = RULES.get(method), method.rpartition("/")[2]
-        if rule is None:
-            raise PenstockError(Reason.ACCESS_DENIED, f"nobody may call {method}: it has no rule")
-        shown = CallerCredentials(
-            host_of(context.peer()), _authorization(context), self._subject_of(context.auth_context())
-        )
-        identity = await self._guard.identify(shown, name, admits_everybody=rule.for_everybody)
-        permissions = self._guard.permissions(identity, name)
-        PERMISSIONS.set(permissions)
-        return rule, permissions
+            return grpc.unary_stream_rpc_method_handler(leased, *codec)
+        return grpc.stream_stream_rpc_method_handler(leased, *codec)
 
     async def _unary(self, behavior: Any, method: str, request: Any, context: Context) -> Any:
-        rule, permissions = await self._enter(method, context)
+        rule, permissions = RULES[method], PERMISSIONS.get()
+        self._leases.check_expiry(permissions.identity)
         with self._guard.checked(permissions, rule.needs(request, self._image()), is_change=rule.is_change):
             return await behavior(request, context)
 
-    async def _stream(self, behavior: Any, method: str, request: Any, context: Context) -> None:
+    async def _stream(self, behavior: Any, request: Any, context: Context) -> None:
         """Guard a handler that writes its responses to the context. Streams have no needs: their services check."""
-        _, permissions = await self._enter(method, context)
-        with self._leases.new(permissions.identity) as lease:
+        with self._leases.new(PERMISSIONS.get().identity) as lease:
             LEASE.set(lease)
             async with lease.limited():
                 await behavior(request, context)
 
-    async def _generate(self, behavior: Any, method: str, request: Any, context: Context) -> AsyncIterator[Any]:
+    async def _generate(self, behavior: Any, request: Any, context: Context) -> AsyncIterator[Any]:
         """Guard a handler that yields its responses."""
-        _, permissions = await self._enter(method, context)
         responses = behavior(request, context)
-        with self._leases.new(permissions.identity) as lease:
+        with self._leases.new(PERMISSIONS.get().identity) as lease:
             while True:
                 async with lease.limited():
                     response = await anext(responses, None)

@@ -19,7 +19,12 @@ enum {
     FRAME_BYTES = (16 << 10) + 512,    /* the most that nghttp2 writes at a time */
     MAX_FIELDS = 128,                  /* of a header block that is sent */
     FIELD_OVERHEAD_BYTES = 32,         /* RFC 9113, 6.5.2 */
-    MAX_EXPANDED_BYTES = 8 << 20,      /* of all header fields in one `receive`: a byte of HPACK may stand for 4 KiB */
+    PREFACE_BYTES = 24,                /* RFC 9113, 3.4 */
+    LENGTH_BYTES = 3,                  /* a frame begins with its length */
+    REST_OF_HEADER_BYTES = 6,
+    FRAME_US = 2,                      /* the estimates of work: for a frame, and bytes in a microsecond */
+    BYTES_PER_US = 256,
+    FIELD_BYTES_PER_US = 16,           /* a byte of HPACK may stand for 4 KiB of them */
     MAX_QUEUED_FRAMES = 10000,         /* beyond two for each stream, for a peer that asks and does not read */
     MAX_CONTINUATIONS = 8,
     RESET_BURST = 10000,
@@ -33,7 +38,8 @@ enum {
 static struct {
     NEEDED_FUNCTIONS(AS_MEMBER)
 } h2;
-static void *callbacks, *options; /* not NULL: the library is loaded */
+static void *callbacks;  /* not NULL: the library is loaded */
+static void *options[2]; /* of a client and of a server */
 static char output_buffer[OUTPUT_BYTES + FRAME_BYTES];
 
 /* What a stream has yet to send. */
@@ -52,6 +58,8 @@ typedef struct {
     int is_server, has_failed;
     char *block; /* the header block that is arriving */
     size_t block_bytes, block_room, list_bytes, max_list_bytes, expanded_bytes;
+    size_t frame_left, length; /* what is missing of the frame that is arriving; the length of the next one */
+    int length_bytes;          /* that have arrived */
     struct {
         const char *at; /* in the argument of `receive` */
         size_t bytes;
@@ -219,11 +227,10 @@ static int on_field(void *session, const Frame *frame, const char *name, size_t 
     (void)flags;
     Session *self = owner;
     size_t needed = self->block_bytes + name_bytes + value_bytes + 2;
-    if ((self->expanded_bytes += name_bytes + value_bytes) > MAX_EXPANDED_BYTES)
-        return SESSION_FAILURE;
+    self->expanded_bytes += name_bytes + value_bytes + FIELD_OVERHEAD_BYTES;
     if ((self->list_bytes += name_bytes + value_bytes + FIELD_OVERHEAD_BYTES) > self->max_list_bytes)
         return refuse_stream(session, frame->stream, ENHANCE_YOUR_CALM);
-    if (has_separator(name, name_bytes) || has_separator(value, value_bytes)) /* nghttp2 refuses them before */
+    if (has_separator(name, name_bytes) || has_separator(value, value_bytes))
         return refuse_stream(session, frame->stream, PROTOCOL_ERROR);
     if (needed > self->block_room) {
         char *larger = PyMem_Realloc(self->block, 2 * needed);
@@ -321,30 +328,50 @@ static PyObject *submitted(Session *self, int result)
     return PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
 }
 
-static PyObject *receive(Session *self, PyObject *given)
+/* Returns how many of the bytes end before the frame after `most` further ones begins, and counts those that begin. */
+static size_t measure(Session *self, const uint8_t *data, size_t bytes, int most, int *frames)
+{
+    size_t at = 0;
+    while (at < bytes && (self->frame_left || self->length_bytes || *frames < most)) {
+        if (self->frame_left) {
+            size_t step = self->frame_left < bytes - at ? self->frame_left : bytes - at;
+            at += step, self->frame_left -= step;
+            continue;
+        }
+        self->length = self->length << 8 | data[at++];
+        if (++self->length_bytes == LENGTH_BYTES) {
+            self->frame_left = self->length + REST_OF_HEADER_BYTES;
+            self->length = 0, self->length_bytes = 0, ++*frames;
+        }
+    }
+    return at;
+}
+
+static PyObject *receive(Session *self, PyObject *arguments)
 {
     Py_buffer data;
+    int most, frames = 0;
     if (self->has_failed)
-        return Py_NewRef(Py_None);
-    if (PyObject_GetBuffer(given, &data, PyBUF_SIMPLE) < 0)
+        return fail(self, "the session has failed before");
+    if (!PyArg_ParseTuple(arguments, "y*i", &data, &most))
         return NULL;
+    size_t taken = measure(self, data.buf, (size_t)data.len, most, &frames);
     int was_collecting = PyGC_Disable();
     self->expanded_bytes = 0;
-    ssize_t result = h2.session_mem_recv(self->session, data.buf, (size_t)data.len);
+    ssize_t result = h2.session_mem_recv(self->session, data.buf, taken);
     if (result >= 0)
         result = report_pieces(self);
     self->piece_count = 0;
     if (was_collecting)
         PyGC_Enable();
     PyBuffer_Release(&data);
-    if (self->expanded_bytes > MAX_EXPANDED_BYTES)
-        return fail(self, "too many header fields at once");
     if (result < 0 || PyErr_Occurred())
         return fail(self, h2.strerror((int)result));
     size_t allowed = MAX_QUEUED_FRAMES + 2 * (size_t)PyDict_Size(self->outgoing);
     if (h2.session_get_outbound_queue_size(self->session) > allowed)
         return fail(self, "too many frames wait to be sent");
-    return Py_NewRef(Py_None);
+    size_t cost = (size_t)frames * FRAME_US + taken / BYTES_PER_US + self->expanded_bytes / FIELD_BYTES_PER_US;
+    return Py_BuildValue("nn", (Py_ssize_t)taken, (Py_ssize_t)cost);
 }
 
 static PyObject *output(Session *self, PyObject *unused)
@@ -434,12 +461,20 @@ static PyObject *watch_unsent(Session *self, PyObject *number)
     return PyBool_FromLong(outgoing->is_watched = outgoing->parts[1] != NULL);
 }
 
-static PyObject *consume(Session *self, PyObject *arguments)
+static PyObject *window(Session *self, PyObject *number)
+{
+    long stream = PyLong_AsLong(number);
+    if (PyErr_Occurred())
+        return NULL;
+    return PyLong_FromLong(self->has_failed ? -1 : h2.session_get_stream_local_window_size(self->session, (int32_t)stream));
+}
+
+static PyObject *widen(Session *self, PyObject *arguments)
 {
     int stream, bytes;
     if (!PyArg_ParseTuple(arguments, "ii", &stream, &bytes))
         return NULL;
-    return submitted(self, self->has_failed ? 0 : h2.session_consume_stream(self->session, stream, (size_t)bytes));
+    return submitted(self, self->has_failed ? 0 : h2.submit_window_update(self->session, 0, stream, bytes));
 }
 
 static PyObject *reset(Session *self, PyObject *arguments)
@@ -494,6 +529,7 @@ static PyObject *new_session(PyTypeObject *type, PyObject *arguments, PyObject *
     if (self == NULL)
         return NULL;
     self->events = Py_NewRef(events), self->is_server = is_server, self->max_list_bytes = list;
+    self->frame_left = is_server ? PREFACE_BYTES : 0;
     Setting settings[] = {
         {INITIAL_WINDOW_SIZE, window},
         {MAX_FRAME_SIZE, frame},
@@ -501,7 +537,7 @@ static PyObject *new_session(PyTypeObject *type, PyObject *arguments, PyObject *
         {is_server ? MAX_CONCURRENT_STREAMS : ENABLE_PUSH, is_server ? streams : 0},
     };
     void *session;
-    int result = (is_server ? h2.session_server_new2 : h2.session_client_new2)(&session, callbacks, self, options);
+    int result = (is_server ? h2.session_server_new2 : h2.session_client_new2)(&session, callbacks, self, options[is_server]);
     if (result == 0)
         result = h2.submit_settings(self->session = session, 0, settings, sizeof settings / sizeof *settings);
     if (result == 0)
@@ -527,24 +563,34 @@ static void free_session(Session *self)
 
 /* ---- the library */
 
-static int prepare(void *library)
+static int prepare_options(void *library, int is_server)
 {
-    void *made;
-    if (h2.option_new(&options) || h2.session_callbacks_new(&made))
+    if (h2.option_new(&options[is_server]))
         return -1;
-    h2.option_set_no_auto_window_update(options, 1);
-    h2.option_set_no_closed_streams(options, 1);
-    h2.option_set_max_continuations(options, MAX_CONTINUATIONS);
-    h2.option_set_stream_reset_rate_limit(options, RESET_BURST, RESETS_PER_SECOND);
+    void *made = options[is_server];
+    h2.option_set_no_auto_window_update(made, 1);
+    h2.option_set_no_closed_streams(made, 1);
+    h2.option_set_max_continuations(made, MAX_CONTINUATIONS);
+    h2.option_set_stream_reset_rate_limit(made, RESET_BURST, RESETS_PER_SECOND);
+    /* nghttp2's checks of HTTP refuse an empty :authority, which gRPC for Go can send. A server has its own. */
+    h2.option_set_no_http_messaging(made, is_server);
     /* gRPC allows values that begin or end with a space. Versions without this option do not refuse them. */
     void (*allow_spaces)(void *, int);
     *(void **)&allow_spaces = dlsym(library, "nghttp2_option_set_no_rfc9113_leading_and_trailing_ws_validation");
     if (allow_spaces != NULL)
-        allow_spaces(options, 1);
+        allow_spaces(made, 1);
     void (*limit_glitches)(void *, uint64_t, uint64_t); /* from 1.67 on, with a default that is too low for gRPC */
     *(void **)&limit_glitches = dlsym(library, "nghttp2_option_set_glitch_rate_limit");
     if (limit_glitches != NULL)
-        limit_glitches(options, GLITCH_BURST, GLITCHES_PER_SECOND);
+        limit_glitches(made, GLITCH_BURST, GLITCHES_PER_SECOND);
+    return 0;
+}
+
+static int prepare(void *library)
+{
+    void *made;
+    if (prepare_options(library, 0) || prepare_options(library, 1) || h2.session_callbacks_new(&made))
+        return -1;
     h2.session_callbacks_set_on_begin_headers_callback(made, on_begin_headers);
     h2.session_callbacks_set_on_header_callback(made, on_field);
     h2.session_callbacks_set_on_data_chunk_recv_callback(made, on_data);
@@ -580,14 +626,15 @@ static PyObject *load(PyObject *module, PyObject *arguments)
 #define METHOD(name, function, kind) {name, (PyCFunction)(void (*)(void))function, kind, "See compiled_session.pyi."}
 
 static PyMethodDef methods[] = {
-    METHOD("receive", receive, METH_O),
+    METHOD("receive", receive, METH_VARARGS),
     METHOD("output", output, METH_NOARGS),
     METHOD("request", request, METH_O),
     METHOD("respond", respond, METH_VARARGS),
     METHOD("send", send_data, METH_VARARGS),
     METHOD("end", end_stream, METH_VARARGS),
     METHOD("watch_unsent", watch_unsent, METH_O),
-    METHOD("consume", consume, METH_VARARGS),
+    METHOD("window", window, METH_O),
+    METHOD("widen", widen, METH_VARARGS),
     METHOD("reset", reset, METH_VARARGS),
     METHOD("ping", ping, METH_NOARGS),
     METHOD("announce_goaway", announce_goaway, METH_NOARGS),

@@ -13,8 +13,11 @@ class Session:
     ) -> Session:
         """`events` gets kind, stream and value. `limits`: bytes of a window, a frame and a header list; streams."""
 
-    def receive(self, data: bytes, /) -> None:
-        """Take bytes of the peer. Raises ConnectionError if the connection must end without a word."""
+    def receive(self, data: bytes | memoryview, most_frames: int, /) -> tuple[int, int]:
+        """Take bytes of the peer, up to so many frames. Return how many, and the work in estimated microseconds.
+
+        Raises ConnectionError if the connection must end without a word.
+        """
 
     def output(self) -> bytes:
         """Return the next frames, about 256 KiB at most. Raises ConnectionError."""
@@ -34,8 +37,11 @@ class Session:
     def watch_unsent(self, stream: int, /) -> bool:
         """Return whether data of the stream waits. If so, the event SENT comes when none does."""
 
-    def consume(self, stream: int, size: int, /) -> None:
-        """Give so many bytes of the stream's window back."""
+    def window(self, stream: int, /) -> int:
+        """Return how many bytes the peer may still send on the stream. -1: it is closed."""
+
+    def widen(self, stream: int, size: int, /) -> None:
+        """Let the peer send so many bytes more."""
 
     def reset(self, stream: int, code: int, /) -> None:
         """Send RST_STREAM."""

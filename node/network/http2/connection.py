@@ -1,8 +1,8 @@
 """One HTTP/2 connection on the event loop: moves bytes between its transport and nghttp2, and notices silence.
 
 Frames are taken from nghttp2 only while the transport has room, so a peer that does not read holds writers back.
-Reading never pauses: the windows of streams limit what arrives. Each stream hears of its end exactly once, unless it
-has left by itself. Loop thread only.
+The windows of streams limit the data that arrives. Each stream hears of its end exactly once, unless it has left by
+itself. Loop thread only.
 """
 
 import asyncio
@@ -19,6 +19,7 @@ HEADERS, LAST_HEADERS, DATA, END, CLOSED, SENT, SETTINGS, PING_ACK, GOAWAY = ran
 """The kinds of events, as in compiled_session.c."""
 FULL_OUTPUT_BYTES = 256 << 10
 """If `output` returns less, nothing is left."""
+ALL_FRAMES = (1 << 31) - 1
 LINGER_S = 1.0
 """How long the peer has to take the last frames of a connection that is closed."""
 LAST_LOOK_S = 0.1
@@ -36,6 +37,7 @@ class ErrorCode(IntEnum):
     """The codes of RST_STREAM that have a meaning here (RFC 9113, 7)."""
 
     NO_ERROR = 0
+    PROTOCOL_ERROR = 1
     REFUSED_STREAM = 7
     CANCEL = 8
     ENHANCE_YOUR_CALM = 11
@@ -67,7 +69,7 @@ class StreamListener(Protocol):
         """A header block has arrived."""
 
     def on_data(self, data: bytes) -> None:
-        """Data has arrived. Its part of the window stays taken until it is consumed."""
+        """Data has arrived. It has taken its part of the window, which only `widen` gives back."""
 
     def on_end(self) -> None:
         """The peer has sent all its data."""
@@ -134,15 +136,23 @@ class Http2Connection(asyncio.Protocol, ABC):
 
     def data_received(self, data: bytes) -> None:
         """Tell the streams what has arrived, and send what follows from it."""
-        if not self.is_open:
-            return
+        if self.is_open:
+            self.take_frames(data, ALL_FRAMES)
+            self.answer()
+
+    def take_frames(self, data: bytes | memoryview, most: int) -> tuple[int, int]:
+        """Tell the streams of so many frames at most. Return their bytes, and the work in estimated microseconds."""
         self._heard_s = self.loop.time()
         try:
-            self.session.receive(data)
+            taken = self.session.receive(data, most)
         except ConnectionError as error:
             self.close(f"the peer has broken the rules of HTTP/2: {error}")
-            return
+            return len(data), 0
         self._dispatch()
+        return taken
+
+    def answer(self) -> None:
+        """Send what follows from the frames that were taken."""
         self.flush()
         self._close_if_over()
 
@@ -153,7 +163,7 @@ class Http2Connection(asyncio.Protocol, ABC):
     def resume_writing(self) -> None:
         """It has room again."""
         self._is_paused = False
-        self.loop.call_soon(self._resume)  # not from within the transport's own writing
+        self.loop.call_soon(self.answer)  # not from within the transport's own writing
 
     def connection_lost(self, exc: Exception | None) -> None:
         """End all streams."""
@@ -196,10 +206,6 @@ class Http2Connection(asyncio.Protocol, ABC):
         frame = self._take_delayed()
         if not self.transport.is_closing():
             self.transport.write(frame)
-
-    def _resume(self) -> None:
-        self.flush()
-        self._close_if_over()
 
     def _dispatch(self) -> None:
         """Events that come about meanwhile join the list."""

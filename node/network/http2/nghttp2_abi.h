@@ -56,6 +56,7 @@ typedef int (*OnClose)(void *, int32_t, uint32_t, void *);
     F(int, option_new, (void **)) \
     F(void, option_set_no_auto_window_update, (void *, int)) \
     F(void, option_set_no_closed_streams, (void *, int)) \
+    F(void, option_set_no_http_messaging, (void *, int)) \
     F(void, option_set_max_continuations, (void *, size_t)) \
     F(void, option_set_stream_reset_rate_limit, (void *, uint64_t, uint64_t)) \
     F(int, session_callbacks_new, (void **)) \
@@ -75,7 +76,7 @@ typedef int (*OnClose)(void *, int32_t, uint32_t, void *);
     F(int, session_want_write, (void *)) \
     F(int, session_resume_data, (void *, int32_t)) \
     F(int, session_consume_connection, (void *, size_t)) \
-    F(int, session_consume_stream, (void *, int32_t, size_t)) \
+    F(int32_t, session_get_stream_local_window_size, (void *, int32_t)) \
     F(int, session_set_local_window_size, (void *, uint8_t, int32_t, int32_t)) \
     F(int, session_get_stream_remote_close, (void *, int32_t)) \
     F(int32_t, session_get_last_proc_stream_id, (void *)) \
@@ -85,6 +86,7 @@ typedef int (*OnClose)(void *, int32_t, uint32_t, void *);
     F(int, submit_response, (void *, int32_t, const Field *, size_t, const Provider *)) \
     F(int, submit_trailer, (void *, int32_t, const Field *, size_t)) \
     F(int, submit_rst_stream, (void *, uint8_t, int32_t, uint32_t)) \
+    F(int, submit_window_update, (void *, uint8_t, int32_t, int32_t)) \
     F(int, submit_ping, (void *, uint8_t, const uint8_t *)) \
     F(int, submit_shutdown_notice, (void *)) \
     F(int, submit_goaway, (void *, uint8_t, int32_t, uint32_t, const char *, size_t))

@@ -45,6 +45,13 @@ _TEXT = re.compile(rb"[ -~]*")
 _UNESCAPED = "".join(chr(letter) for letter in range(0x20, 0x7F) if chr(letter) != "%")
 _CONTENT = b"\ncontent-type\0application/grpc\ngrpc-accept-encoding\0identity,deflate,gzip"
 
+DETAILS_KEY = "grpc-status-details-bin"
+"""Trailing metadata with google.rpc.Status, which all gRPC libraries can read."""
+MALFORMED = 400
+_FIELD = rb"\n[-!#$%&'*+.^_`|~0-9a-z]+\0[^\r\n]*"
+_REQUEST = re.compile(rb"(?:\n:(?:method|scheme|path|authority)\0[^\r\n]*)++(?:%b)*+" % _FIELD)
+_TRAILERS = re.compile(rb"(?:%b)*+" % _FIELD)
+_OF_HTTP1 = frozenset({b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"})
 RESPONSE = b"\n:status\x00200" + _CONTENT
 OK = b"\ngrpc-status\x000"
 
@@ -72,7 +79,8 @@ class Request(NamedTuple):
     invocation_metadata: tuple[Metadatum, ...]
     encoding: bytes
     http_status: int
-    """200, or why this is no call of gRPC."""
+    """200, or why this is no call of gRPC. MALFORMED: it is no request of HTTP/2 either."""
+    content_length: int | None = None
 
 
 class Response(NamedTuple):
@@ -109,7 +117,29 @@ def read_request(block: bytes) -> Request:
     named = dict(fields)
     is_grpc = named.get(b"content-type", b"").startswith(b"application/grpc")
     status = 415 if not is_grpc else 200 if named.get(b":method") == b"POST" else 405
-    return Request(_text(named.get(b":path", b"")), tuple(_metadata(fields)), named.get(b"grpc-encoding", b""), status)
+    if not _is_well_formed(block, named):
+        return Request("", (), b"", MALFORMED)
+    length = int(named[b"content-length"]) if b"content-length" in named else None
+    return Request(_text(named[b":path"]), tuple(_metadata(fields)), named.get(b"grpc-encoding", b""), status, length)
+
+
+def _is_well_formed(block: bytes, named: dict[bytes, bytes]) -> bool:
+    """Check a request by RFC 9113, 8.2 and 8.3. Its :authority may be empty or missing, as grpcio allows."""
+    length = named.get(b"content-length", b"0")
+    return (
+        _REQUEST.fullmatch(block) is not None
+        and block.count(b"\n:") == sum(name.startswith(b":") for name in named)
+        and all(named.get(name) for name in (b":method", b":scheme", b":path"))
+        and _OF_HTTP1.isdisjoint(named)
+        and named.get(b"te", b"trailers").lower() == b"trailers"
+        and length.isdigit()
+        and len(length) < 20
+    )
+
+
+def are_trailers(block: bytes, *, is_last: bool) -> bool:
+    """Return whether a further block of a client is allowed (RFC 9113, 8.1)."""
+    return is_last and _TRAILERS.fullmatch(block) is not None
 
 
 def read_response(block: bytes) -> Response:

@@ -21,46 +21,50 @@ ENCODINGS = frozenset({b"", b"identity", *_WINDOW_BITS})
 class Inbox:
     """The data that has arrived on a stream, from which messages are taken."""
 
-    __slots__ = ("_at", "_chunks", "_max_bytes", "_missing", "_parts", "is_compressed", "taken_bytes")
+    __slots__ = ("_at", "_chunks", "_parts", "is_compressed", "max_bytes", "missing", "size", "unread_bytes")
 
     def __init__(self, max_bytes: int) -> None:
-        self._max_bytes = max_bytes
+        self.max_bytes = max_bytes
         self._chunks: deque[bytes] = deque()
         self._at = 0  # in the first chunk
         self._parts: list[bytes] = []  # of the message that was begun
-        self._missing = -1  # bytes of it; -1: none was begun
+        self.missing = -1
+        """The bytes of that message which `take` has not found yet. -1: none was begun."""
+        self.size = 0
+        """The size of that message."""
         self.is_compressed = False
         """Of the message that was taken last."""
-        self.taken_bytes = 0
-        """What `take` has worked through, also of a message that is not whole. The owner sets it back."""
+        self.unread_bytes = 0
+        """What `take` has not come to yet."""
 
     @property
     def is_empty(self) -> bool:
         """Whether nothing is left, not even a part of a message."""
-        return not self._chunks and self._missing < 0
+        return not self._chunks and self.missing < 0
 
     def add(self, data: bytes) -> None:
         """Keep data."""
+        self.unread_bytes += len(data)
         _append(self._chunks, data)
 
     def take(self) -> bytes | None:
         """Return the next message. None: it is not whole yet. Raises CallError."""
         chunks = self._chunks
         while chunks:
-            if self._missing < 0 and not self._begin():
+            if self.missing < 0 and not self._begin():
                 return None
             chunk, at = chunks[0], self._at
-            end = min(at + self._missing, len(chunk))
-            self.taken_bytes += end - at
-            self._missing -= end - at
+            end = min(at + self.missing, len(chunk))
+            self.unread_bytes -= end - at
+            self.missing -= end - at
             self._at = end
             if end == len(chunk):
                 chunks.popleft()
                 self._at = 0
-            if self._missing:
+            if self.missing:
                 _append(self._parts, chunk[at:end])
                 continue
-            self._missing = -1
+            self.missing = -1
             if not self._parts:
                 return chunk[at:end]
             parts, self._parts = self._parts, []
@@ -78,11 +82,11 @@ class Inbox:
         flag, size = PREFIX.unpack_from(chunks[0], self._at)
         if flag > 1:
             raise CallError(Code.INTERNAL, f"a message begins with the unknown flags {flag:#x}")
-        if size > self._max_bytes:
-            raise CallError(Code.RESOURCE_EXHAUSTED, f"Received message larger than max ({size} vs. {self._max_bytes})")
-        self.is_compressed, self._missing = flag == 1, size
+        if size > self.max_bytes:
+            raise CallError(Code.RESOURCE_EXHAUSTED, f"Received message larger than max ({size} vs. {self.max_bytes})")
+        self.is_compressed, self.missing, self.size = flag == 1, size, size
         self._at += PREFIX_BYTES
-        self.taken_bytes += PREFIX_BYTES
+        self.unread_bytes -= PREFIX_BYTES
         return True
 
 

@@ -21,6 +21,7 @@ from penstock.node.network.loop_grpc.headers import (
     Metadatum,
     Pairs,
     Request,
+    are_trailers,
     metadata_block,
     status_block,
 )
@@ -48,7 +49,7 @@ class ServedCall(MessageStream):
         super().__init__(limits)
         self._request, self._caller, self._encoding = request, caller, request.encoding
         self.task: asyncio.Task[None] | None = None
-        """Runs `serve`. None: it has ended."""
+        """Runs `serve`. None: it has not begun, has ended, or was cancelled."""
         self._deadline_s: float | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._handler: Any = None
@@ -65,6 +66,16 @@ class ServedCall(MessageStream):
             self._timer = connection.loop.call_later(timeout_s, self.fail, Code.DEADLINE_EXCEEDED, "Deadline Exceeded")
 
     # ---- the handler
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the call has its status, or was cancelled."""
+        return self._has_ended
+
+    @property
+    def has_responded(self) -> bool:
+        """Whether the response has begun."""
+        return self._has_responded
 
     async def serve(self, find: FindHandler) -> None:
         """Run the handler of the method, and end the call as it says."""
@@ -126,12 +137,15 @@ class ServedCall(MessageStream):
         """Return the next request, or grpc.aio.EOF."""
         message = await self._receive()
         if message is None:
-            if self._has_ended:
-                await asyncio.sleep(0)  # a handler that was just cancelled must not take this for an orderly end
-            return grpc.aio.EOF
+            return await self._end_of_requests()
         self._has_read = True
         parse = self._handler.request_deserializer
         return message if parse is None else parse(message)
+
+    async def _end_of_requests(self) -> Any:
+        if self._has_ended:
+            await asyncio.sleep(0)  # a handler that was just cancelled must not take this for an orderly end
+        return grpc.aio.EOF
 
     async def write(self, response: Any) -> None:
         """Send a response, and wait while the client has no room for it. Raises grpc.aio.InternalError."""
@@ -210,6 +224,8 @@ class ServedCall(MessageStream):
         if self._held_bytes or not self._has_all:
             self._drop_unread()
         connection.flush()
+        if response is not None and self._connection is not None and connection.session.watch_unsent(self._number):
+            self._on_unsent(len(response))
 
     def fail(self, code: grpc.StatusCode, details: str) -> None:
         """See MessageStream. A status cannot overtake a message, so a stream that is held up is reset."""
@@ -228,6 +244,7 @@ class ServedCall(MessageStream):
     def _cancel_handler(self) -> None:
         if self.task is not None and not self._has_ended:
             self.task.cancel()
+            self.task = None  # a task that has not begun would keep this call, in a cycle
 
     def _overflow_code(self) -> grpc.StatusCode:
         """Clients take RESOURCE_EXHAUSTED for "no effect"."""
@@ -240,9 +257,11 @@ class ServedCall(MessageStream):
 
     def on_headers(self, block: bytes, is_last: bool) -> None:
         """Trailers of a client mean nothing but its end."""
-        del block
-        if is_last:
+        if are_trailers(block, is_last=is_last):
             self._end_reading()
+        elif (connection := self._connection) is not None:
+            connection.session.reset(self._number, ErrorCode.PROTOCOL_ERROR)
+            self.on_closed(ErrorCode.PROTOCOL_ERROR)
 
     def on_end(self) -> None:
         """The client has sent its last request."""

@@ -7,26 +7,32 @@ import asyncio
 import contextvars
 import socket
 import ssl
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
 import grpc
 
+from penstock.node.network.budget import REQUEST_US, ConnectionAccount, NodeBudget
 from penstock.node.network.http2.connection import LINGER_S, PING_ACK, ErrorCode, Http2Connection
+from penstock.node.network.loop_grpc.budgeted_call import CALL_BYTES, BudgetedCall
 from penstock.node.network.loop_grpc.callers import caller_of
 from penstock.node.network.loop_grpc.headers import (
+    MALFORMED,
     RESPONSE,
     CallError,
     Code,
     Request,
+    are_trailers,
     read_request,
     split_timeout,
     status_block,
 )
+from penstock.node.network.loop_grpc.memory import FIRST_WINDOW_BYTES, CallMemory
 from penstock.node.network.loop_grpc.options import limits_of
 from penstock.node.network.loop_grpc.served_call import Caller, FindHandler, ServedCall
-from penstock.node.network.tls.port import BACKLOG, SHUTDOWN_S, ConnectionAcceptor, ListeningPort, listening_sockets
+from penstock.node.network.tls.port import BACKLOG, ConnectionAcceptor, ListeningPort, listening_sockets
 from penstock.node.network.tls.protocol_detection import DetectedProtocol
 from penstock.protocol.address import Address, unmapped
 from penstock.protocol.keepalive import ChannelOptions
@@ -35,7 +41,20 @@ HANDLERS_PER_STREAM = 2
 """Handlers of a connection, for each stream that it may have: those of cancelled calls need a while to end."""
 KNOWN_REQUESTS = 16
 KNOWN_REQUEST_BYTES = 1_024
+KNOWN_REQUEST_FIELDS = 32
 """A connection remembers what so many header blocks of up to this size mean."""
+FIELD_BYTES = 160
+"""The memory for a field of a header block that was read, without its text."""
+FRAMES_AT_ONCE = 64
+UNAUTHENTICATED_FRAMES_AT_ONCE = 8
+"""After so many frames a connection asks the budget again."""
+HEADER_BUFFER_BYTES = 192 << 10
+HEADER_EXPANSION = 32
+"""The buffers for a header block grow up to this size, by at most this multiple of what has arrived."""
+LEAST_CALLS = 8
+"""A connection may have so many calls, however many others have."""
+LAST_CALLS_S = 2.0
+"""The time for calls that are on their way when a connection is told that its time to authenticate is over."""
 HANDLERS_END_S = 5.0
 """How long a server that stops waits for the handlers that it has cancelled."""
 STOPPED = "Cancelling all calls"
@@ -51,11 +70,24 @@ class ServerTls(NamedTuple):
     """Whether clients without TLS are served too."""
 
 
+class Admission(NamedTuple):
+    """What limits the connections of a server together."""
+
+    budget: NodeBudget
+    is_known: Callable[[Caller], bool]
+    """Whether a new connection counts as authenticated. Otherwise one of its calls must be."""
+    memory: CallMemory | None = None
+    """With this, the handlers must be as BudgetedCall says. None: connections that are known have no sums."""
+    most_calls: int = 1 << 31
+    """Above this number of calls, a connection gets no more than its share of it."""
+
+
 class LoopServer(grpc.aio.Server):
     """A server with the interface of grpc.aio's. All its handlers are coroutines or asynchronous generators."""
 
     def __init__(self, interceptors: Sequence[grpc.aio.ServerInterceptor], options: ChannelOptions) -> None:
         self.limits = limits_of(options)
+        self.admission = Admission(NodeBudget(), lambda _: True)
         self.connections: set[_ServerConnection] = set()
         self.handlers: set[asyncio.Task[None]] = set()
         self.context = contextvars.copy_context()
@@ -70,6 +102,13 @@ class LoopServer(grpc.aio.Server):
         self._acceptors: list[ConnectionAcceptor] = []
         self._ports: list[ListeningPort] = []
         self._stopped = asyncio.Event()
+
+    def admit_by(self, admission: Admission) -> None:
+        """Limit the connections together. Called before `start`."""
+        self.admission = admission
+        if admission.memory is not None:
+            connection = self.limits.connection._replace(window_bytes=FIRST_WINDOW_BYTES)
+            self.limits = self.limits._replace(connection=connection)
 
     # ---- services
 
@@ -133,13 +172,8 @@ class LoopServer(grpc.aio.Server):
         """Serve a connection that begins with TLS, and of which nothing was read. Raises OSError."""
         if self._tls is None:
             raise ConnectionRefusedError("it uses TLS")
-        await asyncio.get_running_loop().connect_accepted_socket(
-            partial(_ServerConnection, self, is_secure=True),
-            connection,
-            ssl=self._tls.context(),
-            ssl_handshake_timeout=self.limits.connection.greeting_s,
-            ssl_shutdown_timeout=SHUTDOWN_S,
-        )
+        protocol, timeout_s = _ServerConnection(self, is_secure=True), self.limits.connection.greeting_s
+        await self.admission.budget.begin_tls(connection, protocol, self._tls.context(), timeout_s)
 
     def take_transport(self, transport: asyncio.Transport, begun: bytes) -> None:
         """Serve a connection of another port, of which these bytes were read.
@@ -194,37 +228,132 @@ async def _wait(futures: Iterable["asyncio.Future[None]"], timeout_s: float) -> 
 
 
 class _ServerConnection(Http2Connection):
-    """The connection of one client."""
+    """The connection of one client. It takes its frames in portions, as long as the loop's turn has room."""
 
     def __init__(self, server: LoopServer, *, is_secure: bool = False) -> None:
         super().__init__(server.limits.connection, is_server=True)
-        self._server = server
+        self._server, self._memory = server, server.admission.memory
         self._is_secure = is_secure
         self._caller: Caller
+        self.account: ConnectionAccount
+        self.reserved_bytes = self.asked_bytes = 0
         self._known: dict[bytes, Request] = {}
-        self._handler_count = 0
+        self._last_stream = self._handler_count = self._arrived_bytes = self._unread_bytes = 0
+        self._begun: list[ServedCall] = []
+        """The calls of this portion of frames. They have no handlers yet."""
+        self._unread: deque[bytes | memoryview] = deque()
+        """What waits for a later turn."""
         self._is_draining = False
+        self._last_calls: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Greet the client, or close the connection if the server has too many or has stopped."""
-        server = self._server
+        server, admission = self._server, self._server.admission
+        self._caller = caller_of(transport, is_secure=self._is_secure)
+        self.account = ConnectionAccount(admission.budget, transport)
         if not server.is_serving or len(server.connections) >= server.limits.connections:
             transport.close()
             return
         server.connections.add(self)
-        self._caller = caller_of(transport, is_secure=self._is_secure)
+        if self._memory is not None:
+            self._memory.holders.add(self)
         super().connection_made(transport)
+        if not admission.is_known(self._caller):
+            self.account.expect_login(partial(self.abort, "too many connections have not authenticated"), self._expire)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Make room for another one."""
         self._server.connections.discard(self)
+        self.account.close()
+        if self._last_calls is not None:
+            self._last_calls.cancel()
         super().connection_lost(exc)
+        if self._memory is not None:
+            self._memory.holders.discard(self)
+
+    # ---- reading
+
+    def data_received(self, data: bytes) -> None:
+        """Take frames, and stop reading if some are left."""
+        if not self.is_open:
+            return
+        self._unread.append(data)
+        self._unread_bytes += len(data)
+        if len(self._unread) == 1:
+            self._take_unread()
+        if not self.account.is_authenticated:
+            self._arrived_bytes += len(data)
+            self.count_unauthenticated()
+        if self._unread and not self.transport.is_closing():
+            self.transport.pause_reading()
+
+    def _take_unread(self) -> None:
+        account, unread = self.account, self._unread
+        while unread and account.may_work():
+            data = unread[0]
+            most = FRAMES_AT_ONCE if account.is_authenticated else UNAUTHENTICATED_FRAMES_AT_ONCE
+            taken, cost_us = self.take_frames(data, most)
+            account.spend(cost_us)
+            if not self.is_open:
+                return
+            self._unread_bytes -= taken
+            if taken == len(data):
+                unread.popleft()
+            else:
+                unread[0] = memoryview(data)[taken:]
+            if self._begun:
+                self._start_handlers()
+        if self._memory is not None:
+            self._memory.shed()
+        self.answer()
+        if unread:
+            account.wait(self._go_on)
+
+    def _go_on(self) -> None:
+        if not self.is_open:
+            return
+        self._take_unread()
+        self.count_unauthenticated()
+        if not self._unread and not self.transport.is_closing():
+            self.transport.resume_reading()
+
+    # ---- before a call is authenticated
+
+    def count_unauthenticated(self) -> None:
+        """See BudgetedConnection."""
+        if not self.account.is_authenticated and self.is_open:
+            buffers = min(HEADER_EXPANSION * self._arrived_bytes, HEADER_BUFFER_BYTES)
+            buffers += self._unread_bytes
+            calls = CALL_BYTES * len(self.streams) + self.held_bytes
+            self.account.hold(buffers + calls + self.transport.get_write_buffer_size())
+
+    def pause_writing(self) -> None:
+        """A client that has not authenticated loses its connection, or frames for it would pile up."""
+        super().pause_writing()
+        if not self.account.is_authenticated:
+            self.loop.call_soon(self.abort, "the client does not read, and has not authenticated")
+
+    def _expire(self) -> None:
+        """Have the client go without an error. Only a stream that is being answered, as of health, may stay."""
+        self.drain()
+        self._last_calls = self.loop.call_later(LAST_CALLS_S, self._close_unless_answering)
+
+    def _close_unless_answering(self) -> None:
+        self.session.goaway(b"")
+        self.flush()
+        calls = [stream for stream in self.streams.values() if isinstance(stream, ServedCall)]
+        if not (self.account.is_authenticated or any(call.has_responded and not call.is_over for call in calls)):
+            self.close("the client has not authenticated in time")
+
+    # ---- calls
 
     def on_new_stream(self, number: int, block: bytes, is_last: bool) -> None:
         """Begin a call, or refuse it."""
-        if not block.startswith(b"\n:"):  # trailers of a stream that this side has left
+        if number <= self._last_stream:  # trailers of a stream that this side has left
             return
-        if self._handler_count >= HANDLERS_PER_STREAM * self.limits.streams:
+        self._last_stream = number
+        self.account.spend(REQUEST_US)
+        if self._handler_count + len(self._begun) >= HANDLERS_PER_STREAM * self.limits.streams:
             self.session.reset(number, ErrorCode.REFUSED_STREAM)
             return
         try:
@@ -233,29 +362,59 @@ class _ServerConnection(Http2Connection):
         except CallError as error:
             self.session.respond(number, RESPONSE + status_block(error.code, error.details), True)  # noqa: FBT003  compiled: no keywords
             return
+        if request.http_status == MALFORMED:
+            self.session.reset(number, ErrorCode.PROTOCOL_ERROR)
+            return
         if request.http_status == 200:
-            self._serve(number, request, timeout_s)
+            self._open(number, request, timeout_s, block)
         else:
-            self.streams[number] = _OtherRequest(self, number, request.http_status)
-        if is_last:
+            self.streams[number] = _OtherRequest(self, number, request)
+        if is_last and number in self.streams:
             self.streams[number].on_end()
 
     def _read(self, block: bytes) -> Request:
         request = read_request(block)
-        if len(block) <= KNOWN_REQUEST_BYTES:
+        if len(block) <= KNOWN_REQUEST_BYTES and len(request.invocation_metadata) <= KNOWN_REQUEST_FIELDS:
             if len(self._known) >= KNOWN_REQUESTS:
                 self._known.clear()
             self._known[block] = request
         return request
 
-    def _serve(self, number: int, request: Request, timeout_s: float | None) -> None:
+    def _open(self, number: int, request: Request, timeout_s: float | None, block: bytes) -> None:
         server = self._server
-        call = ServedCall(server.limits, request, self._caller)
+        if self._memory is None:
+            call = ServedCall(server.limits, request, self._caller)
+            call.open(self, number, timeout_s)
+            self._begun.append(call)
+            return
+        call = BudgetedCall(server.limits, request, self._caller, self, self._memory)
         call.open(self, number, timeout_s)
-        call.task = task = self.loop.create_task(call.serve(server.find), context=server.context.copy())
-        self._handler_count += 1
-        server.handlers.add(task)
-        task.add_done_callback(self._on_handler_end)
+        self._begun.append(call)
+        if block not in self._known:
+            call.hold_metadata(len(block) + FIELD_BYTES * len(request.invocation_metadata))
+        most = server.admission.most_calls
+        if len(server.handlers) >= most and self._handler_count >= max(LEAST_CALLS, most // len(server.connections)):
+            call.refuse_overloaded(f"this node serves {len(server.handlers)} calls")
+
+    def _start_handlers(self) -> None:
+        """A call that has ended within its portion of frames gets none."""
+        server = self._server
+        for call in self._begun:
+            if not call.is_over:
+                call.task = task = self.loop.create_task(call.serve(server.find), context=server.context.copy())
+                self._handler_count += 1
+                server.handlers.add(task)
+                task.add_done_callback(self._on_handler_end)
+        self._begun.clear()
+
+    def shed(self) -> None:
+        """See Holder. Calls that have had no effect go first, and of them the newest."""
+        calls = [stream for stream in reversed(self.streams.values()) if isinstance(stream, BudgetedCall)]
+        left = (self.held_bytes - self.reserved_bytes) // 2
+        for call in sorted(calls, key=lambda call: call.has_read):
+            if left > 0 and (size := call.unreserved_bytes):
+                left -= size
+                call.refuse_overloaded("this node holds too many bytes of requests")
 
     def _on_handler_end(self, task: "asyncio.Task[None]") -> None:
         self._handler_count -= 1
@@ -287,24 +446,37 @@ class _ServerConnection(Http2Connection):
             self.transport.close()  # without waiting for the client's end
 
     def on_ended(self, reason: str) -> None:
-        """Nobody else needs to know."""
+        """Drop what waits, and read again to see the client's end."""
+        del reason
+        self._begun.clear()
+        if self._unread:
+            self._unread.clear()
+            if not self.transport.is_closing():
+                self.transport.resume_reading()
 
 
 class _OtherRequest:
     """A request of HTTP that is no call. Its body is dropped, and then it is told so."""
 
-    def __init__(self, connection: Http2Connection, number: int, status: int) -> None:
-        self._session, self._number, self._status = connection.session, number, status
+    def __init__(self, connection: Http2Connection, number: int, request: Request) -> None:
+        self._session, self._number, self._status = connection.session, number, request.http_status
+        self._missing = request.content_length
 
     def on_headers(self, block: bytes, is_last: bool) -> None:
-        del block
-        if is_last:
+        if are_trailers(block, is_last=is_last):
             self.on_end()
+        else:
+            self._session.reset(self._number, ErrorCode.PROTOCOL_ERROR)
 
     def on_data(self, data: bytes) -> None:
-        self._session.consume(self._number, len(data))
+        self._session.widen(self._number, len(data))
+        if self._missing is not None:
+            self._missing -= len(data)
 
     def on_end(self) -> None:
+        if self._missing:
+            self._session.reset(self._number, ErrorCode.PROTOCOL_ERROR)
+            return
         self._session.respond(self._number, b"\n:status\0%d\ncontent-type\0text/plain" % self._status, False)  # noqa: FBT003  compiled: no keywords
         self._session.send(self._number, b"", NOT_GRPC)
         self._session.end(self._number)

@@ -6,6 +6,7 @@ transport. Neither keeps the loop for long, however much is ready. Loop thread o
 
 import asyncio
 from abc import ABC, abstractmethod
+from collections.abc import Awaitable
 from concurrent.futures import ThreadPoolExecutor
 
 import grpc
@@ -19,8 +20,6 @@ TURN_BYTES = 256 << 10
 """A task that has read or written so much without waiting lets the others run."""
 MESSAGE_COST_BYTES = TURN_BYTES // 16
 """What each message counts for beyond its size."""
-WINDOW_STEPS = 16
-"""The window is given back in so many steps."""
 LOOP_DECOMPRESS_BYTES = 256 << 10
 """Larger messages are decompressed by a thread."""
 
@@ -43,6 +42,8 @@ class MessageStream(ABC):
         self._held_bytes = 0  # this stream's part of the connection's
         self._reader: asyncio.Future[None] | None = None
         self._sending: asyncio.Event | None = None  # while a message waits for room
+        self._ahead = limits.connection.window_bytes
+        """How much the peer may send beyond the message that is being read."""
         self._read_bytes = self._written_bytes = 0  # since the last wait
 
     @abstractmethod
@@ -58,16 +59,16 @@ class MessageStream(ABC):
 
     def _detach(self) -> None:
         """Leave the connection, and wake who waits for it."""
+        self._hold(-self._held_bytes)
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.streams.pop(self._number, None)
-            connection.held_bytes -= self._held_bytes
         self.on_sent()
         self._end_reading()
 
     def _drop_unread(self) -> None:
         self._inbox = Inbox(0)
-        self._release(self._held_bytes)
+        self._hold(-self._held_bytes)
         self._end_reading()
 
     # ---- reading
@@ -78,8 +79,7 @@ class MessageStream(ABC):
         if connection is None or self._has_all:
             return
         self._inbox.add(data)
-        self._held_bytes += len(data)
-        connection.held_bytes += len(data)
+        self._hold(len(data))
         if connection.held_bytes > self._limits.held_bytes:
             self.fail(self._overflow_code(), f"the connection has more than {self._limits.held_bytes} unread bytes")
         elif (reader := self._reader) is not None and not reader.done():
@@ -101,35 +101,54 @@ class MessageStream(ABC):
                     return None
                 if self._reader is not None and not self._reader.done():
                     raise grpc.aio.UsageError("another task reads from this call")
-                self._reader, self._read_bytes = asyncio.get_running_loop().create_future(), 0
-                await self._reader
+                await self._wait_for_data()
             plain = await self._decompress(message) if self._inbox.is_compressed else message
         except CallError as error:
-            self.fail(error.code, error.details)
+            self._on_bad_message(error.code, error.details)
             return None
-        self._release(len(message) + PREFIX_BYTES)
+        self._on_taken(len(message) + PREFIX_BYTES)
         self._read_bytes += len(plain) + MESSAGE_COST_BYTES
         return plain
+
+    def _on_bad_message(self, code: grpc.StatusCode, details: str) -> None:
+        self.fail(code, details)
 
     def _take(self) -> bytes | None:
         inbox, connection = self._inbox, self._connection
         message = inbox.take()
         if message is None and self._has_all and not inbox.is_empty:  # a status that tells why stays
             raise CallError(Code.INTERNAL, "the stream has ended in the middle of a message")
-        if connection is not None and inbox.taken_bytes * WINDOW_STEPS >= connection.limits.window_bytes:
-            connection.session.consume(self._number, inbox.taken_bytes)
-            inbox.taken_bytes = 0
-            connection.flush()
+        if connection is not None and not self._has_all:
+            self._widen(connection, inbox.missing if inbox.missing > 0 else 0)
         return message
 
-    def _release(self, size: int) -> None:
-        size = min(size, self._held_bytes)  # all was released if the call has failed meanwhile
-        self._held_bytes -= size
-        if self._connection is not None:
-            self._connection.held_bytes -= size
+    def _widen(self, connection: Http2Connection, missing: int) -> None:
+        """Let the peer send the missing bytes of a message and more ahead, if it cannot or has used half of that."""
+        room = connection.session.window(self._number) + self._inbox.unread_bytes
+        if room < missing or room * 2 < self._ahead:
+            self._renew_ahead()
+            if room < missing + self._ahead:
+                connection.session.widen(self._number, missing + self._ahead - room)
+                connection.flush()
+
+    def _renew_ahead(self) -> None:  # noqa: B027  only a server's call has a budget
+        """Decide anew how much the peer may send ahead."""
+
+    def _wait_for_data(self) -> Awaitable[None]:
+        self._reader, self._read_bytes = asyncio.get_running_loop().create_future(), 0
+        return self._reader
+
+    def _on_taken(self, size: int) -> None:
+        self._hold(-size)
+
+    def _hold(self, size: int) -> None:
+        """Count more bytes, or fewer. A stream that has left its connection, or dropped its data, counts nothing."""
+        if self._connection is not None and self._held_bytes + size >= 0:
+            self._held_bytes += size
+            self._connection.held_bytes += size
 
     async def _decompress(self, message: bytes) -> bytes:
-        most, plain = self._limits.receive_bytes, None
+        most, plain = self._inbox.max_bytes, None
         if len(message) <= LOOP_DECOMPRESS_BYTES:
             plain = decompress(message, self._encoding, min(most, LOOP_DECOMPRESS_BYTES))
         if plain is None:
@@ -160,13 +179,18 @@ class MessageStream(ABC):
         connection.flush()
         if self._connection is not None and connection.session.watch_unsent(self._number):
             self._sending, self._written_bytes = asyncio.Event(), 0
-            await self._sending.wait()
+            sent = self._sending.wait()
+            self._on_unsent(len(message))
+            await sent
             return self._connection is not None
         self._written_bytes += len(message) + MESSAGE_COST_BYTES
         if self._written_bytes > TURN_BYTES:
             self._written_bytes = 0
             await asyncio.sleep(0)
         return True
+
+    def _on_unsent(self, size: int) -> None:  # noqa: B027  only a server's call has a budget
+        """A message waits until the peer makes room for it."""
 
     @abstractmethod
     def _may_send(self) -> bool:

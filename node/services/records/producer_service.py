@@ -26,6 +26,7 @@ from penstock.node.guard.quotas.meter import UNLIMITED, QuotaManager, QuotaMeter
 from penstock.node.guard.quotas.rules import PRODUCED
 from penstock.node.guard.quotas.throttling import paid, turn_to_write
 from penstock.node.network.in_flight_limit import LITTLE_BYTES, InFlightLimit
+from penstock.node.network.loop_grpc.budgeted_call import while_waiting
 from penstock.node.partitions import AppendRequest, AppendResult, Done
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.counters import GRPC
@@ -219,6 +220,7 @@ class ProduceStreamHandler:
     async def run(self) -> None:
         """Read and append until the client half-closes the stream, then answer the remaining batches."""
         writer = asyncio.create_task(self._write())
+        while_waiting(self._context, self._tell_queue_time)
         try:
             await self._read()
             self._ended = True
@@ -240,6 +242,7 @@ class ProduceStreamHandler:
                 self._lease.check()
                 self._lease.told["last_batch"] = str(request.batches[-1].batch_number)
             await self._take(request)
+            del request  # an idle stream would keep it
             if self._meter.is_noted:
                 await self._note(perf_counter() - began_s)
             while self._unanswered_bytes > self._limits.produce_stream_bytes:

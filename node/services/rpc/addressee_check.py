@@ -9,8 +9,9 @@ import grpc
 
 from penstock.node.guard.access.call_rules import RULES
 from penstock.node.network.addresses import host_of
+from penstock.node.network.handlers import guarded
 from penstock.node.process.log_output import RateLimitedLogger
-from penstock.node.services.rpc.interceptors import Continuation, RpcHandlerCallDetails, guarded
+from penstock.node.services.rpc.interceptors import Continuation, RpcHandlerCallDetails
 from penstock.node.services.rpc.status import Context
 from penstock.protocol.addressee import (
     ASKING,

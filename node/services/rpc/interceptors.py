@@ -4,14 +4,11 @@ gRPC would build the handler of a method anew for every call, and with it whatev
 it is kept. So an interceptor must answer by the method alone, and look at a call in the handler that it returns.
 """
 
-import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import grpc
-
-from penstock.node.services.rpc.status import Context, changed
 
 if TYPE_CHECKING:
     Handler = grpc.RpcMethodHandler[Any, Any]
@@ -23,24 +20,6 @@ class RpcHandlerCallDetails(NamedTuple):
 
     method: str
     invocation_metadata: tuple[tuple[str, str], ...] = ()
-
-
-def guarded(handler: "Handler", check: Callable[[Context], Awaitable[None]]) -> "Handler":
-    """Return a handler that serves a call only if `check` does not raise."""
-
-    def guard(behavior: Any) -> Any:
-        async def call(request: Any, context: Context) -> Any:
-            await check(context)
-            return await behavior(request, context)
-
-        async def generate(request: Any, context: Context) -> AsyncIterator[Any]:
-            await check(context)
-            async for response in behavior(request, context):
-                yield response
-
-        return generate if inspect.isasyncgenfunction(behavior) else call
-
-    return changed(handler, guard)
 
 
 class CachingInterceptorChain(grpc.aio.ServerInterceptor):

@@ -7,9 +7,11 @@ from typing import TYPE_CHECKING, Any
 import grpc
 
 from penstock.node.network.addresses import host_of
+from penstock.node.network.handlers import guarded
+from penstock.node.network.loop_grpc.served_call import Caller
 from penstock.node.network.tls.names import is_named
 from penstock.node.process.log_output import RateLimitedLogger
-from penstock.node.services.rpc.interceptors import guarded
+from penstock.node.services.rpc.requests import RequestReader
 from penstock.node.services.rpc.status import Context
 from penstock.node.settings.tls import PeerTlsSettings
 
@@ -21,7 +23,9 @@ if TYPE_CHECKING:
 
 def peer_checks(settings: PeerTlsSettings | None) -> Sequence[grpc.aio.ServerInterceptor]:
     """Return what the server for other nodes needs to check who calls."""
-    return () if settings is None or not settings.names else (PeerCertificateInterceptor(settings.names),)
+    return (
+        () if settings is None or not settings.names else (PeerCertificateInterceptor(settings.names), RequestReader())
+    )
 
 
 class PeerCertificateInterceptor(grpc.aio.ServerInterceptor):
@@ -44,14 +48,24 @@ class PeerCertificateInterceptor(grpc.aio.ServerInterceptor):
         return None if handler is None else guarded(handler, self._check)
 
     async def _check(self, context: Context) -> None:
-        shown = context.auth_context()
-        if "ssl" not in _texts(shown.get("transport_security_type", ())):
-            return
-        names = _texts(shown.get("x509_subject_alternative_name", ()))
-        if not is_named(names, self._names):
+        names = _other_names(context.auth_context(), self._names)
+        if names is not None:
             text = f"the certificate for {', '.join(names) or 'no name'} is not a node's: see security.peer_tls.names"
             self._complaints.say(f"refused a call from {host_of(context.peer())}: {text}")
             await context.abort(grpc.StatusCode.PERMISSION_DENIED, text)
+
+
+def is_node(settings: PeerTlsSettings | None, caller: Caller) -> bool:
+    """Return whether the calls of a connection will pass the checks."""
+    return settings is None or not settings.names or _other_names(caller.auth_context, settings.names) is None
+
+
+def _other_names(shown: Any, allowed: Sequence[str]) -> list[str] | None:
+    """Return the names in a caller's certificate if none of them is allowed. None: the caller passes."""
+    if "ssl" not in _texts(shown.get("transport_security_type", ())):
+        return None
+    names = _texts(shown.get("x509_subject_alternative_name", ()))
+    return None if is_named(names, allowed) else names
 
 
 def _texts(values: Any) -> list[str]:

@@ -17,8 +17,9 @@ from penstock.node.network.tls.credentials import ClientListenerTls, InterNodeTl
 from penstock.node.network.tls.port import ConnectionAcceptor
 from penstock.node.network.tls.protocol_detection import DetectedProtocol
 from penstock.node.services.rpc.interceptors import CachingInterceptorChain
+from penstock.node.services.rpc.requests import RequestReader, UnreadRequests
 from penstock.node.services.rpc.status import ErrorStatusInterceptor
-from penstock.node.settings.config import Endpoint
+from penstock.node.settings.config import Endpoint, NodeLimits
 from penstock.protocol.bearer import MAX_HEADERS_BYTES
 from penstock.protocol.keepalive import FIXED_WINDOW, ChannelOptions, keepalive_options, overridden
 from penstock.protocol.limits import MAX_MESSAGE_BYTES
@@ -42,6 +43,8 @@ KEEPALIVE_TIME_MS = 3_000
 KEEPALIVE_TIMEOUT_MS = 5_000
 """A client whose machine acknowledges or takes nothing of what is sent to it is dropped after this time."""
 MAX_STREAMS_PER_CONNECTION = 1_000
+MAX_CALLS = 20_000
+"""Of all clients together, without subscribers."""
 MAX_CONNECTIONS = 10_000
 """Of one port. Further ones are closed at once."""
 HANDSHAKE_TIMEOUT_MS = 20_000
@@ -87,6 +90,17 @@ class ListenError(Exception):
     """The node cannot listen on an address."""
 
 
+def options_for_clients(limits: NodeLimits) -> ChannelOptions:
+    """Return in what the server for clients differs: one connection may carry all subscribers, and a call for each."""
+    return (("grpc.max_concurrent_streams", max(MAX_STREAMS_PER_CONNECTION, 2 * limits.subscribers)),)
+
+
+def outermost_and(interceptors: Sequence[grpc.aio.ServerInterceptor]) -> Sequence[grpc.aio.ServerInterceptor]:
+    """Return a server's own interceptors, and before them those that they need."""
+    reads_late = any(isinstance(one, RequestReader) for one in interceptors)
+    return (*((UnreadRequests(),) if reads_late else ()), ErrorStatusInterceptor(), *interceptors)
+
+
 def new_server(
     interceptors: Sequence[grpc.aio.ServerInterceptor] = (), overrides: ChannelOptions = (), *, on_loop: bool = False
 ) -> grpc.aio.Server:
@@ -95,7 +109,7 @@ def new_server(
     `on_loop`: not by grpcio.
     """
     options = overridden(SERVER_OPTIONS, overrides)
-    chain = (CachingInterceptorChain((ErrorStatusInterceptor(), *interceptors)),)
+    chain = (CachingInterceptorChain(outermost_and(interceptors)),)
     return LoopServer(chain, options) if on_loop else grpc.aio.server(interceptors=chain, options=options)
 
 

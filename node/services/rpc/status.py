@@ -12,15 +12,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import grpc
 
+from penstock.node.network.handlers import changed
+from penstock.node.network.loop_grpc.headers import DETAILS_KEY
 from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.reasons import Reason
 
 _log = logging.getLogger("penstock.node.services.status")
 
 _STATUS_CODES = {code.value[0]: code for code in grpc.StatusCode}
-
-DETAILS_KEY = "grpc-status-details-bin"
-"""Trailing metadata with google.rpc.Status, which all gRPC libraries can read."""
 
 if TYPE_CHECKING:
     Handler = grpc.RpcMethodHandler[Any, Any]
@@ -66,18 +65,6 @@ class ErrorStatusInterceptor(grpc.aio.ServerInterceptor):
         if handler is None:
             return None
         return changed(handler, lambda behavior: _wrap(behavior, method))
-
-
-def changed(handler: "Handler", change: Callable[[Any], Any]) -> "Handler":
-    """Return a handler of the same kind, whose function is what `change` makes of the former one."""
-    codec = (handler.request_deserializer, handler.response_serializer)
-    if handler.unary_unary:
-        return grpc.unary_unary_rpc_method_handler(change(handler.unary_unary), *codec)
-    if handler.stream_stream:
-        return grpc.stream_stream_rpc_method_handler(change(handler.stream_stream), *codec)
-    if handler.unary_stream:
-        return grpc.unary_stream_rpc_method_handler(change(handler.unary_stream), *codec)
-    return handler
 
 
 def _wrap(behavior: Any, method: str) -> Any:

@@ -4,6 +4,12 @@ import re
 
 MAX_MESSAGE_BYTES = 64 * 1024 * 1024
 """Largest gRPC message that either side accepts."""
+MAX_PLAIN_REQUEST_BYTES = 4 * 1024 * 1024
+"""Largest request of a method that takes neither records nor long lists."""
+MAX_OPEN_REQUEST_BYTES = 4 * 1024
+"""Largest request of a method that callers without credentials may use."""
+MAX_REQUEST_OBJECTS = 250_000
+"""Most nested messages and items of lists in a request, if the node's `request_objects` does not say otherwise."""
 MAX_REQUEST_BATCHES = 100_000
 """Most batches in a request of Produce or CopyBatches."""
 MAX_BATCH_BYTES = 32 * 1024 * 1024

@@ -21,7 +21,6 @@ from penstock.node.partitions import AppendRequest, Done, Partition
 from penstock.node.parts.platform import HostPlatform
 from penstock.node.process.clean_stop import CleanShutdownFile
 from penstock.node.services.rpc import server as servers
-from penstock.node.services.rpc.status import ErrorStatusInterceptor
 from penstock.node.settings.config import Endpoint, NodeConfig, NodeLimits
 from penstock.protocol.batch import NO_PRODUCER
 from penstock.protocol.kafka_batch import header_of_kafka, with_append_time
@@ -247,7 +246,7 @@ class SimPlatform(HostPlatform):
         """The simulated network has a gRPC of its own."""
 
     def server(self, interceptors: Sequence[grpc.aio.ServerInterceptor] = (), overrides: Any = ()) -> grpc.aio.Server:
-        guards = (ErrorStatusInterceptor(), *interceptors)
+        guards = servers.outermost_and(interceptors)
         server = SimServer(
             self._machine.world.network, self._machine.host, guards, overridden(servers.SERVER_OPTIONS, overrides)
         )

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
-from penstock.node.services.rpc.status import changed
+from penstock.node.network.handlers import changed
 from penstock.node.settings.config import Endpoint, NodeConfig
 from penstock.raft.addressee import CONSENSUS_PATH, method_of
 from penstock.raft.cluster_uuid import is_complete

@@ -35,21 +35,11 @@ async def is_serving(served: Served) -> bool:
         return await channel.unary_unary("/t.T/Echo")(b"here") == b"here"
 
 
-def _expanding() -> bytes:
-    """Calls whose few bytes each stand for 28 KB of header fields."""
-    first = ends.fields("Echo") + b"\x40" + ends.text(b"x-a") + ends.text(b"a" * 4_000)
-    blocks = [first, *[ends.fields("Echo") + b"\xbe" * 7] * 5_000]
-    return b"".join(
-        frame(ends.HEADERS, block, ends.END_HEADERS, 2 * n + 1) + reset(2 * n + 1) for n, block in enumerate(blocks)
-    )
-
-
 FLOODS: dict[str, Callable[[], bytes]] = {
     "pings": lambda: frame(ends.PING, bytes(8)) * 20_000,
     "settings": lambda: frame(ends.SETTINGS) * 20_000,
     "one long list of settings": lambda: frame(ends.SETTINGS, b"\0\4\0\0\0\1" * 1_000),
     "continuations": lambda: frame(ends.HEADERS, ends.fields("Echo"), 0, 1) + frame(ends.CONTINUATION, stream=1) * 100,
-    "expanding headers": _expanding,
     "more streams than allowed": lambda: (
         frame(ends.SETTINGS, flags=ends.ACK) + b"".join(call(2 * n + 1, "Late") for n in range(1_001))
     ),
@@ -263,3 +253,32 @@ async def test_a_ping_for_bandwidth_is_answered_although_nothing_else_is_sent() 
         for _ in range(2):
             client.writer.write(BANDWIDTH_PING)
             assert (await client.next(ends.PING)).payload == http2.BANDWIDTH_PING
+
+
+async def test_an_empty_authority_is_served() -> None:
+    async with serving() as served, raw_client(served.address) as client:
+        client.writer.write(call(1, "Echo", message(b"here"), {":authority": ""}))
+        assert await client.next(ends.DATA, ends.RST_STREAM) == (ends.DATA, 0, 1, message(b"here"))
+
+
+@pytest.mark.parametrize(
+    "block",
+    [
+        ends.fields("Echo", {"X-A": "a"}),
+        ends.fields("Echo", {"x-a": "a\rb"}),
+        ends.fields("Echo", {":path": ""}),
+        ends.fields("Echo", {":late": "a"}),
+        ends.fields("Echo", {"connection": "close"}),
+        ends.fields("Echo", {"te": "gzip"}),
+        ends.fields("Echo", {"content-length": "-1"}),
+        b"\x83" + ends.fields("Echo"),
+        b"\0\1a\1a",
+        b"",
+    ],
+    ids=range(10),
+)
+async def test_a_request_that_breaks_the_rules_of_http_is_reset(block: bytes) -> None:
+    async with serving() as served, raw_client(served.address) as client:
+        client.writer.write(frame(ends.HEADERS, block, ends.END_HEADERS, 1))
+        assert await client.next(ends.HEADERS, ends.RST_STREAM) == (ends.RST_STREAM, 0, 1, (1).to_bytes(4))
+        assert await is_serving(served)

@@ -1,0 +1,288 @@
+"""A client's call, whose messages take their memory and their work from the node's budget. Loop thread only."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, Protocol
+
+import grpc
+
+from penstock.node.network.budget import ConnectionAccount
+from penstock.node.network.http2.connection import Http2Connection
+from penstock.node.network.loop_grpc.headers import DETAILS_KEY, Code, Request
+from penstock.node.network.loop_grpc.memory import (
+    FIRST_WINDOW_BYTES,
+    LARGE_BYTES,
+    SLOW_CHECKS,
+    UNAUTHENTICATED_SLOW_CHECKS,
+    Arrival,
+    CallMemory,
+    Holder,
+    ReservationPool,
+)
+from penstock.node.network.loop_grpc.options import GrpcLimits
+from penstock.node.network.loop_grpc.served_call import Caller, ServedCall
+from penstock.node.network.loop_grpc.stream import LOOP_DECOMPRESS_BYTES
+from penstock.protocol.errors import PenstockError, to_status
+from penstock.protocol.keepalive import WINDOW_BYTES
+from penstock.protocol.reasons import Reason
+
+CALL_BYTES = 8 << 10
+"""The memory of a call without its messages."""
+OBJECT_BYTES = 640
+OBJECT_US = 5
+"""The memory and the work for an object of a request: those of a record of Publish."""
+PARSED_OBJECT_BYTES = 160
+"""The part of that memory which the parser takes."""
+FEW_OBJECTS = 128
+"""A request with no more objects never waits for their memory."""
+MESSAGE_US = 10
+UNPACKED_BYTES_PER_US = 512
+MOST_EXPANSION = 1_032
+"""No byte of deflate stands for more."""
+
+
+class RequestParser(Protocol):
+    """The deserializer of a method, with its limits."""
+
+    max_bytes: int
+    is_stream: bool
+    """Whether a call has any number of requests."""
+
+    def count(self, data: bytes) -> int:
+        """Return the number of objects in a request. Raises PenstockError if it has too many."""
+
+    def parse(self, data: bytes) -> Any:
+        """Return a request that was counted."""
+
+
+class BudgetedConnection(Holder, Protocol):
+    """What a call needs of its connection."""
+
+    account: ConnectionAccount
+
+    def count_unauthenticated(self) -> None:
+        """Tell the account what the connection holds now."""
+
+
+class BudgetedCall(ServedCall):
+    """A call whose handler has a RequestParser as its deserializer, and reads its requests itself."""
+
+    is_with_handler = False
+    on_wait: Callable[[], None] | None = None
+    """Called each second while the next request waits for memory."""
+    _arrival: Arrival | None = None
+    _kept_bytes = 0
+    """Of the request that the handler has. They are a part of the held bytes."""
+    _pools: tuple[ReservationPool, ...] = ()
+    """Where the latest request has or wants reservations."""
+    _granted: "asyncio.Future[None] | None" = None
+    _is_counted = False
+    """Whether the memory may know of a window ahead, or of a response that waits."""
+
+    def __init__(
+        self, limits: GrpcLimits, request: Request, caller: Caller, holder: BudgetedConnection, memory: CallMemory
+    ) -> None:
+        super().__init__(limits, request, caller)
+        self.holder: Any = holder
+        self._account, self._memory = holder.account, memory
+
+    def authenticate(self) -> None:
+        """The caller is known, and so its connection counts as authenticated."""
+        self._account.authenticated()
+
+    def hold_metadata(self, size: int) -> None:
+        """Count the memory of the call's metadata, until its end."""
+        self._hold(size)
+
+    # ---- a request
+
+    async def read(self) -> Any:
+        """Return the next request, or grpc.aio.EOF. Raises the errors of the parser."""
+        parser: RequestParser = self._handler.request_deserializer
+        self._inbox.max_bytes = parser.max_bytes
+        if self.is_with_handler:
+            self._release()
+        data = await self._receive()
+        if data is None:
+            return await self._end_of_requests()
+        objects = parser.count(data)
+        if objects > FEW_OBJECTS:
+            await self._reserve(self._memory.parsed, objects * OBJECT_BYTES)
+        if objects > FEW_OBJECTS or self._has_read:  # a small first request was paid for with its call
+            await self._account.turn(MESSAGE_US + objects * OBJECT_US)
+        if self._has_ended:
+            return await self._end_of_requests()
+        self._keep(objects * PARSED_OBJECT_BYTES)
+        self._has_read = self.is_with_handler = True
+        return parser.parse(data)
+
+    def _release(self) -> None:
+        self._hold(-self._kept_bytes)
+        self._kept_bytes, self.is_with_handler = 0, False
+        if self._pools:
+            self.set_aside()
+
+    def set_aside(self) -> None:
+        """See Call."""
+        pools, self._pools = self._pools, ()
+        if self._granted is not None and not self._granted.done():
+            self._granted.set_result(None)
+        for pool in pools:
+            pool.release(self)
+
+    def tell_waiting(self) -> None:
+        """See Call."""
+        if self.on_wait is not None:
+            self.on_wait()
+
+    async def _reserve(self, pool: ReservationPool, size: int) -> None:
+        if self._has_ended:
+            return
+        self._pools += (pool,)
+        self._granted = pool.reserve(self, size)
+        if self._granted is not None:
+            self._memory.check_soon()
+            await self._granted
+
+    def _wait_for_data(self) -> Awaitable[None]:
+        inbox, memory = self._inbox, self._memory
+        if inbox.missing > 0 and inbox.size > FIRST_WINDOW_BYTES and not self._pools:
+            return self._reserve_arriving(memory.large if inbox.size > LARGE_BYTES else memory.ordinary)
+        if self._arrival is None and not (inbox.is_empty and self._handler.request_deserializer.is_stream):
+            self._watch(None)
+        return super()._wait_for_data()
+
+    async def _reserve_arriving(self, pool: ReservationPool) -> None:
+        self._unwatch()
+        await self._reserve(pool, self._inbox.size)
+        if not self._has_all:
+            self._watch(pool)
+
+    def _watch(self, pool: ReservationPool | None) -> None:
+        self._arrival = Arrival(SLOW_CHECKS if self._account.is_authenticated else UNAUTHENTICATED_SLOW_CHECKS, pool)
+        self._memory.watch(self, self._arrival)
+
+    def _unwatch(self) -> None:
+        if self._arrival is not None:
+            self._arrival = None
+            self._memory.unwatch(self)
+
+    def _widen(self, connection: Http2Connection, missing: int) -> None:
+        """A larger message gets no window before it has its reservation."""
+        if self._pools or not missing or self._inbox.size <= FIRST_WINDOW_BYTES:
+            super()._widen(connection, missing)
+
+    def _renew_ahead(self) -> None:
+        if self._has_read and self._inbox.max_bytes > LARGE_BYTES:
+            self._is_counted = True
+            self._ahead = self._memory.grant_ahead(self, WINDOW_BYTES)
+
+    async def _decompress(self, message: bytes) -> bytes:
+        self._unwatch()
+        pool, most = self._memory.unpacked, min(len(message) * MOST_EXPANSION, self._inbox.max_bytes)
+        if most > FIRST_WINDOW_BYTES:
+            await self._reserve(pool, most)
+        await self._account.turn(MESSAGE_US + min(most, LOOP_DECOMPRESS_BYTES) // UNPACKED_BYTES_PER_US)
+        plain = b"" if self._has_ended else await super()._decompress(message)
+        self._keep(len(plain))
+        pool.release(self, len(plain))
+        return plain
+
+    def _on_taken(self, size: int) -> None:
+        self._kept_bytes += size
+        if self._arrival is not None:
+            self._unwatch()
+
+    def _keep(self, size: int) -> None:
+        self._kept_bytes += size
+        self._hold(size)
+
+    def _hold(self, size: int) -> None:
+        if self._connection is not None and self._held_bytes + size >= 0:
+            self._held_bytes += size
+            self.holder.held_bytes += size
+            self._memory.held_bytes += size
+
+    def on_data(self, data: bytes) -> None:
+        """See StreamListener. The connection asks the memory afterwards whether it holds too much."""
+        if self._connection is None or self._has_all:
+            return
+        self._inbox.add(data)
+        self._hold(len(data))
+        if self._arrival is not None:
+            self._arrival.moved_bytes += len(data)
+        if (reader := self._reader) is not None and not reader.done():
+            reader.set_result(None)
+
+    # ---- a response
+
+    def _on_unsent(self, size: int) -> None:
+        self._is_counted = True
+        if self._account.is_authenticated:
+            self._memory.count_unsent(self, size + CALL_BYTES)
+        else:
+            self._keep(size)
+            self.holder.count_unauthenticated()
+
+    def on_sent(self) -> None:
+        """See StreamListener."""
+        if self._is_counted:
+            self._memory.forget_unsent(self)
+        super().on_sent()
+
+    # ---- the end
+
+    @property
+    def unreserved_bytes(self) -> int:
+        """What the call holds without a reservation."""
+        return max(0, self._held_bytes - sum(pool.reservations.get(self, 0) for pool in self._pools))
+
+    @property
+    def has_read(self) -> bool:
+        """Whether the handler has got a request, which may have had an effect."""
+        return self._has_read
+
+    def refuse_overloaded(self, why: str) -> None:
+        """See Call."""
+        self._refuse(PenstockError(Reason.OVERLOADED, f"{why}; try again"), Code.UNAVAILABLE)
+
+    def _on_bad_message(self, code: grpc.StatusCode, details: str) -> None:
+        if code is Code.RESOURCE_EXHAUSTED:
+            self._refuse(PenstockError(Reason.REQUEST_TOO_LARGE, details), code)
+        else:
+            self.fail(code, details)
+
+    def _refuse(self, error: PenstockError, unknown_code: grpc.StatusCode) -> None:
+        """End the call. It says that nothing has happened only if its handler has no request yet."""
+        if self._has_read:
+            self.fail(unknown_code, error.message)
+            return
+        self.set_trailing_metadata(((DETAILS_KEY, to_status(error).SerializeToString()),))
+        self.fail(Code.RESOURCE_EXHAUSTED, error.message)
+
+    def _drop_unread(self) -> None:
+        super()._drop_unread()
+        self._kept_bytes = 0
+        self._unwatch()
+        if self._pools:
+            self.set_aside()
+
+    def _detach(self) -> None:
+        if self._held_bytes or self._arrival is not None or self._pools:
+            self._drop_unread()
+        if self._is_counted:
+            self._memory.end_ahead(self)
+        self.on_wait = None
+        super()._detach()
+
+
+def authenticate(context: object) -> None:
+    """Note that the caller of a call is known. With grpcio, nothing depends on that."""
+    if isinstance(context, BudgetedCall):
+        context.authenticate()
+
+
+def while_waiting(context: object, tell: Callable[[], None]) -> None:
+    """Have `tell` called each second while the next request of a call waits for memory. With grpcio none does."""
+    if isinstance(context, BudgetedCall):
+        context.on_wait = tell

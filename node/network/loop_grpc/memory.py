@@ -1,0 +1,249 @@
+"""The memory that the calls of all gRPC clients of a node may take together (ADR 60).
+
+A client may send the first window of each call unasked. All further window is a grant of this module:
+
+- A larger message gets the window for its rest when it has a reservation. It keeps that while its handler has it.
+- A stream may send ahead of its reader as long as the node has room.
+
+Unpacking and parsing take reservations too. A call takes the three kinds in that order, so no two calls wait for each
+other. What cannot be prevented is counted, and above its sum calls are ended. Loop thread only.
+"""
+
+import asyncio
+import heapq
+import itertools
+from dataclasses import dataclass
+from typing import Protocol
+
+from penstock.node.process.clock import loop_s
+
+FIRST_WINDOW_BYTES = 65_535
+"""A client may assume this window before it has the node's settings (RFC 9113, 6.9.2)."""
+LEAST_REQUEST_BYTES = 64 << 20
+"""The unit of the sums for requests on a node that does not ask for more."""
+LARGE_BYTES = 8 << 20
+"""Larger messages have a pool of their own, so that one of them never holds up ordinary ones."""
+AHEAD_S = 10.0
+"""A window ahead counts for so long. A stream that has not used it by then is idle."""
+CHECK_S = 1.0
+"""How often messages that are arriving are checked."""
+LEAST_BYTES_PER_CHECK = 1_024
+SLOW_CHECKS = 30
+"""A message ends when it is so many checks behind that pace."""
+UNAUTHENTICATED_SLOW_CHECKS = 5
+CONTENDED_CHECKS = 20
+CONTENDED_SLOW_CHECKS = 3
+"""While others wait for its pool, the pace is the whole message in CONTENDED_CHECKS, and the patience is this."""
+SITTING_CHECKS = 2
+"""A handler that keeps others waiting for so long has its request counted without reservations, if there is room."""
+LAST_SITTING_CHECKS = 30
+"""After so long that happens also if calls must end for it."""
+
+
+class Holder(Protocol):
+    """A connection."""
+
+    held_bytes: int
+    """Of its requests."""
+    reserved_bytes: int
+    asked_bytes: int
+    """Its place in the lines of the pools, which own this number."""
+
+    def shed(self) -> None:
+        """End calls that hold half of its unreserved bytes."""
+
+
+class Call(Protocol):
+    """A call that reads or writes a message."""
+
+    holder: Holder
+
+    @property
+    def is_with_handler(self) -> bool:
+        """Whether the handler has the latest request."""
+
+    def tell_waiting(self) -> None:
+        """The call still waits for a reservation."""
+
+    def set_aside(self) -> None:
+        """Give all reservations back, but go on counting the request as held."""
+
+    def refuse_overloaded(self, why: str) -> None:
+        """End the call, and give back all that it holds."""
+
+
+class ReservationPool:
+    """Bytes that calls reserve. It admits while less than its limit is used, so one reservation may exceed that.
+
+    Its line is fair to connections: the one that has asked for the least goes first.
+    """
+
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
+        self.used = 0
+        self.reservations: dict[Call, int] = {}
+        self._line: list[tuple[int, int, int, Call, asyncio.Future[None]]] = []
+        self._served_bytes = 0
+        self._arrivals = itertools.count()
+
+    def reserve(self, call: Call, size: int) -> "asyncio.Future[None] | None":
+        """Return None if the bytes are reserved now, or else a future that is done then. Cancel it to give up."""
+        if self.used < self.limit:
+            self._set(call, size)
+            return None
+        holder, granted = call.holder, asyncio.get_running_loop().create_future()
+        holder.asked_bytes = max(holder.asked_bytes, self._served_bytes) + size
+        heapq.heappush(self._line, (holder.asked_bytes, next(self._arrivals), size, call, granted))
+        return granted
+
+    def release(self, call: Call, left: int = 0) -> None:
+        """Give a reservation back, but for so many bytes, and admit those who wait."""
+        if call in self.reservations:
+            self._set(call, left)
+        while self._line and self.used < self.limit:
+            place, _, size, waiter, granted = heapq.heappop(self._line)
+            if not granted.done():
+                self._served_bytes = max(self._served_bytes, place - size)
+                self._set(waiter, size)
+                granted.set_result(None)
+
+    def _set(self, call: Call, size: int) -> None:
+        added = size - self.reservations.pop(call, 0)
+        if size:
+            self.reservations[call] = size
+        self.used += added
+        call.holder.reserved_bytes += added
+
+    def waiting(self) -> list[Call]:
+        """Forget the calls that have given up, and return the others."""
+        self._line = [entry for entry in self._line if not entry[-1].done()]
+        heapq.heapify(self._line)
+        return [entry[-2] for entry in self._line]
+
+
+@dataclass(slots=True)
+class Arrival:
+    """A message that has begun and that its client is free to finish."""
+
+    patience: int
+    """In checks."""
+    pool: ReservationPool | None = None
+    """Where it has its reservation."""
+    moved_bytes: int = 0
+    """Since the last check."""
+    behind: float = 0.0
+    """In checks. They are counted, and not timed, so that a stall of the node is not held against its clients."""
+
+
+class CallMemory:
+    """The sums for the calls of a node's clients."""
+
+    def __init__(self, request_bytes: int, response_bytes: int) -> None:
+        """`request_bytes` is the unit of all sums for requests. `response_bytes`: of those that clients do not take."""
+        self.ordinary, self.large = ReservationPool(request_bytes), ReservationPool(request_bytes // 2)
+        self.unpacked, self.parsed = ReservationPool(request_bytes // 2), ReservationPool(request_bytes)
+        self._pools = (self.ordinary, self.large, self.unpacked, self.parsed)
+        self.holders: set[Holder] = set()
+        self.held_bytes = 0
+        """Of all requests that are unread or with their handlers."""
+        self._most_unreserved_bytes = 2 * request_bytes
+        self._most_ahead_bytes = request_bytes * 3 // 4
+        self._ahead: dict[Call, tuple[int, float]] = {}
+        """The windows ahead and when each was granted, the oldest first."""
+        self._ahead_bytes = 0
+        self._arrivals: dict[Call, Arrival] = {}
+        self._sitting: dict[Call, int] = {}
+        """For how many checks each handler has kept others waiting."""
+        self._check_timer: asyncio.TimerHandle | None = None
+        self._most_unsent_bytes = response_bytes
+        self._unsent: dict[Call, int] = {}
+        self._unsent_bytes = 0
+
+    # ---- what clients send unasked
+
+    @property
+    def unreserved_bytes(self) -> int:
+        """What is held beyond all reservations."""
+        return self.held_bytes - sum([pool.used for pool in self._pools])
+
+    def shed(self) -> None:
+        """End calls of the connections that hold the most, until the unreserved bytes are within their sum."""
+        while self.held_bytes > self._most_unreserved_bytes and self.unreserved_bytes > self._most_unreserved_bytes:
+            before = self.held_bytes
+            max(self.holders, key=lambda holder: holder.held_bytes - holder.reserved_bytes).shed()
+            if self.held_bytes >= before:
+                return
+
+    def grant_ahead(self, call: Call, most: int) -> int:
+        """Return how much a stream may send ahead from now on: its share of the room, up to `most`."""
+        now_s, ahead = loop_s(), self._ahead
+        self.end_ahead(call)
+        while ahead and ahead[oldest := next(iter(ahead))][1] < now_s - AHEAD_S:
+            self.end_ahead(oldest)
+        free = self._most_ahead_bytes - max(self._ahead_bytes, self.unreserved_bytes)
+        size = max(FIRST_WINDOW_BYTES, min(most, free, self._most_ahead_bytes // (len(ahead) + 1)))
+        ahead[call] = size - FIRST_WINDOW_BYTES, now_s
+        self._ahead_bytes += size - FIRST_WINDOW_BYTES
+        return size
+
+    def end_ahead(self, call: Call) -> None:
+        """Stop counting the window of a stream."""
+        self._ahead_bytes -= self._ahead.pop(call, (0,))[0]
+
+    # ---- messages that have begun
+
+    def watch(self, call: Call, arrival: Arrival) -> None:
+        """Refuse the call if its message arrives too slowly."""
+        self._arrivals[call] = arrival
+        self.check_soon()
+
+    def check_soon(self) -> None:
+        """Go on checking as long as a message arrives or a call waits."""
+        if self._check_timer is None:
+            self._check_timer = asyncio.get_running_loop().call_later(CHECK_S, self.check)
+
+    def unwatch(self, call: Call) -> None:
+        """The message is whole, or waits for the node."""
+        self._arrivals.pop(call, None)
+
+    def check(self) -> None:
+        """Hold each message against its pace, and take reservations from those who keep others waiting."""
+        self._check_timer = None
+        waiting = {pool: calls for pool in self._pools if (calls := pool.waiting())}
+        if waiting or self._arrivals:
+            self.check_soon()
+        for calls in waiting.values():
+            for call in calls:
+                call.tell_waiting()
+        self._check_arrivals({pool: {call.holder for call in calls} for pool, calls in waiting.items()})
+        sitting = [call for pool in waiting for call in pool.reservations if call.is_with_handler]
+        self._sitting = {call: self._sitting.get(call, 0) + 1 for call in sitting}
+        for call, checks in self._sitting.items():
+            has_room = self.unreserved_bytes < self._most_unreserved_bytes // 2
+            if checks >= (SITTING_CHECKS if has_room else LAST_SITTING_CHECKS):
+                call.set_aside()
+        self.shed()
+
+    def _check_arrivals(self, waiting: dict[ReservationPool, set[Holder]]) -> None:
+        for call, arrival in list(self._arrivals.items()):
+            pace, patience, why = float(LEAST_BYTES_PER_CHECK), arrival.patience, "a request has arrived too slowly"
+            if arrival.pool in waiting and any(other is not call.holder for other in waiting[arrival.pool]):
+                pace = max(pace, arrival.pool.reservations.get(call, 0) / CONTENDED_CHECKS)
+                patience, why = CONTENDED_SLOW_CHECKS, f"{why} while others waited for memory"
+            arrival.behind, arrival.moved_bytes = max(0.0, arrival.behind + 1 - arrival.moved_bytes / pace), 0
+            if arrival.behind > patience:
+                call.refuse_overloaded(why)
+
+    # ---- responses
+
+    def count_unsent(self, call: Call, size: int) -> None:
+        """Count a response that waits for its client. Above the sum, the calls that have waited longest end."""
+        self._unsent[call] = size
+        self._unsent_bytes += size
+        while self._unsent_bytes > self._most_unsent_bytes and (oldest := next(iter(self._unsent))) is not call:
+            self.forget_unsent(oldest)
+            oldest.refuse_overloaded("too many responses wait for their clients")
+
+    def forget_unsent(self, call: Call) -> None:
+        """The response has left, or never will."""
+        self._unsent_bytes -= self._unsent.pop(call, 0)

@@ -1,0 +1,136 @@
+"""Reads the request of a call only after its caller was checked, and within the limits of its method.
+
+gRPC reads and parses the request of a unary call before any handler runs. So every method is offered to it as one with
+a stream of requests, and an interceptor reads the request when those before it have let the call pass.
+"""
+
+from collections.abc import AsyncIterator, Callable
+from inspect import isasyncgenfunction
+from typing import TYPE_CHECKING, Any
+
+import grpc
+from google.protobuf.descriptor_pool import Default
+from google.protobuf.message import DecodeError
+
+from penstock.internal.v1 import data_pb2 as twins
+from penstock.node.guard.access.call_rules import RULES
+from penstock.node.network.handlers import changed
+from penstock.node.services.rpc.interceptors import Continuation
+from penstock.node.services.rpc.status import Context
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_MESSAGE_BYTES, MAX_OPEN_REQUEST_BYTES, MAX_PLAIN_REQUEST_BYTES
+from penstock.protocol.object_count import count_objects, layout_of
+from penstock.protocol.reasons import Reason
+
+if TYPE_CHECKING:
+    Handler = grpc.RpcMethodHandler[Any, Any]
+
+WITH_RECORDS = frozenset({"Produce", "Publish", "RestoreBatches", "CopyBatches"})
+WITH_LONG_LISTS = frozenset(
+    {"CommitOffsets", "StageOffsets", "CopyOffsets", "Join", "Take", "Settle", "UpdateMirrorState"}
+    | {"RestoreMetadata", "RestoreQueueState", "ImportSchemas", "AddAcls", "RemoveAcls"}
+)
+"""The limits of their items allow more than MAX_PLAIN_REQUEST_BYTES."""
+
+
+def max_request_bytes(method: str) -> int:
+    """Return the largest request of a public method, by its path."""
+    rule, name = RULES.get(method), method.rpartition("/")[2]
+    if rule is None or rule.for_everybody:
+        return MAX_OPEN_REQUEST_BYTES
+    return MAX_MESSAGE_BYTES if name in WITH_RECORDS | WITH_LONG_LISTS else MAX_PLAIN_REQUEST_BYTES
+
+
+class LimitedParser:
+    """The deserializer of a public method. See RequestParser in `network.loop_grpc.budgeted_call`."""
+
+    def __init__(self, method: str, parse: Callable[[bytes], Any], most_objects: int, *, is_stream: bool) -> None:
+        self.max_bytes, self.is_stream = max_request_bytes(method), is_stream
+        self._parse, self._most_objects = parse, most_objects
+        described = Default().FindMethodByName(method[1:].replace("/", "."))
+        request = described.input_type
+        if described.name in WITH_RECORDS:  # batches stay bytes
+            request = twins.DESCRIPTOR.message_types_by_name.get(request.name, request)
+        self._layout = layout_of(request)
+
+    def __call__(self, data: bytes) -> Any:
+        """Check and parse a request, for a server that has it whole before it asks."""
+        if len(data) > self.max_bytes:
+            raise self._error(
+                Reason.REQUEST_TOO_LARGE, f"the request has {len(data)} bytes, the limit is {self.max_bytes}"
+            )
+        self.count(data)
+        return self.parse(data)
+
+    def count(self, data: bytes) -> int:
+        """Return the number of objects in a request. Raises REQUEST_TOO_LARGE."""
+        objects = count_objects(self._layout, data, self._most_objects)
+        if objects > self._most_objects:
+            text = f"the request has more than {self._most_objects} records, headers and other items"
+            raise self._error(Reason.REQUEST_TOO_LARGE, f"{text} (limits.request_objects): send several requests")
+        return objects
+
+    def parse(self, data: bytes) -> Any:
+        """Return a request that was counted. Raises INVALID_ARGUMENT."""
+        try:
+            return self._parse(data)
+        except DecodeError as error:
+            raise self._error(Reason.INVALID_ARGUMENT, f"the request is not valid: {error}") from None
+
+    def _error(self, reason: Reason, text: str) -> PenstockError:
+        """On a stream, earlier requests may have had their effects."""
+        return PenstockError(reason, text, {"stream": "ended"} if self.is_stream else None)
+
+
+class UnreadRequests(grpc.aio.ServerInterceptor):
+    """The outermost interceptor, which keeps gRPC from reading requests. A RequestReader must stand behind it."""
+
+    async def intercept_service(
+        self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
+    ) -> "Handler | None":
+        """Return the same handler as one with a stream of requests."""
+        handler = await continuation(handler_call_details)
+        if handler is None or handler.request_streaming:
+            return handler
+        codec = (handler.request_deserializer, handler.response_serializer)
+        if handler.unary_unary:
+            return grpc.stream_unary_rpc_method_handler(handler.unary_unary, *codec)
+        return grpc.stream_stream_rpc_method_handler(handler.unary_stream, *codec)
+
+
+class RequestReader(grpc.aio.ServerInterceptor):
+    """The interceptor that reads the request of a call with only one. Those before it must not look at the request."""
+
+    def __init__(self, most_objects: int | None = None) -> None:
+        """`most_objects`: in a request of a public method. None: the requests are of other nodes, without limits."""
+        self._most_objects = most_objects
+
+    async def intercept_service(
+        self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
+    ) -> "Handler | None":
+        """Return the handler of the call with its limits, or None if the method does not exist."""
+        handler: Any = await continuation(handler_call_details)
+        if handler is None:
+            return None
+        if self._most_objects is not None:
+            method, parse = handler_call_details.method, handler.request_deserializer
+            parser = LimitedParser(method, parse, self._most_objects, is_stream=handler.request_streaming)
+            handler = handler._replace(request_deserializer=parser)
+        return handler if handler.request_streaming else changed(handler, _reading)  # type: ignore[no-any-return]  # `_replace` has no type
+
+
+def _reading(behavior: Any) -> Any:
+    async def call(_: Any, context: Context) -> Any:
+        return await behavior(_given(await context.read()), context)
+
+    async def generate(_: Any, context: Context) -> AsyncIterator[Any]:
+        async for response in behavior(_given(await context.read()), context):
+            yield response
+
+    return generate if isasyncgenfunction(behavior) else call
+
+
+def _given(request: Any) -> Any:
+    if request is grpc.aio.EOF:
+        raise PenstockError(Reason.INVALID_ARGUMENT, "the call has no request")
+    return request

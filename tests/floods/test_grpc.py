@@ -1,0 +1,193 @@
+"""Many connections send their worst to the ports of gRPC, without a token and with one."""
+
+import asyncio
+import contextlib
+import gzip
+import ssl
+import struct
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache
+from pathlib import Path
+
+import grpc
+import pytest
+
+from penstock.protocol.calls import from_call
+from penstock.protocol.reasons import Reason
+from penstock.v1 import producer_service_pb2
+from tests.floods.flooded import CONNECTIONS, TOPIC, FloodedNode, flooded_node
+from tests.nghttp2 import needs_nghttp2
+from tests.node.network.loop_grpc import ends
+from tests.node.network.loop_grpc.ends import RawClient, frame, message, reset
+
+USERS_MIB = 800
+"""What docs/operations/sizing.md states for 500 connections with TLS."""
+PUBLISH = "/penstock.v1.ProducerService/Publish"
+REFLECT = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"
+CHECK = "/grpc.health.v1.Health/Check"
+Headers = dict[str, str]
+Flood = Callable[[Headers], Iterable[bytes]]
+"""Returns what one connection sends, with these headers in each call."""
+
+
+def begin(stream: int, path: str, headers: Headers) -> bytes:
+    return frame(ends.HEADERS, ends.fields("", {":path": path} | headers), ends.END_HEADERS, stream)
+
+
+def data(stream: int, content: bytes, *, ends_stream: bool = False) -> bytes:
+    pieces = [content[at : at + 16_384] for at in range(0, len(content), 16_384)]
+    last = frame(ends.DATA, b"", ends.END_STREAM, stream) if ends_stream else b""
+    return b"".join(frame(ends.DATA, piece, 0, stream) for piece in pieces) + last
+
+
+def again(path: str, headers: Headers, streams: range) -> Iterator[tuple[int, bytes]]:
+    """Calls whose header blocks take a few bytes each, by HPACK's table."""
+    named = {":path": path, ":authority": "a", "content-type": "application/grpc"} | headers
+    block = b"".join(b"\x40" + ends.text(name.encode()) + ends.text(value.encode()) for name, value in named.items())
+    for stream in streams:
+        yield stream, frame(ends.HEADERS, b"\x83\x86" + block, ends.END_HEADERS, stream)
+        block = bytes(range(0xBD + len(named), 0xBD, -1))
+
+
+def empty_records(count: int) -> bytes:
+    return producer_service_pb2.PublishRequest(topic=TOPIC).SerializeToString() + b"\x1a\0" * count
+
+
+@cache
+def packed_records(count: int) -> bytes:
+    return message(gzip.compress(empty_records(count), mtime=0), 1)
+
+
+def packed(headers: Headers) -> Iterator[bytes]:
+    yield begin(1, PUBLISH, headers | {"grpc-encoding": "gzip"}) + data(1, packed_records(31 << 20), ends_stream=True)
+
+
+def many_records(headers: Headers) -> Iterator[bytes]:
+    yield begin(1, PUBLISH, headers | {"grpc-encoding": "gzip"}) + data(1, packed_records(249_000), ends_stream=True)
+
+
+def half_sent(headers: Headers) -> Iterator[bytes]:
+    for stream, size in zip(range(1, 33, 2), [60 << 20, 1 << 20, 60_000, 8 << 20] * 4, strict=True):
+        yield begin(stream, PUBLISH, headers) + data(stream, struct.pack(">BI", 0, size) + bytes(59_000))
+
+
+def resets(headers: Headers) -> Iterator[bytes]:
+    yield b"".join(one + reset(stream) for stream, one in again(PUBLISH, headers, range(1, 24_000, 2)))
+
+
+def idle_calls(headers: Headers) -> Iterator[bytes]:
+    yield b"".join(one for _, one in again(CHECK, headers, range(1, 2_000, 2)))
+
+
+def long_headers(headers: Headers) -> Iterator[bytes]:
+    """Each block has 1,500 fields, and the last one never ends."""
+    block = ends.fields("", {":path": CHECK} | headers) + b"\x40\x01a\0" + b"\xbe" * 1_500
+    yield b"".join(frame(ends.HEADERS, block, ends.END_HEADERS, stream) for stream in range(1, 41, 2))
+    yield frame(ends.HEADERS, ends.fields("", {"x-a": "a" * 60_000}), 0, 41)
+
+
+def unread_responses(headers: Headers) -> Iterator[bytes]:
+    symbol = b"penstock.v1.QueueService"
+    request = message(b"\x22%c%b" % (len(symbol), symbol))
+    yield frame(ends.SETTINGS, b"\0\4\0\0\0\0")
+    yield b"".join(one + data(stream, request * 10) for stream, one in again(REFLECT, headers, range(1, 200, 2)))
+
+
+def other_frames(_: Headers) -> Iterator[bytes]:
+    yield frame(ends.PRIORITY, bytes(5), 0, 1) * 10_000 + frame(99, bytes(500_000))
+
+
+FLOODS = (packed, half_sent, resets, idle_calls, long_headers, unread_responses, other_frames)
+
+
+async def flood(port: int, context: ssl.SSLContext, pieces: list[bytes], is_over: Callable[[], bool]) -> None:
+    """Connect all, let all send at once, and stay until the node has worked through it or `is_over`."""
+    at_once = asyncio.Semaphore(16)
+
+    async def connect() -> RawClient | None:
+        with contextlib.suppress(OSError):
+            async with at_once:
+                client = RawClient(*await asyncio.open_connection("127.0.0.1", port, ssl=context))
+            client.writer.write(ends.PREFACE + frame(ends.SETTINGS) + frame(ends.SETTINGS, flags=ends.ACK))
+            return client
+        return None
+
+    async def send(client: RawClient) -> None:
+        with contextlib.suppress(OSError):
+            for piece in pieces:
+                client.writer.write(piece)
+                await client.writer.drain()
+            await client.round_trip()
+
+    clients = [client for client in await asyncio.gather(*(connect() for _ in range(CONNECTIONS))) if client]
+    sending = {asyncio.create_task(send(client)) for client in clients}
+    try:
+        async with asyncio.timeout(200):
+            while not is_over():
+                await asyncio.wait([asyncio.Future()], timeout=0.1)
+    finally:
+        for client in clients:
+            client.writer.transport.abort()
+        await asyncio.gather(*sending)
+
+
+def run(node: FloodedNode, port: int, context: ssl.SSLContext, pieces: Iterable[bytes], toll, work_s: float) -> None:
+    """Flood until the node has nothing left to do, or has worked on it for so long."""
+    seen = {"began_s": None, "writes": 0, "loop_s": 0.0}
+
+    def is_over() -> bool:
+        now_s = node.loop_s()
+        if seen["began_s"] is None:
+            seen.update(began_s=now_s, writes=toll.writes, loop_s=now_s)
+        if toll.writes < seen["writes"] + 20:
+            return now_s - seen["began_s"] > work_s and toll.writes > seen["writes"]
+        is_calm = now_s - seen["loop_s"] < 0.1
+        seen.update(writes=toll.writes, loop_s=now_s)
+        return is_calm
+
+    asyncio.run(flood(port, context, list(pieces), is_over))
+
+
+@needs_nghttp2
+@pytest.mark.parametrize("worst", FLOODS)
+def test_callers_without_a_token(node: FloodedNode, worst: Flood) -> None:
+    with node.flooded() as toll:
+        run(node, node.ports.client_port, node.context("h2"), worst({}), toll, 2)
+
+
+@needs_nghttp2
+@pytest.mark.parametrize("worst", [*FLOODS, many_records])
+def test_callers_with_a_token(node: FloodedNode, worst: Flood) -> None:
+    pieces = worst({"authorization": f"Bearer {node.token}"})
+    with node.flooded(USERS_MIB) as toll:
+        run(node, node.ports.client_port, node.context("h2"), pieces, toll, 4)
+
+
+@needs_nghttp2
+def test_callers_at_the_port_for_nodes_whose_certificate_is_not_a_nodes(node: FloodedNode) -> None:
+    context = node.nodes.issue("other", "elsewhere.example").context(node.nodes.path)
+    context.set_alpn_protocols(["h2"])
+    forward = {":path": "/penstock.internal.v1.ForwardService/ForwardPublish"}
+    with node.flooded() as toll:
+        for worst in (packed, half_sent):
+            run(node, node.ports.peer_port, context, worst(forward), toll, 2)
+
+
+@pytest.mark.parametrize("library", [pytest.param("nghttp2", marks=needs_nghttp2), "grpcio"])
+def test_a_request_is_neither_unpacked_before_its_caller_is_known_nor_parsed_if_it_has_too_many_records(
+    tmp_path: Path, library: str
+) -> None:
+    def refusal(path: str, request: bytes, *metadata: tuple[str, str]) -> Reason:
+        with pytest.raises(grpc.RpcError) as refused:
+            channel.unary_unary(path)(request, metadata=metadata, compression=grpc.Compression.Gzip, timeout=120)
+        return from_call(refused.value).reason
+
+    with flooded_node(tmp_path, library) as node, node.channel() as channel:
+        token = ("authorization", f"Bearer {node.token}")
+        with node.flooded(most_mib=20):
+            assert refusal(PUBLISH, empty_records(31 << 20)) is Reason.UNAUTHENTICATED
+        with node.flooded(most_mib=300):
+            assert refusal(PUBLISH, empty_records(31 << 20), token) is Reason.REQUEST_TOO_LARGE
+            assert refusal(CHECK, bytes(5_000)) is Reason.REQUEST_TOO_LARGE
+            assert refusal("/penstock.v1.TopicService/ListTopics", bytes(5 << 20), token) is Reason.REQUEST_TOO_LARGE
+            assert refusal(PUBLISH, b"\xff", token) is Reason.INVALID_ARGUMENT

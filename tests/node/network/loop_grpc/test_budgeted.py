@@ -1,0 +1,245 @@
+"""Calls under the sums of a node: who gets window and memory, who is refused, and what a refusal says."""
+
+import asyncio
+import contextlib
+import gzip
+import struct
+from collections.abc import AsyncIterator
+from typing import Any
+
+import grpc
+import pytest
+
+from penstock.node.network import budget
+from penstock.node.network.budget import NodeBudget
+from penstock.node.network.loop_grpc import memory as limits
+from penstock.node.network.loop_grpc import server as server_module
+from penstock.node.network.loop_grpc.budgeted_call import OBJECT_BYTES, authenticate
+from penstock.node.network.loop_grpc.memory import FIRST_WINDOW_BYTES, CallMemory
+from penstock.node.network.loop_grpc.server import Admission
+from penstock.node.services.rpc.server import new_server
+from penstock.protocol.address import Address
+from penstock.protocol.calls import from_call
+from penstock.protocol.reasons import Reason
+from tests.nghttp2 import needs_nghttp2
+from tests.node.network.loop_grpc import ends
+from tests.node.network.loop_grpc.ends import RawClient, Served, call, frame, message, raw_client, reset
+
+pytestmark = needs_nghttp2
+MIB = 1 << 20
+
+
+class Parser:
+    """Takes each `.` for an object."""
+
+    max_bytes = 64 * MIB
+
+    def __init__(self, *, is_stream: bool) -> None:
+        self.is_stream = is_stream
+
+    def count(self, data: bytes) -> int:
+        return data.count(b".")
+
+    def parse(self, data: bytes) -> bytes:
+        return data
+
+
+class Limited(grpc.aio.ServerInterceptor):
+    async def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
+        handler = await continuation(handler_call_details)
+        return handler._replace(request_deserializer=Parser(is_stream=handler.request_streaming))
+
+
+@pytest.fixture(autouse=True)
+def _checks_by_hand(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "CHECK_S", 3_600)
+    monkeypatch.setattr(budget, "LOGIN_S", 3_600)
+
+
+@contextlib.asynccontextmanager
+async def serving(memory: CallMemory, *, is_known: bool = True, most_calls: int = 10_000) -> AsyncIterator[Served]:
+    server, service = new_server((Limited(),), ends.options(**ends.PATIENT), on_loop=True), ends.Service()
+    shared = NodeBudget()
+    server.admit_by(Admission(shared, lambda _: is_known, memory, most_calls))
+    server.add_generic_rpc_handlers((service.handler(),))
+    address = Address("127.0.0.1", server.add_insecure_port("127.0.0.1:0"))
+    await server.start()
+    try:
+        async with asyncio.timeout(ends.WAIT_S):
+            yield Served(server, address, service)
+    finally:
+        service.go.set()
+        await server.stop(None)
+    assert (memory.held_bytes, memory._ahead_bytes, memory._unsent_bytes, shared.unauthenticated_bytes) == (0, 0, 0, 0)
+    assert (memory._arrivals, [pool.used for pool in memory._pools]) == ({}, [0] * 4)
+
+
+def begun(stream: int, size: int, method: str = "Size", sent: int = 1_000) -> bytes:
+    return call(stream, method) + frame(ends.DATA, struct.pack(">BI", 0, size) + bytes(sent), 0, stream)
+
+
+async def settled(client: RawClient) -> None:
+    """Wait until the handlers have seen all that was sent."""
+    assert [await client.round_trip() for _ in range(2)] == [True, True]
+
+
+async def until_waiting(pool: limits.ReservationPool, count: int) -> None:
+    while len(pool.waiting()) < count:  # noqa: ASYNC110  nothing tells of a new place in the line
+        await asyncio.sleep(0)
+
+
+async def reason_of(made: Any) -> Reason:
+    with pytest.raises(grpc.RpcError) as refused:
+        await made
+    return from_call(refused.value).reason
+
+
+def open_streams(served: Served) -> list[int]:
+    return sorted(number for connection in served.server.connections for number in connection.streams)
+
+
+@pytest.mark.parametrize("library", ["grpcio", "nghttp2"])
+async def test_many_large_calls_on_one_connection_all_succeed_within_the_sum(library: str) -> None:
+    memory = CallMemory(8 * MIB, 100 * MIB)
+    async with serving(memory) as served, served.channel(library) as channel:
+        calls = asyncio.gather(*(channel.unary_unary("/t.T/Wait")(b"a" * MIB) for _ in range(40)))
+        await until_waiting(memory.ordinary, 32)
+        await served.service.until(lambda: served.service.began == 8)
+        assert memory.held_bytes <= 8 * MIB + 40 * FIRST_WINDOW_BYTES
+        served.service.go.set()
+        assert await calls == [b"a" * MIB] * 40
+
+
+async def test_a_message_that_stands_still_ends_and_one_that_moves_does_not() -> None:
+    memory = CallMemory(8 * MIB, 0)
+    async with serving(memory) as served, raw_client(served.address) as client:
+        client.writer.write(begun(1, 60_000) + begun(3, 60_000) + call(5, "Size") + call(7, "Late"))
+        served.service.go.set()
+        for _ in range(limits.SLOW_CHECKS + 2):
+            client.writer.write(frame(ends.DATA, bytes(limits.LEAST_BYTES_PER_CHECK), 0, 3))
+            await settled(client)
+            memory.check()
+        assert open_streams(served) == [3, 7]
+
+
+async def test_a_slow_message_makes_way_for_another_client() -> None:
+    memory = CallMemory(MIB, 0)
+    async with serving(memory) as served, raw_client(served.address) as slow, served.channel() as channel:
+        slow.writer.write(begun(1, MIB) + begun(3, 60 * MIB))
+        await settled(slow)
+        made = channel.unary_unary("/t.T/Size")(bytes(MIB))
+        await until_waiting(memory.ordinary, 1)
+        for _ in range(limits.CONTENDED_SLOW_CHECKS + 1):
+            memory.check()
+        assert await made == b"%d" % MIB
+        assert open_streams(served) == [3]
+
+
+async def test_a_refusal_says_that_nothing_happened_only_before_the_handler_has_a_request() -> None:
+    memory = CallMemory(MIB, 0)
+    async with serving(memory) as served, served.channel() as channel:
+        handled = channel.unary_unary("/t.T/Wait")(bytes(MIB))
+        await served.service.until(lambda: served.service.began == 1)
+        unread = channel.unary_unary("/t.T/Wait")(bytes(MIB))
+        await until_waiting(memory.ordinary, 1)
+        for one in [*memory.ordinary.waiting(), *memory.ordinary.reservations]:
+            one.refuse_overloaded("a test")
+        assert (await reason_of(handled), await reason_of(unread)) == (Reason.OUTCOME_UNKNOWN, Reason.OVERLOADED)
+        assert served.service.began == 1
+
+
+async def test_first_windows_above_the_sum_cost_the_connection_that_holds_the_most() -> None:
+    memory = CallMemory(MIB, 0)
+    async with serving(memory) as served, raw_client(served.address) as modest, raw_client(served.address) as greedy:
+        for client in (modest, greedy):
+            client.writer.write(frame(ends.SETTINGS, flags=ends.ACK))  # of larger frames
+        modest.writer.write(begun(1_001, 60_000, sent=59_000))
+        await settled(modest)
+        greedy.writer.write(b"".join(begun(stream, 60_000, sent=59_000) for stream in range(1, 200, 2)))
+        await settled(greedy)
+        assert 1_001 in open_streams(served)
+        assert MIB // 2 < memory.held_bytes <= 2 * MIB
+
+
+@pytest.mark.parametrize("kind", ["objects", "packed"])
+async def test_small_messages_that_become_large_take_turns(kind: str) -> None:
+    memory = CallMemory(MIB, 0)
+    dots, packed = message(b"." * (MIB // OBJECT_BYTES + 1)), message(gzip.compress(bytes(MIB), mtime=0), 1)
+    async with serving(memory) as served, raw_client(served.address) as client:
+        for stream in (1, 3, 5):
+            client.writer.write(call(stream, "Wait", dots if kind == "objects" else packed, {"grpc-encoding": "gzip"}))
+        await until_waiting(memory.parsed if kind == "objects" else memory.unpacked, 2)
+        await served.service.until(lambda: served.service.began == 1)
+        client.writer.write(reset(1))
+        await served.service.until(lambda: served.service.began == 2)
+        await settled(client)
+        assert served.service.began == 2
+
+
+async def test_a_handler_that_waits_for_something_else_does_not_keep_others_out() -> None:
+    memory = CallMemory(MIB, 0)
+    async with serving(memory) as served, served.channel() as channel:
+        sitting = channel.unary_unary("/t.T/Wait")(bytes(MIB))
+        await served.service.until(lambda: served.service.began == 1)
+        other = channel.unary_unary("/t.T/Size")(bytes(MIB))
+        await until_waiting(memory.ordinary, 1)
+        for _ in range(limits.SITTING_CHECKS):
+            memory.check()
+        assert await other == b"%d" % MIB
+        assert not sitting.done()
+
+
+async def test_streams_share_the_room_for_sending_ahead() -> None:
+    memory, calls = CallMemory(64 * MIB, 0), [object() for _ in range(200)]
+    granted = [memory.grant_ahead(one, 4 * MIB) for one in calls]
+    assert (granted[0], granted[-1]) == (4 * MIB, FIRST_WINDOW_BYTES)
+    again = [memory.grant_ahead(one, 4 * MIB) for _ in range(2) for one in calls][200:]
+    assert set(again) == {48 * MIB // 200}
+
+
+async def test_responses_that_nobody_takes_have_a_sum() -> None:
+    async with serving(CallMemory(MIB, 3 * MIB + 100_000)) as served, raw_client(served.address) as client:
+        client.writer.write(b"".join(call(stream, "Zeros", message(b"%d" % MIB)) for stream in range(1, 20, 2)))
+        await settled(client)
+        assert open_streams(served) == [15, 17, 19]
+
+
+async def test_above_the_sum_of_calls_a_connection_gets_only_its_share() -> None:
+    async with serving(CallMemory(MIB, 0), most_calls=20) as served, served.channel() as one, served.channel() as two:
+        waiting = [one.unary_unary("/t.T/Wait")(b"") for _ in range(20)]
+        await served.service.until(lambda: served.service.began == 20)
+        assert await reason_of(one.unary_unary("/t.T/Echo")(b"")) is Reason.OVERLOADED
+        assert await two.unary_unary("/t.T/Echo")(b"here") == b"here"
+        assert not any(made.done() for made in waiting)
+
+
+async def test_a_call_that_is_reset_at_once_gets_no_handler_and_a_turn_begins_only_some() -> None:
+    async with serving(CallMemory(MIB, 0)) as served, raw_client(served.address) as client:
+        await settled(client)
+        (connection,) = served.server.connections
+        connection.data_received(b"".join(call(n, "Late") + reset(n) for n in range(1, 100, 2)))
+        assert not served.server.handlers
+        connection.data_received(b"".join(call(n, "Late") for n in range(101, 2_000, 2)))
+        assert 0 < len(served.server.handlers) < budget.TURN_US // budget.REQUEST_US
+        await served.service.until(lambda: served.service.began == 950)
+
+
+@pytest.mark.parametrize("client_does", ["nothing", "a request", "a login", "a watch"])
+async def test_the_time_to_authenticate(client_does: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server_module, "LAST_CALLS_S", 0)
+    async with serving(CallMemory(MIB, 0), is_known=False) as served, raw_client(served.address) as client:
+        if client_does == "a request":
+            client.writer.write(begun(1, 2_000))
+        elif client_does != "nothing":
+            client.writer.write(call(1, "Late"))
+            await served.service.until(lambda: served.service.began == 1)
+        await settled(client)
+        if client_does == "a login":
+            authenticate(served.service.context)
+        elif client_does == "a watch":
+            await served.service.context.write(b"serving")
+        (connection,) = served.server.connections
+        assert (connection.account._login is None) == (client_does == "a login")
+        connection._expire()
+        assert [(await client.next(ends.GOAWAY)).kind for _ in range(2)] == [ends.GOAWAY] * 2
+        assert await client.round_trip() == (client_does in {"a login", "a watch"})
