@@ -28,7 +28,7 @@ UNAUTHENTICATED_BYTES = 40 << 20
 PLAIN_BYTES = 32 << 10
 TLS_BYTES = 128 << 10
 """What such a connection counts for besides what it holds."""
-TURN_US = 40_000
+TURN_US = 25_000
 UNAUTHENTICATED_TURN_US = 4_000
 """The work that connections begin in one turn, in estimated microseconds. Each of the two kinds has its own."""
 REQUEST_US = 100

@@ -89,7 +89,7 @@ class UnreadRequests(grpc.aio.ServerInterceptor):
         self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
     ) -> "Handler | None":
         """Return the same handler as one with a stream of requests."""
-        handler = await continuation(handler_call_details)
+        handler: Any = await continuation(handler_call_details)
         if handler is None or handler.request_streaming:
             return handler
         codec = (handler.request_deserializer, handler.response_serializer)
@@ -116,7 +116,7 @@ class RequestReader(grpc.aio.ServerInterceptor):
             method, parse = handler_call_details.method, handler.request_deserializer
             parser = LimitedParser(method, parse, self._most_objects, is_stream=handler.request_streaming)
             handler = handler._replace(request_deserializer=parser)
-        return handler if handler.request_streaming else changed(handler, _reading)  # type: ignore[no-any-return]  # `_replace` has no type
+        return handler if handler.request_streaming else changed(handler, _reading)
 
 
 def _reading(behavior: Any) -> Any:
