@@ -168,7 +168,7 @@ MUTANTS = [
         "50",
         "a cursor that goes back loses its leader epoch, so a deeper cut of the log is not noticed",
         (QueuePartition, "diverge", "self.cursor_epoch if last_epoch is None else last_epoch", "NO_EPOCH"),
-        first_seed=44,
+        first_seed=53,
     ),
     _mutant(
         "putting back frees the key",
@@ -181,7 +181,7 @@ MUTANTS = [
         "51",
         "a retried record is given while a later one of its key is leased",
         (QueuePartition, "_may_give", " and hashed not in self._leased_keys", ""),
-        first_seed=142,
+        first_seed=181,
     ),
     _mutant(
         "wakes early",
@@ -254,7 +254,7 @@ MUTANTS = [
         "56",
         "a release of the delivery that has expired ends the next one",
         (QueuePartition, "settle", "(not number or entry.has_expired)", "not number"),
-        first_seed=176,
+        first_seed=466,
     ),
     _mutant(
         "no limit",
@@ -286,6 +286,6 @@ MUTANTS = [
             "if info is None or info.queue_id != queue_id:",
             "if not (queue_id := info and info.queue_id):",
         ),
-        first_seed=126,
+        first_seed=176,
     ),
 ]
