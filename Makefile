@@ -3,7 +3,7 @@ PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
 
-.PHONY: help demo example test-quick test test-long suites fuzz chaos bench simulate replay shrink fresh keep mutants model check format proto proto-check blocking docs reference record-release lock test-pythons test-newest test-lowest clean
+.PHONY: help demo example test-quick test test-long suites fuzz chaos bench simulate replay shrink fresh keep mutants model check format proto proto-check blocking docs reference record-release lock test-sanitized test-pythons test-newest test-lowest clean
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -184,6 +184,9 @@ docs: $(VENV)/.installed-docs reference $(MERMAID) ## build the manual into a si
 
 record-release: $(VENV)/.installed-test ## record in tests/released what a released commit offers, and its data: CHECKOUT=folder (this one)
 	@$(BIN)/python -m tests.released.record '$(or $(CHECKOUT),.)'
+
+test-sanitized: ## the compiled modules' tests and the fuzzing, with ASan and UBSan (Linux, GCC): PYTEST_ARGS
+	@.ci/sanitized $(PYTEST_ARGS)
 
 test-pythons: ## `make test` on each Python from 3.11 on that is found
 	@$(PYTHON) tests/pythons.py $(PYTEST_ARGS)

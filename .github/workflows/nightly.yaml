@@ -12,7 +12,7 @@ permissions:
 jobs:
   fresh-worlds:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v5
         with:
@@ -20,6 +20,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
+      - run: sudo apt-get update && sudo apt-get install --yes libnghttp2-14
       - run: .ci/nightly
       - name: Keep the plans that failed, for `make replay` and `make keep`
         if: failure()
