@@ -185,7 +185,7 @@ docs: $(VENV)/.installed-docs reference $(MERMAID) ## build the manual into a si
 record-release: $(VENV)/.installed-test ## record in tests/released what a released commit offers, and its data: CHECKOUT=folder (this one)
 	@$(BIN)/python -m tests.released.record '$(or $(CHECKOUT),.)'
 
-test-sanitized: ## the compiled modules' tests and the fuzzing, with ASan and UBSan (Linux, GCC): PYTEST_ARGS
+test-sanitized: ## the compiled modules' tests and the fuzzing, with ASan and UBSan (Linux, GCC): PYTEST_ARGS='--hypothesis-profile fuzz'
 	@.ci/sanitized $(PYTEST_ARGS)
 
 test-pythons: ## `make test` on each Python from 3.11 on that is found

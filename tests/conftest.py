@@ -45,6 +45,7 @@ os.environ["PENSTOCK_BOOTSTRAP"] = REFUSING
 # scheduled for a second, neither example nor strategy is slow.
 settings.register_profile("penstock", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("explore", settings.get_profile("penstock"), derandomize=False)
+settings.register_profile("nightly", settings.get_profile("explore"), max_examples=1_000)
 settings.register_profile("fuzz", settings.get_profile("explore"), max_examples=10_000)
 settings.load_profile("penstock")
 
