@@ -33,7 +33,8 @@ def console_listener(parts: BrokerComponents, servers: GrpcServers, address: End
     authenticator = ConsoleAuthenticator(guard, sessions, f"penstock-{config.node_id}-{address.port}", machine_ms)
     gateway = JsonGrpcGateway(_methods(parts, servers), guard, lambda: parts.view.image, parts.quotas)
     site = OriginPolicy(frozenset({address.host, config.client_advertise.host}), config.console_advertise)
-    return ConsoleListener(ConsoleListenerState(static_files(), authenticator, gateway, site), address, parts.tls)
+    shared = ConsoleListenerState(static_files(), authenticator, gateway, site)
+    return ConsoleListener(shared, address, parts.tls, parts.budget)
 
 
 def _methods(parts: BrokerComponents, servers: GrpcServers) -> Mapping[str, GatewayMethod]:

@@ -116,7 +116,7 @@ def _schemas(parts: BrokerComponents, address: Endpoint, schemas: SchemaRegistra
     """Return the listener for the schema registry's HTTP API."""
     from penstock.node.schemas.rest.listener import SchemaRegistryListener  # noqa: PLC0415  most nodes need no HTTP
 
-    return SchemaRegistryListener(schemas, address, parts.tls, parts.access.guard, parts.quotas)
+    return SchemaRegistryListener(schemas, address, parts.tls, parts.access.guard, parts.quotas, parts.budget)
 
 
 def _console(parts: BrokerComponents, servers: GrpcServers, address: Endpoint) -> ClientListener:
@@ -146,4 +146,4 @@ def _metrics(parts: BrokerComponents, address: Endpoint) -> ClientListener:
         tls=parts.tls,
         health=parts.node_health,
     )
-    return MetricsListener(dependencies, address)
+    return MetricsListener(dependencies, address, parts.budget)

@@ -1,173 +1,488 @@
 """The HTTP server of the console, the schema registry and the metrics: a listener, and its kinds of connections.
 
-It owns the limits of time, size and number that keep slow or greedy clients from holding a node's memory. It knows
-nothing of what is served.
+It owns the limits of time, size and number that keep slow or greedy clients from holding a node's memory or its event
+loop. Until a connection has authenticated, all that it keeps counts in the node's budget; afterwards, its large bodies
+count in `HttpMemory`. It knows nothing of what is served. Loop thread only.
 """
 
 import asyncio
+import contextlib
 import logging
+import socket
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass
-from typing import NamedTuple
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from typing import NamedTuple, cast
+from weakref import WeakKeyDictionary
 
 import h11
 
+from penstock.node.network.budget import REQUEST_US, ConnectionAccount, NodeBudget
+from penstock.node.network.tls.accepted import limit_reads
 from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.network.tls.port import ListeningPort, open_port
-from penstock.node.network.tls.subject import lacks_certificate
+from penstock.node.network.tls.subject import lacks_certificate, subject_of_connection
+from penstock.node.process.clock import loop_s
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.address import unmapped
 from penstock.protocol.bearer import MAX_HEADERS_BYTES
+
+# ---- the memory of a node's HTTP ports
+
+FREE_BYTES = 64 << 10
+"""A request or a response that takes no more memory than this needs no room."""
+MAX_HELD_BYTES = 96 << 20
+"""The memory of all larger ones of clients that have authenticated."""
+LARGE_BYTES = 1 << 20
+"""Those that take more than this leave a quarter of the room to the others."""
+MAX_PAGES_BYTES = 16 << 20
+"""The different pages that are being sent. Two may always be."""
+ROOM_S = 20.0
+"""Longest wait for room."""
+LOOK_S = 0.1
+"""Who waits for room looks so often."""
+
+
+class HttpMemory:
+    """The memory that requests and responses take at all HTTP ports of a node."""
+
+    def __init__(self) -> None:
+        self.size = 0
+        self._held: dict[HttpConnection, int] = {}
+        self._pages: dict[HttpConnection, bytes] = {}
+        self._looked_s = float("-inf")
+
+    def take(self, connection: "HttpConnection", size: int, *, is_due: bool = False) -> bool:
+        """Let a connection keep so much instead of what it had, if there is room. If not, end those that stall.
+
+        What `is_due` cannot wait, and may fill twice the room. One connection alone may keep any size.
+        """
+        had = self._held.get(connection, 0)
+        most = 2 * MAX_HELD_BYTES if is_due else MAX_HELD_BYTES if size <= LARGE_BYTES else MAX_HELD_BYTES * 3 // 4
+        if size <= FREE_BYTES:
+            self.size -= self._held.pop(connection, 0)
+        elif size <= had or self.size == had or self.size - had + size <= most:
+            self._held[connection] = size
+            self.size += size - had
+        else:
+            self._end_stalled()
+            return False
+        return True
+
+    def share(self, connection: "HttpConnection", page: bytes) -> None:
+        """Note a page that others may be sending too. If there are too many, end those that send the oldest."""
+        if len(page) > FREE_BYTES:
+            self._pages[connection] = page
+            pages = list({id(one): one for one in self._pages.values()}.values())
+            while len(pages) > 2 and sum(map(len, pages)) > MAX_PAGES_BYTES:
+                oldest = pages.pop(0)
+                for slow in [other for other, one in self._pages.items() if one is oldest]:
+                    del self._pages[slow]
+                    slow.abort()
+
+    def release(self, connection: "HttpConnection") -> None:
+        """A connection keeps nothing any more."""
+        self.take(connection, 0)
+        self._pages.pop(connection, None)
+
+    def _end_stalled(self) -> None:
+        if loop_s() - self._looked_s >= LOOK_S:
+            self._looked_s = loop_s()
+            for connection in self._held:
+                if connection.is_stalled():
+                    connection.abort()
+
+
+_memories = WeakKeyDictionary[NodeBudget, HttpMemory]()
+"""The ports that share a budget share this too."""
+
+# ---- connections
 
 IDLE_S = 90.0
 """A connection without a request for this long is closed."""
 CLOSE_S = 10.0
 """How long a connection that is closed waits until the client has taken its answer."""
 HEAD_S = 10.0
-"""Longest time from the first byte of a request to the end of its head."""
+"""Longest time from the first byte of a request to the end of its head. Before the login, a body has no longer."""
+BODY_S = 30.0
+SEND_S = 30.0
+"""Longest time in which a client must take an answer, or an item of a list."""
+STALL_S = 2.0
+LEAST_BYTES_PER_S = 64 << 10
+"""A client stalls when it is STALL_S behind this rate. Then it is ended if others need its room."""
 MAX_HEAD_BYTES = MAX_HEADERS_BYTES
 """Room for the largest token, and for a subject of 1,000 characters, which has up to 12,000 when it is escaped."""
-_CHUNK = 64 * 1024
+MAX_HEAD_LINES = 200
+MAX_BLANKS = 32
+"""Spaces and tabs in a row, in a head. h11 may take a time that grows with the square of their number."""
+MAX_REFUSED_BYTES = 64 * 1024 * 1024
+"""Of a request that is refused, this much is read and dropped, so that the client sees the answer."""
+MAX_SHOWN = 200
+"""Characters of a request that an error repeats."""
+SOCKET_BYTES = 64 << 10
+"""What the system takes of a client's bytes, and of a response that it cannot send yet."""
+_PIECE = 16 << 10
+_COPIES = 3
+"""So often a head is in memory while its request is served."""
+_PREPAID_US = 400
+"""Work is paid in advance, so that an ordinary request waits for only one turn."""
+_LINE_US = 10
 
 
-class HttpConnection(ABC):
+class HttpConnection(asyncio.Protocol, ABC):
     """One HTTP connection, which reads the heads of requests and gives up on slow clients. `run` ends with it."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader = reader
-        self._writer = writer
-        self.host = unmapped(str((writer.get_extra_info("peername") or ("",))[0]))
-        """The client's address."""
+    def __init__(self, listener: "HttpListener") -> None:
+        self._listener = listener
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEAD_BYTES)
         self.is_idle = False
         """Whether there is no request."""
+        self.task: asyncio.Task[None] | None = None
+        """Runs the connection. The listener sets it."""
+        self._unread = bytearray()
+        self._parsed = self._prepaid_us = 0
+        self._is_read_out = self._is_lost = self._is_full = self._is_late = False
+        self._change: asyncio.Future[None] | None = None
+        """Set while the connection waits for its client."""
+        self._waits_since_s, self._patience_s = 0.0, STALL_S
 
-    async def run(self) -> None:
-        """Answer requests until the client or an error ends the connection."""
+    # ---- the transport's events
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Keep the buffers below this connection small, and ask the listener to serve it."""
+        self._transport = cast("asyncio.Transport", transport)
+        self.host = unmapped(str((transport.get_extra_info("peername") or ("",))[0]))
+        """The client's address."""
+        self._subject = subject_of_connection(transport)
+        self._has_tls = transport.get_extra_info("ssl_object") is not None
+        self._account = ConnectionAccount(self._listener.budget, transport)
+        _limit_buffers(self._transport, has_tls=self._has_tls)
+        self._listener.accept(self)
+
+    def data_received(self, data: bytes) -> None:
+        """Keep the bytes, and stop reading if they are many."""
+        self._unread += data
+        if len(self._unread) > _PIECE and not self._transport.is_closing():
+            self._transport.pause_reading()
+        self._on_change()
+
+    def eof_received(self) -> bool:
+        """Answer what has come, if the connection can be half closed."""
+        self._is_read_out = True
+        self._on_change()
+        return not self._has_tls
+
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002  asyncio names it
+        """Drop what nobody would get an answer to."""
+        self._is_read_out = self._is_lost = True
+        self._unread.clear()
+        self._on_change()
+
+    def pause_writing(self) -> None:
+        """Send nothing more for now."""
+        self._is_full = True
+        self._count()
+
+    def resume_writing(self) -> None:
+        """Go on sending."""
+        self._is_full = False
+        self._on_change()
+
+    def _on_change(self) -> None:
+        self._count()
+        if self._change is not None and not self._change.done():
+            self._change.set_result(None)
+
+    def _count(self) -> None:
+        self._account.hold(len(self._unread) + _COPIES * self._parsed + (2 * SOCKET_BYTES if self._is_full else 0))
+
+    async def _client(self) -> None:
+        """Wait until the client has done something."""
+        self._change, self._waits_since_s = asyncio.get_running_loop().create_future(), loop_s()
         try:
-            while await self._exchange():
-                self._http.start_next_cycle()
-        except (OSError, TimeoutError, h11.LocalProtocolError):  # OSError: the client is gone
-            self._writer.transport.abort()
+            await self._change
         finally:
+            self._change = None
+            self._patience_s -= loop_s() - self._waits_since_s
+
+    # ---- its life
+
+    def expect_login(self) -> None:
+        """Count the connection in the node's budget, which may end it."""
+        self._account.expect_login(self.abort, self._expire)
+        self._account.spend(REQUEST_US)  # or new connections would always be before those that wait
+
+    async def run(self, pause_s: float) -> None:
+        """Wait so long, and then answer requests until the client or an error ends the connection."""
+        with contextlib.suppress(OSError, TimeoutError, h11.LocalProtocolError):  # OSError: the client is gone
+            if pause_s:
+                await asyncio.sleep(pause_s)
+            while await self._exchange() and not self._is_late:
+                self._http.start_next_cycle()
+                self._listener.memory.release(self)
+                self._parsed = 0
+                self._count()
             self.close()
+            async with asyncio.timeout(CLOSE_S):
+                while not self._is_lost:
+                    await self._client()
 
     def close(self) -> None:
-        """Close the connection after what was answered is sent."""
+        """Close the connection after what was answered is sent. Until then it counts as one without a login."""
+        self.is_idle, self._is_read_out = False, True
+        self._listener.leave(self)
+        if not self._transport.is_closing():
+            self._transport.close()
+            self._account.expect_login(self.abort, self.abort)
+        self._on_change()
+
+    def abort(self) -> None:
+        """End the connection and its request at once."""
         self.is_idle = False
-        if not self._writer.is_closing():
-            self._writer.close()
-            asyncio.get_running_loop().call_later(CLOSE_S, self._writer.transport.abort)
+        self._listener.leave(self)
+        self._account.close()
+        self._transport.abort()
+        self._unread.clear()
+        if self.task is not None:
+            self.task.cancel()
+
+    def on_ended(self) -> None:
+        """The task is over. Leave no cycle of references, since a node seldom collects its garbage."""
+        self.task = None
+        self.abort()
+        self._listener.memory.release(self)
+
+    def is_stalled(self) -> bool:
+        """Whether the client keeps the connection waiting for too long."""
+        return self._change is not None and loop_s() - self._waits_since_s > self._patience_s
+
+    def _expire(self) -> None:
+        """The time for the login is over. A request that has begun may still bring one."""
+        self._is_late = True
+        if self.is_idle:
+            self.close()
 
     @abstractmethod
     async def _exchange(self) -> bool:
         """Answer one request. Return whether there may be another."""
 
+    async def _pay(self, cost_us: int) -> None:
+        """Wait until the node has time for work that the caller then does."""
+        self._prepaid_us -= cost_us
+        if self._prepaid_us < 0:
+            owed_us, self._prepaid_us = -self._prepaid_us, _PREPAID_US
+            await self._account.turn(owed_us + _PREPAID_US)
+
+    def _moved(self, size: int) -> None:
+        self._patience_s = min(STALL_S, self._patience_s + size / LEAST_BYTES_PER_S)
+
+    # ---- receiving
+
     async def _head(self) -> h11.Request | None:
         """Return the head of the next request. None: there is none."""
-        event = self._http.next_event()
-        if event is h11.NEED_DATA:
+        if not self._unread and not self._is_read_out:
             self.is_idle = True
-            async with asyncio.timeout(IDLE_S):
-                data = await self._reader.read(_CHUNK)
+            async with asyncio.timeout(HEAD_S if self._is_late else IDLE_S):
+                while not self._unread and not self._is_read_out:
+                    await self._client()
             self.is_idle = False
-            self._http.receive_data(data)
-            event = self._http.next_event()
+        self._patience_s = STALL_S
         async with asyncio.timeout(HEAD_S):
-            while event is h11.NEED_DATA:
-                self._http.receive_data(await self._reader.read(_CHUNK))
-                event = self._http.next_event()
+            event = await self._event()
+        await self._pay(REQUEST_US)
         return event if isinstance(event, h11.Request) else None
 
+    async def _event(self, left: int = 0) -> object:
+        """Return h11's next event. `left`: so many of the next bytes are known to be a body.
 
-BODY_S = 30.0
-MAX_BODY_BYTES = 2 * 1024 * 1024
-"""A schema of 1 MiB, as JSON in a text in JSON."""
-MAX_BODIES_BYTES = 32 * 1024 * 1024
-"""Bodies of all connections that are being read."""
-MAX_REFUSED_BYTES = 64 * 1024 * 1024
-"""Of a body that is too large, this much is read and dropped, so that the client sees the answer."""
+        h11 gets anything else a line at a time. So a head, or the frame of a chunk, is checked before h11 parses it.
+        """
+        data, lines, end = b"", 0, b""
+        while (event := self._http.next_event()) is h11.NEED_DATA:
+            lines += data.endswith(b"\n")
+            end = end[-MAX_BLANKS:] + data.replace(b"\t", b" ")
+            if lines > MAX_HEAD_LINES or b" " * (MAX_BLANKS + 1) in end:
+                raise h11.RemoteProtocolError("it has too many headers, or too many spaces in a row", 431)
+            await self._pay(len(data) // 8)
+            data = await self._read(left)
+            self._http.receive_data(data)
+            self._parsed += len(data)
+            self._count()
+        return event
 
+    async def _read(self, size: int) -> bytes:
+        """Return at most so many bytes, or with 0 at most a line. Empty: the client sends no more."""
+        while not self._unread and not self._is_read_out:
+            await self._client()
+        await self._pay(_LINE_US + min(size, _PIECE) // 1_000)
+        size = min(size or self._unread.find(b"\n", 0, _PIECE) + 1 or _PIECE, _PIECE)
+        data = bytes(self._unread[:size])
+        del self._unread[:size]
+        if not self._unread and not self._transport.is_closing() and not self._is_read_out:
+            self._transport.resume_reading()
+        self._moved(len(data))
+        return data
 
-class BodyTooLargeError(Exception):
-    """A request whose body has more than MAX_BODY_BYTES."""
-
-    def __init__(self) -> None:
-        super().__init__(f"the request has more than {MAX_BODY_BYTES} bytes")
-
-
-class TooManyBodiesError(Exception):
-    """A request whose body finds no room, because other connections send too much at the same time."""
-
-    def __init__(self) -> None:
-        super().__init__("too many requests are being read; try again")
-
-
-@dataclass(slots=True)
-class HttpBodyBudget:
-    """The bytes of request bodies that the connections of a port are reading: at most MAX_BODIES_BYTES."""
-
-    size: int = 0
-
-
-class HttpBodyConnection(HttpConnection):
-    """An HTTP connection that reads the bodies of requests, within limits that all connections of a port share."""
-
-    def __init__(self, bodies: HttpBodyBudget, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        super().__init__(reader, writer)
-        self._bodies = bodies
-
-    async def _body(self, size: int) -> bytes:
-        """Read the body of a request that states this size. Raises BodyTooLargeError and TooManyBodiesError."""
-        if size > MAX_BODY_BYTES:
-            raise BodyTooLargeError
-        if self._http.they_are_waiting_for_100_continue:
-            go_on = h11.InformationalResponse(status_code=100, headers=[])
-            self._writer.write(self._http.send(go_on) or b"")
-        bodies, parts, reserved = self._bodies, [], size
-        if bodies.size + max(size, _CHUNK) > MAX_BODIES_BYTES:
-            raise TooManyBodiesError
-        bodies.size += reserved
-        try:
-            async with asyncio.timeout(BODY_S):
-                async for data in self._data():
-                    parts.append(data)
-                    received = sum(map(len, parts))
-                    if received > MAX_BODY_BYTES:
-                        raise BodyTooLargeError
-                    bodies.size += max(0, received - reserved)
-                    reserved = max(reserved, received)
-        finally:
-            bodies.size -= reserved
-        return b"".join(parts)
-
-    async def _data(self) -> AsyncIterator[bytes]:
-        while True:
-            event = self._http.next_event()
-            if event is h11.NEED_DATA:
-                self._http.receive_data(await self._reader.read(_CHUNK))
-            elif isinstance(event, h11.Data):
-                yield bytes(event.data)
-            elif isinstance(event, h11.EndOfMessage):
-                return
-            else:
-                raise ConnectionResetError("the client left in the middle of a request")
+    def _body_s(self) -> float:
+        return BODY_S if self._account.is_authenticated else min(BODY_S, HEAD_S)
 
     async def _drop_body(self) -> None:
         """Read the rest of a refused request. Otherwise the client may get a reset instead of the answer."""
-        if self._writer.can_write_eof():  # TLS has no half-closed connections
-            self._writer.write_eof()
+        if self._transport.can_write_eof() and not self._transport.is_closing():  # TLS cannot be half closed
+            self._transport.write_eof()
         dropped = 0
-        async with asyncio.timeout(BODY_S):
-            while dropped < MAX_REFUSED_BYTES and (data := await self._reader.read(_CHUNK)):
+        async with asyncio.timeout(self._body_s()):
+            while dropped < MAX_REFUSED_BYTES and (data := await self._read(_PIECE)):
                 dropped += len(data)
 
+    # ---- sending
+
+    def _put(self, event: h11.Event) -> None:
+        if self._transport.is_closing():
+            raise ConnectionResetError("the connection is closed")
+        self._transport.write(self._http.send(event) or b"")
+
+    async def _write(self, body: bytes) -> None:
+        """Send a body or a part of it, in pieces: the transport would keep a copy of what the client does not take."""
+        self._patience_s = STALL_S
+        async with asyncio.timeout(SEND_S):
+            for at in range(0, len(body), _PIECE):
+                await self._pay(2 * _LINE_US)
+                self._put(h11.Data(data=body[at : at + _PIECE]))
+                self._moved(_PIECE)
+                await self._drain()
+
+    async def _finish(self) -> None:
+        self._put(h11.EndOfMessage())
+        async with asyncio.timeout(SEND_S):
+            await self._drain()
+
+    async def _drain(self) -> None:
+        while self._is_full and not self._is_lost:
+            await self._client()
+
+
+def _limit_buffers(transport: asyncio.Transport, *, has_tls: bool) -> None:
+    transport.set_write_buffer_limits(_PIECE)
+    if has_tls:
+        limit_reads(transport, is_limited=True)
+    if (connection := transport.get_extra_info("socket")) is not None:
+        with contextlib.suppress(OSError):  # the client is gone
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, SOCKET_BYTES)
+            if hasattr(socket, "TCP_NOTSENT_LOWAT"):
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, SOCKET_BYTES)
+
+
+# ---- connections with logins and bodies
+
+MAX_BODY_BYTES = 2 * 1024 * 1024
+"""A schema of 1 MiB, as JSON in a text in JSON."""
+SMALL_BODY_BYTES = 36 * 1024
+"""For requests without schemas or records: a login with the largest token."""
+HANDLER_US = 2_000
+MAX_PARSING_US = 30_000
+"""Estimates for a user's request, which may list what the cluster has, and for the largest body."""
+
+
+def parsed_bytes(size: int) -> int:
+    """Return the most memory that a body of JSON takes: its texts at four bytes a character, and its other values."""
+    return 6 * size + min(50 * size, 8 << 20)
+
+
+class BodyTooLargeError(Exception):
+    """A request whose body is too large for its route."""
+
+    def __init__(self, most: int) -> None:
+        super().__init__(f"the request has more than {most} bytes")
+
+
+class NoRoomError(Exception):
+    """A request that finds no room, and that has had no effect."""
+
+    def __init__(self, what: str) -> None:
+        super().__init__(f"this node has too many {what} at the moment; nothing was done, try again")
+
+
+class HttpBodyConnection(HttpConnection):
+    """An HTTP connection whose clients log in, and send and get bodies within the limits of the node."""
+
+    async def _admit(self) -> None:
+        """The client may use the port, and its request is about to be served. Raises NoRoomError."""
+        if not self._listener.give_place(self):
+            raise NoRoomError("connections")
+        self._is_late = False
+        if not self._account.is_authenticated:
+            self._account.authenticated()
+            if self._has_tls:
+                limit_reads(self._transport, is_limited=True)  # larger buffers would count nowhere
+        await self._pay(HANDLER_US)
+
+    async def _body(self, headers: Mapping[str, str], most: int, work_bytes: int = 0) -> bytes:
+        """Read the body of a request, and wait for the time to parse it. Raises BodyTooLargeError and NoRoomError.
+
+        It gets room as soon as it is not small, and with `work_bytes`, which its handler needs, at once.
+        """
+        size = 0 if "transfer-encoding" in headers else int(headers.get("content-length", "0"))
+        if size > most:
+            raise BodyTooLargeError(most)
+        if has_room := work_bytes > 0:
+            await self._reserve(work_bytes + parsed_bytes(size or most))
+        if self._http.they_are_waiting_for_100_continue:
+            self._put(h11.InformationalResponse(status_code=100, headers=[]))
+        body = bytearray()
+        async with asyncio.timeout(self._body_s()):
+            while isinstance(event := await self._event(max(0, size - len(body))), h11.Data):
+                body += event.data
+                if len(body) > most:
+                    raise BodyTooLargeError(most)
+                if not has_room and parsed_bytes(len(body)) > FREE_BYTES:
+                    await self._reserve(parsed_bytes(size or most))
+                    has_room = True
+        if not isinstance(event, h11.EndOfMessage):
+            raise ConnectionResetError("the client left in the middle of a request")
+        await self._pay(min(len(body), MAX_PARSING_US))
+        return bytes(body)
+
+    def _take(self, size: int, *, is_due: bool = False) -> bool:
+        """Strangers take nothing of the users' room: their bodies are small, and count in the node's budget."""
+        return not self._account.is_authenticated or self._listener.memory.take(self, size, is_due=is_due)
+
+    async def _reserve(self, size: int) -> None:
+        """Wait until the connection may keep so much memory, instead of what it had. Raises NoRoomError."""
+        ends_s = loop_s() + ROOM_S
+        while not self._take(size):
+            if self._is_lost or loop_s() >= ends_s:
+                raise NoRoomError("large requests and responses")
+            self._take(0)
+            await asyncio.sleep(LOOK_S)
+        self._patience_s = STALL_S
+
+    async def _fitting(self, make: Callable[[], Awaitable[bytes]]) -> bytes:
+        """Return the body of a response. If it finds no room, it is dropped, and made again when there is some.
+
+        Raises NoRoomError. `make` must change nothing.
+        """
+        body = await make()
+        if self._take(size := len(body)):
+            return body
+        del body
+        await self._reserve(size)
+        await self._pay(size // 100)
+        return await make()
+
+    async def _write(self, body: bytes) -> None:
+        if not self._take(len(body), is_due=True):
+            raise ConnectionResetError("there is no room for the response")
+        await super()._write(body)
+
+
+def not_valid(error: h11.RemoteProtocolError) -> str:
+    """Return what a client is told of a request that is not HTTP."""
+    return f"the request is not valid: {str(error)[:MAX_SHOWN]}"
+
+
+# ---- connections for pages
 
 _log = logging.getLogger("penstock.node.network.http.pages")
-
-SEND_S = 30.0
-"""Longest time in which a client must take a page."""
 
 
 class HttpPage(NamedTuple):
@@ -179,25 +494,26 @@ class HttpPage(NamedTuple):
 
 
 Routes = Mapping[str, Callable[[str], Awaitable[HttpPage]]]
-"""For each path who makes its page. The argument is the request's header `Accept`."""
+"""For each path who makes its page. The argument is the start of the request's header `Accept`."""
+MAX_ACCEPT = 1_000
 
 
 class HttpPageConnection(HttpConnection):
     """An HTTP connection that serves the pages of these routes. Requests have no parameters and no body.
 
-    Clients with TLS must have shown a certificate for the paths in `certified`.
+    Clients with TLS must have shown a certificate for the paths in `certified`. Nobody logs in, so the connection
+    always counts in the node's budget. It is kept after an answer only if the port has a place for it.
     """
 
-    def __init__(
-        self,
-        routes: Routes,
-        reader: asyncio.StreamReader,
-        writer: asyncio.StreamWriter,
-        certified: Collection[str] = (),
-    ) -> None:
-        super().__init__(reader, writer)
+    def __init__(self, routes: Routes, listener: "HttpListener", certified: Collection[str] = ()) -> None:
+        super().__init__(listener)
         self._routes = routes
         self._certified = certified
+        self._is_kept = False
+
+    def _expire(self) -> None:
+        if not self._is_kept:
+            super()._expire()
 
     async def _exchange(self) -> bool:
         method = b"GET"
@@ -205,28 +521,31 @@ class HttpPageConnection(HttpConnection):
             head = await self._head()
             if head is None:
                 return False
+            self._account.since_s = loop_s()  # the budget ends the oldest first, and a scrape is not old
             method = head.method
             page = await self._page(head)
-            has_ended = isinstance(self._http.next_event(), h11.EndOfMessage)
+            self._is_kept = isinstance(self._http.next_event(), h11.EndOfMessage) and self._listener.give_place(self)
         except h11.RemoteProtocolError as error:
-            page, has_ended = HttpPage(error.error_status_hint, f"the request is not valid: {error}\n".encode()), False
-        await self._send(page, is_last=not has_ended, has_body=method != b"HEAD")
-        return has_ended and self._http.our_state is h11.DONE
+            page, self._is_kept = HttpPage(error.error_status_hint, f"{not_valid(error)}\n".encode()), False
+        await self._send(page, is_last=self._is_late or not self._is_kept, has_body=method != b"HEAD")
+        if self._http.their_state not in {h11.DONE, h11.MUST_CLOSE}:
+            await self._drop_body()
+        return self._http.our_state is h11.DONE
 
     async def _page(self, head: h11.Request) -> HttpPage:
         path = head.target.partition(b"?")[0].decode("ascii")
         make = self._routes.get(path)
         if make is None:
-            return HttpPage(404, f"there is no {path}, only {', '.join(self._routes)}\n".encode())
+            return HttpPage(404, f"there is no {path[:MAX_SHOWN]}, only {', '.join(self._routes)}\n".encode())
         if head.method not in {b"GET", b"HEAD"}:
             return HttpPage(405, b"use GET\n")
-        if path in self._certified and lacks_certificate(self._writer.transport):
+        if path in self._certified and lacks_certificate(self._transport):
             return HttpPage(
                 403, b"show a certificate: the node's setting security.tls.client_certificates asks for it\n"
             )
         accept = b",".join(value for name, value in head.headers if name == b"accept").decode("latin-1")
         try:
-            return await make(accept)
+            return await make(accept[:MAX_ACCEPT])
         except Exception:  # noqa: BLE001  the boundary: every error is answered and logged
             _log.exception("unexpected error in the page %s", path)
             return HttpPage(500, b"internal error; see the node's log for details\n")
@@ -234,15 +553,16 @@ class HttpPageConnection(HttpConnection):
     async def _send(self, page: HttpPage, *, is_last: bool, has_body: bool) -> None:
         headers = [("content-type", page.media_type), ("content-length", str(len(page.body)))]
         headers += [("cache-control", "no-store"), *([("connection", "close")] if is_last else [])]
-        self._writer.write(self._http.send(h11.Response(status_code=page.status, headers=headers)) or b"")
+        self._put(h11.Response(status_code=page.status, headers=headers))
         if has_body:
-            self._writer.write(self._http.send(h11.Data(data=page.body)) or b"")
-        self._writer.write(self._http.send(h11.EndOfMessage()) or b"")
-        async with asyncio.timeout(SEND_S):
-            await self._writer.drain()
+            self._listener.memory.share(self, page.body)
+            await self._write(page.body)
+        await self._finish()
 
 
-Connect = Callable[[asyncio.StreamReader, asyncio.StreamWriter], HttpConnection]
+# ---- the listener
+
+Connect = Callable[["HttpListener"], HttpConnection]
 Admit = Callable[[str, Iterable[str]], float | None]
 """From the address of a new connection and those of the others: after how many seconds it begins. None: not at all."""
 
@@ -253,23 +573,31 @@ def everybody(host: str, connected: Iterable[str]) -> float:
     return 0.0
 
 
+class HttpLimits(NamedTuple):
+    """Who may connect to a port, and how many."""
+
+    places: int
+    """For connections that have logged in. The others are limited by the budget, so they keep nobody out."""
+    budget: NodeBudget | None = None
+    """The node's. None: the port has one of its own."""
+    is_open: bool = False
+    """The node has no access control, so each connection counts as logged in from its start."""
+    admit: Admit = everybody
+
+
 class HttpListener:
-    """A port for HTTP, which limits its connections and ends them when the node stops.
+    """A port for HTTP, which limits its connections and ends them when the node stops. `connect` makes one."""
 
-    `connect` makes a connection. Above `limit`, the oldest one without a request makes room for a new one.
-
-    Loop thread only.
-    """
-
-    def __init__(
-        self, connect: Connect, address: Endpoint, tls: ClientListenerTls | None, limit: int, admit: Admit = everybody
-    ) -> None:
+    def __init__(self, connect: Connect, address: Endpoint, tls: ClientListenerTls | None, limits: HttpLimits) -> None:
         self._connect = connect
         self._address = address
         self._tls = tls
-        self._limit = limit
-        self._admit = admit
+        self.limits = limits
+        self.budget = limits.budget or NodeBudget()
+        self.memory = _memories.setdefault(self.budget, HttpMemory())
         self._connections: dict[asyncio.Task[None], HttpConnection] = {}
+        self._placed: dict[HttpConnection, None] = {}
+        """The oldest is first."""
         self._port: ListeningPort | None = None
 
     @property
@@ -279,7 +607,7 @@ class HttpListener:
 
     async def start(self) -> None:
         """Open the port. Raises OSError."""
-        self._port = await open_port(self._address, self._protocol, self._tls)
+        self._port = await open_port(self._address, lambda: self._connect(self), self._tls, budget=self.budget)
 
     async def stop(self, grace_s: float) -> None:
         """Close the port, and each connection when its request is answered, at the latest after `grace_s`."""
@@ -294,31 +622,31 @@ class HttpListener:
                 task.cancel()
             await asyncio.gather(*late, return_exceptions=True)
 
-    def _protocol(self) -> asyncio.BaseProtocol:
-        loop = asyncio.get_running_loop()
-        return asyncio.StreamReaderProtocol(asyncio.StreamReader(loop=loop), self._accept, loop=loop)
-
-    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        connection = self._connect(reader, writer)
-        pause_s = self._admit(connection.host, (other.host for other in self._connections.values()))
-        if pause_s is None or not self._has_room():
-            writer.transport.abort()
+    def accept(self, connection: HttpConnection) -> None:
+        """Serve a new connection, or end it."""
+        limits = self.limits
+        pause_s = limits.admit(connection.host, (other.host for other in self._connections.values()))
+        if pause_s is None or (limits.is_open and not self.give_place(connection)):
+            connection.on_ended()
             return
-        task = asyncio.get_running_loop().create_task(_run(connection, pause_s))
-        self._connections[task] = connection
-        task.add_done_callback(self._connections.pop)
+        connection.task = asyncio.get_running_loop().create_task(connection.run(pause_s))
+        self._connections[connection.task] = connection
+        connection.task.add_done_callback(lambda task: self._connections.pop(task).on_ended())
+        if not limits.is_open:
+            connection.expect_login()
 
-    def _has_room(self) -> bool:
-        """Whether there may be another connection. Closes one for it if need be."""
-        if len(self._connections) < self._limit:
-            return True
-        unused = next((connection for connection in self._connections.values() if connection.is_idle), None)
-        if unused is not None:
-            unused.close()
-        return unused is not None
+    def give_place(self, connection: HttpConnection) -> bool:
+        """Return whether a connection may stay. If need be, the oldest that is idle, or else stalls, ends for it."""
+        if connection not in self._placed and len(self._placed) >= self.limits.places:
+            if unused := next((one for one in self._placed if one.is_idle), None):
+                unused.close()
+            elif stalled := next((one for one in self._placed if one.is_stalled()), None):
+                stalled.abort()
+            else:
+                return False
+        self._placed[connection] = None
+        return True
 
-
-async def _run(connection: HttpConnection, pause_s: float) -> None:
-    if pause_s:
-        await asyncio.sleep(pause_s)
-    await connection.run()
+    def leave(self, connection: HttpConnection) -> None:
+        """A connection needs its place no more."""
+        self._placed.pop(connection, None)

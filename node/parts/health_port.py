@@ -2,21 +2,25 @@
 
 from functools import partial
 
-from penstock.node.network.http_server import HttpListener, HttpPage, HttpPageConnection, Routes
+from penstock.node.network.budget import NodeBudget
+from penstock.node.network.http_server import HttpLimits, HttpListener, HttpPage, HttpPageConnection, Routes
 from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.settings.config import Endpoint
 
 HEALTH = "/health/"
 LIVE, READY, METRICS = f"{HEALTH}live", f"{HEALTH}ready", "/metrics"
 MAX_CONNECTIONS = 50
-"""Above this number, the oldest one without a request makes room for a new one."""
+"""Those that are kept after an answer. Above this number, the oldest one without a request makes room for a new one."""
 
 
-def page_listener(pages: Routes, address: Endpoint, tls: ClientListenerTls | None) -> HttpListener:
+def page_listener(
+    pages: Routes, address: Endpoint, tls: ClientListenerTls | None, budget: NodeBudget | None = None
+) -> HttpListener:
     """Return a listener that shows these pages. Probes cannot show a certificate, so health never needs one."""
     certified = [path for path in pages if not path.startswith(HEALTH)] if tls is not None and tls.must_show else []
     admitting = None if tls is None else tls.admitting_all()
-    return HttpListener(partial(HttpPageConnection, pages, certified=certified), address, admitting, MAX_CONNECTIONS)
+    connect = partial(HttpPageConnection, pages, certified=certified)
+    return HttpListener(connect, address, admitting, HttpLimits(MAX_CONNECTIONS, budget))
 
 
 def compacting_listener(address: Endpoint, tls: ClientListenerTls | None) -> HttpListener:

@@ -48,6 +48,17 @@ def write_json(value: object) -> str:
     return json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
 
 
+def outline_of(data: bytes, most_texts: int) -> bytes | None:
+    """Return what JSON has outside of its texts, by means that take little time for any input.
+
+    None: it has more texts than that, or it is in UTF-16 or UTF-32, where a quote cannot be told by its byte.
+    """
+    plain = data.replace(rb"\\", b"").replace(rb"\"", b"")
+    if plain.count(b'"') > 2 * most_texts or not json.detect_encoding(data).startswith("utf-8"):
+        return None
+    return b"".join(plain.split(b'"')[::2])
+
+
 def _check_nesting(text: str) -> None:
     nesting = 0
     for token in _TOKEN.finditer(text):

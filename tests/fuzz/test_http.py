@@ -8,9 +8,11 @@ from urllib.parse import quote
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.node.schemas.rest.listener import RegistryHttpConnection, RegistryHttpContext
-from penstock.node.schemas.rest.routes import RegistryAuthorizer, RegistryRouter
+from penstock.node.schemas.rest.listener import SchemaRegistryListener
+from penstock.node.schemas.rest.routes import RegistryRouter
+from penstock.node.settings.config import Endpoint
 from tests.fuzz.damage import damaged, few
+from tests.node.network.http_wire import Wire
 from tests.node.schemas.schema_node import INT, SchemaNode
 
 JSON = st.recursive(
@@ -43,47 +45,14 @@ QUERIES = st.dictionaries(
 )
 
 
-class Client:
-    """Both ends of a connection, in memory."""
-
-    def __init__(self, sent: bytes) -> None:
-        self.reader = asyncio.StreamReader()
-        self.reader.feed_data(sent)
-        self.reader.feed_eof()
-        self.received = b""
-        self.transport: Any = self
-        self._is_closed = False
-
-    def write(self, data: bytes) -> None:
-        self.received += data
-
-    async def drain(self) -> None:
-        pass
-
-    def get_extra_info(self, name: str) -> Any:
-        return ("127.0.0.1", 5000) if name == "peername" else None
-
-    def can_write_eof(self) -> bool:
-        return False
-
-    def is_closing(self) -> bool:
-        return self._is_closed
-
-    def close(self) -> None:
-        self._is_closed = True
-
-    abort = close
-
-
 async def exchange(requests: bytes) -> bytes:
     """Return what a node with a schema and a subject answers."""
     node = SchemaNode()
     await node.register("s", INT)
-    client: Any = Client(requests)
-    await RegistryHttpConnection(
-        RegistryHttpContext(RegistryAuthorizer(RegistryRouter(node.registrar))), client.reader, client
-    ).run()
-    return bytes(client.received)
+    wire = Wire(SchemaRegistryListener(node.registrar, Endpoint("127.0.0.1", 1)), requests)
+    wire.connection.eof_received()
+    await wire.ended.wait()
+    return wire.received
 
 
 @st.composite

@@ -3,7 +3,6 @@
 import base64
 import secrets
 from collections.abc import Callable, Mapping
-from http.cookies import CookieError, SimpleCookie
 
 from penstock.node.guard.access.guard import AccessGuard, CallerCredentials
 from penstock.node.guard.access.identity import CallerIdentity, anonymous
@@ -26,17 +25,16 @@ class ConsoleAuthenticator:
     ) -> None:
         """`cookie`: its name. Browsers send the cookies of a host to all of its ports, so each node needs its own."""
         self._guard = guard
+        self.has_guard = guard is not None
         self._sessions = sessions
         self._cookie = cookie
         self._wall_ms = wall_ms
 
     def session_of(self, headers: Mapping[str, str]) -> str:
-        """Return the id of the request's session, or ""."""
-        try:
-            found = SimpleCookie(headers.get("cookie", "")).get(self._cookie)
-        except CookieError:
-            return ""
-        return "" if found is None else found.value
+        """Return the id of the request's session, or "". Python's parser of cookies can take minutes for a header."""
+        cookies = f";{headers.get('cookie', '')}".replace(" ", "")
+        _, found, rest = cookies.rpartition(f";{self._cookie}=")
+        return rest.partition(";")[0] if found else ""
 
     async def identify(
         self, session_id: str, shown: CallerCredentials, call: str, *, admits_everybody: bool

@@ -24,7 +24,7 @@ from penstock.raft.metadata.image import MetadataImage
 
 TIMEOUT_S = 20.0
 AT_ONCE_BYTES = 8 * 1024
-"""Larger messages are converted in a thread, so that the event loop serves others meanwhile."""
+"""Larger messages are converted in a thread, one at a time, so that the event loop serves others meanwhile."""
 CLIENT_ID = "penstock-console"
 """For the limits of clients."""
 
@@ -79,35 +79,38 @@ class JsonGrpcGateway:
         self._guard = guard
         self._image = image
         self._quotas = quotas
+        self._converting = asyncio.Lock()
 
     async def call(self, name: str, data: bytes, identity: CallerIdentity) -> bytes:
         """Return the JSON of the response. Raises ACCESS_DENIED, THROTTLED, and the handler's errors."""
         method = self.methods[name]
-        request = await _parsed(method.request, data)
+        request = await self._parsed(method.request, data)
         context = cast("Context", GatewayCallContext(identity.host))
         if self._guard is None:
             PERMISSIONS.set(EVERYTHING)
-            return await _written(await pay(self._quotas, method.handler, request, context))
+            return await self._written(await pay(self._quotas, method.handler, request, context))
         permissions = self._guard.permissions(identity, name)
         PERMISSIONS.set(permissions)
         with self._guard.checked(
             permissions, method.rule.needs(request, self._image()), is_change=method.rule.is_change
         ):
-            return await _written(await pay(self._quotas, method.handler, request, context))
+            return await self._written(await pay(self._quotas, method.handler, request, context))
 
+    async def _parsed(self, kind: type[Message], data: bytes) -> Message:
+        """Parse a request. Raises INVALID_ARGUMENT."""
+        try:
+            if len(data) <= AT_ONCE_BYTES:
+                return Parse(data or b"{}", kind())
+            async with self._converting:
+                return await asyncio.to_thread(Parse, data, kind())
+        except (ParseError, UnicodeDecodeError, RecursionError) as error:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"the request is not valid: {str(error)[:500]}") from error
 
-async def _parsed(kind: type[Message], data: bytes) -> Message:
-    """Parse a request. Raises INVALID_ARGUMENT."""
-    try:
-        if len(data) <= AT_ONCE_BYTES:
-            return Parse(data or b"{}", kind())
-        return await asyncio.to_thread(Parse, data, kind())
-    except (ParseError, UnicodeDecodeError, RecursionError) as error:
-        raise PenstockError(Reason.INVALID_ARGUMENT, f"the request is not valid: {str(error)[:500]}") from error
-
-
-async def _written(response: Message) -> bytes:
-    return _json(response) if response.ByteSize() <= AT_ONCE_BYTES else await asyncio.to_thread(_json, response)
+    async def _written(self, response: Message) -> bytes:
+        if response.ByteSize() <= AT_ONCE_BYTES:
+            return _json(response)
+        async with self._converting:
+            return await asyncio.to_thread(_json, response)
 
 
 def _json(response: Message) -> bytes:

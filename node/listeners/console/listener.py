@@ -1,11 +1,10 @@
 """The console's HTTP port: serves its static files, which are read once, and the calls of its scripts."""
 
-import asyncio
 import hashlib
 import json
 import logging
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -19,17 +18,20 @@ from penstock.node.listeners.console.authentication import ConsoleAuthenticator
 from penstock.node.listeners.console.gateway import JsonGrpcGateway
 from penstock.node.listeners.console.origins import OriginPolicy
 from penstock.node.listeners.console.rules import RULES
+from penstock.node.network.budget import NodeBudget
 from penstock.node.network.http_server import (
+    MAX_BODY_BYTES,
+    SMALL_BODY_BYTES,
     BodyTooLargeError,
-    HttpBodyBudget,
     HttpBodyConnection,
+    HttpLimits,
     HttpListener,
-    TooManyBodiesError,
+    NoRoomError,
+    not_valid,
 )
 from penstock.node.network.tls.credentials import ClientListenerTls
-from penstock.node.network.tls.subject import subject_of_connection
+from penstock.node.schemas.json_text import outline_of
 from penstock.node.settings.config import Endpoint
-from penstock.protocol.address import unmapped
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Code, Reason
 
@@ -75,9 +77,16 @@ def _preloads(folder: Path) -> bytes:
 
 _log = logging.getLogger("penstock.node.listeners.console.connection")
 
-SEND_S = 60.0
-"""Longest time in which a browser must take an answer."""
 CALLS = "/api/"
+LARGE_CALLS = frozenset({"Publish", "ReadRecords", "MeasureTopics"})
+"""Only these may have a large body: a record, the spans of all partitions of a topic, or the names of many topics."""
+MAX_VALUES = 50_000
+MAX_SMALL_VALUES = 1_000
+MAX_OPEN_VALUES = 10
+"""Objects, lists, texts and numbers in the JSON of a large call, of another, and of one that needs no login."""
+READING_CALLS = frozenset({"ReadRecords", "GetRecord"})
+READING_BYTES = 16 << 20
+"""The room that such a call takes while it reads."""
 _POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types"
@@ -113,7 +122,6 @@ class ConsoleListenerState:
     authenticator: ConsoleAuthenticator
     gateway: JsonGrpcGateway
     site: OriginPolicy
-    bodies: HttpBodyBudget = field(default_factory=HttpBodyBudget)
 
 
 class _ConsoleResponse(NamedTuple):
@@ -127,14 +135,9 @@ class _ConsoleResponse(NamedTuple):
 class ConsoleConnection(HttpBodyConnection):
     """A browser's connection to the console, for its static files and the calls of its scripts."""
 
-    def __init__(
-        self, shared: ConsoleListenerState, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
-        super().__init__(shared.bodies, reader, writer)
+    def __init__(self, shared: ConsoleListenerState, listener: HttpListener) -> None:
+        super().__init__(listener)
         self._shared = shared
-        self._host = unmapped(str((writer.get_extra_info("peername") or ("",))[0]))
-        self._subject = subject_of_connection(writer.transport)
-        self._has_tls = writer.get_extra_info("ssl_object") is not None
 
     async def _exchange(self) -> bool:
         head: h11.Request | None = None
@@ -144,10 +147,10 @@ class ConsoleConnection(HttpBodyConnection):
                 return False
             answer = await self._answer(head)
         except h11.RemoteProtocolError as error:
-            answer = _refusal(error.error_status_hint, Reason.INVALID_ARGUMENT, f"the request is not valid: {error}")
+            answer = _refusal(error.error_status_hint, Reason.INVALID_ARGUMENT, not_valid(error))
         except BodyTooLargeError as error:
             answer = _refusal(413, Reason.INVALID_ARGUMENT, str(error))
-        except TooManyBodiesError as error:
+        except NoRoomError as error:
             answer = _refusal(503, Reason.OVERLOADED, str(error))
         except PenstockError as error:
             answer = _refusal(_STATUSES.get(error.reason.code, 400), error.reason, error.message)
@@ -166,7 +169,7 @@ class ConsoleConnection(HttpBodyConnection):
         if why:
             return _refusal(403, Reason.ACCESS_DENIED, why)
         if not path.startswith(CALLS):
-            await self._body(0)
+            await self._body(headers, 0)
             return self._file(head.method, path, headers)
         name = path.removeprefix(CALLS)
         if name not in RULES:
@@ -191,22 +194,37 @@ class ConsoleConnection(HttpBodyConnection):
 
     async def _call(self, name: str, headers: Mapping[str, str]) -> _ConsoleResponse:
         authenticator = self._shared.authenticator
-        session_id, shown = authenticator.session_of(headers), CallerCredentials(self._host, "", self._subject)
+        session_id, shown = authenticator.session_of(headers), CallerCredentials(self.host, "", self._subject)
         identity = await authenticator.identify(session_id, shown, name, admits_everybody=RULES[name].for_everybody)
-        data = await self._body(int(headers.get("content-length", "0")))
+        if identity.is_known or not RULES[name].for_everybody:
+            await self._admit()
+        data = await self._request(name, headers)
         if name == "Login":
             return await self._login(data)
         if name == "Logout":
             authenticator.logout(session_id)
             return _ConsoleResponse(200, b"{}", (*_JSON, self._cookie("")))
-        return _ConsoleResponse(200, await self._shared.gateway.call(name, data, identity))
+        call = partial(self._shared.gateway.call, name, data, identity)
+        is_repeatable = name != "Publish" and not RULES[name].is_change
+        return _ConsoleResponse(200, await (self._fitting(call) if is_repeatable else call()))
+
+    async def _request(self, name: str, headers: Mapping[str, str]) -> bytes:
+        """Read the body of a call, and count its values: parsing takes time and memory for each."""
+        is_large = name in LARGE_CALLS
+        work_bytes = READING_BYTES if name in READING_CALLS else 0
+        data = await self._body(headers, MAX_BODY_BYTES if is_large else SMALL_BODY_BYTES, work_bytes)
+        most = MAX_VALUES if is_large else MAX_OPEN_VALUES if RULES[name].for_everybody else MAX_SMALL_VALUES
+        outline = outline_of(data, 2 * most)
+        if outline is None or sum(map(outline.count, b",[{")) > most:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"the request has more than {most} values, or is not UTF-8")
+        return data
 
     async def _login(self, data: bytes) -> _ConsoleResponse:
         try:
             asked = Parse(data, pb.LoginRequest())
         except (ParseError, UnicodeDecodeError) as error:
             raise PenstockError(Reason.INVALID_ARGUMENT, "the request is not valid") from error
-        identity, session_id = await self._shared.authenticator.login(asked.user, asked.secret, self._host)
+        identity, session_id = await self._shared.authenticator.login(asked.user, asked.secret, self.host)
         body = json.dumps({"user": identity.user}).encode()
         return _ConsoleResponse(200, body, (*_JSON, self._cookie(session_id)))
 
@@ -218,12 +236,10 @@ class ConsoleConnection(HttpBodyConnection):
         headers = [*_HEADERS, *answer.headers, ("content-length", str(len(answer.body)))]
         if not is_read:
             headers.append(("connection", "close"))
-        self._writer.write(self._http.send(h11.Response(status_code=answer.status, headers=headers)) or b"")
-        if has_body and answer.body:
-            self._writer.write(self._http.send(h11.Data(data=answer.body)) or b"")
-        self._writer.write(self._http.send(h11.EndOfMessage()) or b"")
-        async with asyncio.timeout(SEND_S):
-            await self._writer.drain()
+        self._put(h11.Response(status_code=answer.status, headers=headers))
+        if has_body:
+            await self._write(answer.body)
+        await self._finish()
         if not is_read:
             await self._drop_body()
 
@@ -235,14 +251,17 @@ def _refusal(status: int, reason: Reason, message: str) -> _ConsoleResponse:
 _listener_log = logging.getLogger("penstock.node.listeners.console.listener")
 
 MAX_CONNECTIONS = 200
-"""Above this number, the oldest one without a request makes room for a new one."""
+"""Of users. Above this number, the oldest one without a request makes room for a new one."""
 
 
 class ConsoleListener(HttpListener):
     """The HTTP listener of the console. Loop thread only."""
 
-    def __init__(self, shared: ConsoleListenerState, address: Endpoint, tls: ClientListenerTls | None) -> None:
-        super().__init__(partial(ConsoleConnection, shared), address, tls, MAX_CONNECTIONS)
+    def __init__(
+        self, shared: ConsoleListenerState, address: Endpoint, tls: ClientListenerTls | None, budget: NodeBudget
+    ) -> None:
+        limits = HttpLimits(MAX_CONNECTIONS, budget, is_open=not shared.authenticator.has_guard)
+        super().__init__(partial(ConsoleConnection, shared), address, tls, limits)
 
     async def start(self) -> None:
         """Open the port. Raises OSError."""

@@ -13,6 +13,8 @@ from urllib.parse import urlsplit
 from penstock.node.settings.config import Endpoint
 
 FOREIGN = "the request comes from the page of another site"
+MAX_HOST = 300
+"""Characters of a name with its port. `urlsplit` remembers what it has read."""
 _PORTS = {"http": 80, "https": 443}
 
 
@@ -50,14 +52,14 @@ class OriginPolicy:
         scheme, _, place = origin.lower().partition("://")
         if place and place == host.lower():
             return True
-        port = place.rpartition(":")[2]
+        port = place[:MAX_HOST].rpartition(":")[2]
         return self.advertised == Endpoint(_name_of(place), int(port) if port.isdecimal() else _PORTS.get(scheme, 0))
 
 
 def _name_of(host: str) -> str:
     """Return a Host header without its port."""
     try:
-        return urlsplit(f"//{host}").hostname or ""
+        return (urlsplit(f"//{host}").hostname or "") if len(host) <= MAX_HOST else ""
     except ValueError:
         return ""
 

@@ -29,6 +29,7 @@ from penstock.node.listeners.metrics.families import (
 )
 from penstock.node.listeners.metrics.group_lags import GroupLagMonitor
 from penstock.node.listeners.metrics.queue_counts import QueueCountMonitor
+from penstock.node.network.budget import NodeBudget
 from penstock.node.network.http_server import HttpPage
 from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.partitions.replicas import ReplicaManager
@@ -46,10 +47,11 @@ from penstock.storage.durations import DurationHistogram
 # ---- the pages
 #
 # The values are taken on the event loop, which owns them, and at most once a second, however many ask. Writing them
-# as text takes longer, so a thread does it.
+# as text takes longer, so a thread does it, once for each of the two formats. All who ask share that page.
 
 FRESH_S = 1.0
 """Values are shown again for this long."""
+_OPEN_METRICS = "application/openmetrics-text"
 
 Source = Callable[[], Iterable[Metric]]
 
@@ -82,21 +84,39 @@ class PrometheusExporter:
         self._taken: list[Metric] = []
         self._taken_s = float("-inf")
         self._turn = asyncio.Lock()
+        self._pages: dict[str, asyncio.Task[HttpPage]] = {}
+        """By format: those of the values that were taken last, and those that are being made."""
 
     async def page(self, accept: str) -> HttpPage:
-        """Return all metrics, in the format that the header `Accept` prefers."""
+        """Return all metrics, in the format that the header `Accept` prefers. No name needs escaping in either."""
+        kind = f"{_OPEN_METRICS}; version=1.0.0" if choose_encoder(accept)[1].startswith(_OPEN_METRICS) else ""
+        making = self._pages.get(kind)
+        if making is None or (making.done() and loop_s() - self._taken_s >= FRESH_S):
+            making = self._pages[kind] = asyncio.get_running_loop().create_task(self._make(kind))
+        return await asyncio.shield(making)
+
+    async def _make(self, kind: str) -> HttpPage:
         async with self._turn:
             if loop_s() - self._taken_s >= FRESH_S:
-                if self._refresh is not None:
-                    await self._refresh()
-                self._taken = []
-                for source in self._sources:
-                    await asyncio.sleep(0)  # each takes a while in a large cluster
-                    self._taken += source()
-                self._taken += await asyncio.to_thread(lambda: list(chain.from_iterable(take() for take in self._slow)))
-                self._taken_s = loop_s()
-            encode, media_type = choose_encoder(accept)
+                await self._take()
+            encode, media_type = choose_encoder(kind)
             return HttpPage(200, await asyncio.to_thread(encode, _MetricsSnapshot(self._taken)), media_type)
+
+    async def _take(self) -> None:
+        self._pages = {kind: making for kind, making in self._pages.items() if not making.done()}
+        if self._refresh is not None:
+            await self._refresh()
+        self._taken = []
+        for source in self._sources:
+            await asyncio.sleep(0)  # each takes a while in a large cluster
+            self._taken += source()
+        self._taken += await asyncio.to_thread(lambda: list(chain.from_iterable(take() for take in self._slow)))
+        self._taken_s = loop_s()
+
+    def close(self) -> None:
+        """Stop making pages."""
+        for making in self._pages.values():
+            making.cancel()
 
 
 class HealthProbes:
@@ -145,7 +165,7 @@ class MetricsDependencies:
 class MetricsListener:
     """The HTTP listener for metrics and health probes. Create it in the running loop."""
 
-    def __init__(self, parts: MetricsDependencies, address: Endpoint) -> None:
+    def __init__(self, parts: MetricsDependencies, address: Endpoint, budget: NodeBudget) -> None:
         config, view = parts.config, parts.view
         self._lag = EventLoopLagMonitor()
         self._group_lags = GroupLagMonitor(
@@ -165,7 +185,7 @@ class MetricsListener:
             )
         )
         coordinators = parts.transactions.coordinators
-        exporter = PrometheusExporter(
+        self._exporter = PrometheusExporter(
             (
                 self._cluster.metrics,
                 partial(traffic_metrics, parts.replicas.counters, parts.commits),
@@ -187,8 +207,8 @@ class MetricsListener:
             refresh=self._refresh,
         )
         probes = HealthProbes(parts.is_serving)
-        pages = {METRICS: exporter.page, LIVE: probes.live, READY: probes.ready}
-        self._listener = page_listener(pages, address, parts.tls)
+        pages = {METRICS: self._exporter.page, LIVE: probes.live, READY: probes.ready}
+        self._listener = page_listener(pages, address, parts.tls, budget)
         self._measuring: asyncio.Task[None] | None = None
 
     async def _refresh(self) -> None:
@@ -204,6 +224,7 @@ class MetricsListener:
     async def stop(self, grace_s: float) -> None:
         """Close the port, after requests are answered or this time is over."""
         await self._listener.stop(grace_s)
+        self._exporter.close()
         if self._measuring is not None:
             self._measuring.cancel()
         self._group_lags.close()

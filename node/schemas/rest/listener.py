@@ -4,10 +4,10 @@ import asyncio
 import json
 import logging
 from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from math import ceil
-from typing import Any
+from typing import Any, NamedTuple
 
 import h11
 
@@ -15,15 +15,18 @@ from penstock.node.guard.access.guard import AccessGuard
 from penstock.node.guard.quotas.meter import UNLIMITED, QuotaManager, QuotaMeter, timed
 from penstock.node.guard.quotas.rules import CONSUMED, PRODUCED, REQUESTS
 from penstock.node.guard.quotas.throttling import THROTTLE_KEY, admit, pause_of
+from penstock.node.network.budget import NodeBudget
 from penstock.node.network.http_server import (
+    MAX_BODY_BYTES,
+    SMALL_BODY_BYTES,
     BodyTooLargeError,
-    HttpBodyBudget,
     HttpBodyConnection,
+    HttpLimits,
     HttpListener,
-    TooManyBodiesError,
+    NoRoomError,
+    not_valid,
 )
 from penstock.node.network.tls.credentials import ClientListenerTls
-from penstock.node.network.tls.subject import subject_of_connection
 from penstock.node.schemas.registrar import SchemaRegistrar
 from penstock.node.schemas.rest.handlers import SchemaTextResponse
 from penstock.node.schemas.rest.messages import (
@@ -49,6 +52,7 @@ from penstock.protocol.errors import RETRY_AFTER, PenstockError
 # If that takes too long, it is refused with the status 429. Whoever waits or is refused is told so in a header.
 
 WRITING = frozenset({b"POST", b"PUT"})
+READING = frozenset({b"GET", b"HEAD"})
 _NO_ERROR: Mapping[str, str] = {}
 Headers = Sequence[tuple[str, str]]
 
@@ -98,8 +102,8 @@ class HttpQuotaThrottle:
 
 _connection_log = logging.getLogger("penstock.node.schemas.rest.connection")
 
-SEND_S = 30.0
-"""Longest time in which a client must take a part of an answer."""
+WITH_SCHEMAS = frozenset({"subjects", "compatibility"})
+"""Only a POST to these addresses may have a large body."""
 _MEDIA_TYPE = "application/vnd.schemaregistry.v1+json"
 
 
@@ -109,47 +113,56 @@ class RegistryHttpContext:
 
     entrance: RegistryAuthorizer
     quotas: QuotaManager = UNLIMITED
-    bodies: HttpBodyBudget = field(default_factory=HttpBodyBudget)
+
+
+class _Refusal(NamedTuple):
+    """An error as it is answered. The exception would keep the request's body for as long as that takes."""
+
+    code: RestErrorCode
+    message: str
+    metadata: Mapping[str, str] = _NO_ERROR
+
+
+def _refusal(error: Exception) -> _Refusal:
+    if isinstance(error, h11.RemoteProtocolError):
+        return _Refusal(RestErrorCode(error.error_status_hint, error.error_status_hint), not_valid(error))
+    if isinstance(error, BodyTooLargeError):
+        return _Refusal(TOO_LARGE, str(error))
+    if isinstance(error, NoRoomError):
+        return _Refusal(RestErrorCode(503, 503), str(error))
+    if isinstance(error, PenstockError):
+        told = error if isinstance(error, RestError) else rest_error(error)
+        return _Refusal(told.code, told.message, told.metadata)
+    _connection_log.error("unexpected error in the HTTP API of the schema registry", exc_info=error)
+    return _Refusal(RestErrorCode(500, 50001), "internal error; see the node's log for details")
 
 
 class RegistryHttpConnection(HttpBodyConnection):
     """One connection of the HTTP API: reads requests and answers them in order."""
 
-    def __init__(self, shared: RegistryHttpContext, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        super().__init__(shared.bodies, reader, writer)
+    def __init__(self, shared: RegistryHttpContext, listener: HttpListener) -> None:
+        super().__init__(listener)
         self._shared = shared
         self._payer = HttpQuotaThrottle(shared.quotas)
-        self.certificate_subject = subject_of_connection(writer.transport)
-        """Whose certificate the client has shown: `CN=alice,O=Acme`. None: it has shown none."""
 
     async def _exchange(self) -> bool:
         head: h11.Request | None = None
+        refusal: _Refusal | None = None
         try:
             head = await self._head()
             if head is None:
                 return False
-            identity = await self._shared.entrance.identify(head, self.host, self.certificate_subject)
+            identity = await self._shared.entrance.identify(head, self.host, self._subject)
+            await self._admit()
             await self._payer.begin(identity.user, head)
-            request = await self._request(head)
-            answer = await self._payer.work(self._shared.entrance.answer(request, identity))
+            answer = await self._payer.work(self._shared.entrance.answer(await self._request(head), identity))
             await self._send(head, 200, answer, told=self._payer.headers())
-        except h11.RemoteProtocolError as error:
-            await self._refuse(head, plain(error.error_status_hint, f"the request is not valid: {error}"))
-        except BodyTooLargeError as error:
-            await self._refuse(head, RestError(TOO_LARGE, str(error)))
-        except TooManyBodiesError as error:
-            await self._refuse(head, plain(503, str(error)))
-        except RestError as error:
-            await self._refuse(head, error)
-        except PenstockError as error:
-            await self._refuse(head, rest_error(error))
         except (OSError, TimeoutError, h11.LocalProtocolError):
             raise
-        except Exception:  # noqa: BLE001  the boundary: every error is answered and logged
-            _connection_log.exception("unexpected error in the HTTP API of the schema registry")
-            await self._refuse(
-                head, RestError(RestErrorCode(500, 50001), "internal error; see the node's log for details")
-            )
+        except Exception as error:  # noqa: BLE001  the boundary: every error is answered, and logged if unexpected
+            refusal = _refusal(error)
+        if refusal is not None:
+            await self._refuse(head, refusal)
         return self._http.our_state is h11.DONE and self._http.their_state is h11.DONE
 
     # ---- receiving
@@ -159,7 +172,8 @@ class RegistryHttpConnection(HttpBodyConnection):
         path, query = path_of(head.target.decode("ascii"))
         method = head.method.decode("ascii")
         method = "GET" if method == "HEAD" else method
-        data = await self._body(int(headers.get("content-length", "0")))
+        most = MAX_BODY_BYTES if method == "POST" and WITH_SCHEMAS.intersection(path[:1]) else SMALL_BODY_BYTES
+        data = await self._body(headers, most)
         self._payer.received(len(data))
         if method in {"POST", "PUT"}:
             media_type = headers.get("content-type", "").partition(";")[0].strip().lower()
@@ -170,7 +184,7 @@ class RegistryHttpConnection(HttpBodyConnection):
 
     # ---- sending
 
-    async def _refuse(self, head: h11.Request | None, error: RestError) -> None:
+    async def _refuse(self, head: h11.Request | None, error: _Refusal) -> None:
         if self._http.our_state not in {h11.IDLE, h11.SEND_RESPONSE}:
             raise ConnectionResetError("an answer failed when a part of it was sent")
         is_read = self._http.their_state is h11.DONE
@@ -189,9 +203,10 @@ class RegistryHttpConnection(HttpBodyConnection):
         parts: Iterable[bytes]
         if isinstance(answer, Iterator):
             headers.append(("transfer-encoding", "chunked"))
+            await self._reserve(MAX_BODY_BYTES)
             parts = _listed(answer)
         else:
-            data = (answer.text if isinstance(answer, SchemaTextResponse) else json.dumps(answer)).encode()
+            data = await self._encoded(answer, may_refuse=status == 200 and head is not None and head.method in READING)
             headers.append(("content-length", str(len(data))))
             parts = [data]
         if status == UNAUTHENTICATED.status:
@@ -199,18 +214,18 @@ class RegistryHttpConnection(HttpBodyConnection):
         headers += told
         if last:
             headers.append(("connection", "close"))
-        self._writer.write(self._http.send(h11.Response(status_code=status, headers=headers)) or b"")
+        self._put(h11.Response(status_code=status, headers=headers))
         if head is None or head.method != b"HEAD":
             for part in parts:
                 self._payer.sent(len(part))
-                self._writer.write(self._http.send(h11.Data(data=part)) or b"")
-                await self._drain()
-        self._writer.write(self._http.send(h11.EndOfMessage()) or b"")
-        await self._drain()
+                await self._write(part)
+        await self._finish()
 
-    async def _drain(self) -> None:
-        async with asyncio.timeout(SEND_S):
-            await self._writer.drain()
+    async def _encoded(self, answer: Any, *, may_refuse: bool) -> bytes:
+        async def encode() -> bytes:
+            return (answer.text if isinstance(answer, SchemaTextResponse) else json.dumps(answer)).encode()
+
+        return await (self._fitting(encode) if may_refuse else encode())
 
 
 def _listed(items: Iterator[str]) -> Iterator[bytes]:
@@ -227,7 +242,7 @@ def _listed(items: Iterator[str]) -> Iterator[bytes]:
 _log = logging.getLogger("penstock.node.schemas.rest.listener")
 
 MAX_CONNECTIONS = 500
-"""Above this number, the oldest one without a request makes room for a new one."""
+"""Of users. Above this number, the oldest one without a request makes room for a new one."""
 
 
 class SchemaRegistryListener(HttpListener):
@@ -240,9 +255,11 @@ class SchemaRegistryListener(HttpListener):
         tls: ClientListenerTls | None = None,
         guard: AccessGuard | None = None,
         quotas: QuotaManager = UNLIMITED,
+        budget: NodeBudget | None = None,
     ) -> None:
         shared = RegistryHttpContext(RegistryAuthorizer(RegistryRouter(registrar), guard), quotas)
-        super().__init__(partial(RegistryHttpConnection, shared), address, tls, MAX_CONNECTIONS, partial(admit, quotas))
+        limits = HttpLimits(MAX_CONNECTIONS, budget, guard is None, partial(admit, quotas))
+        super().__init__(partial(RegistryHttpConnection, shared), address, tls, limits)
 
     async def start(self) -> None:
         """Open the port. Raises OSError."""

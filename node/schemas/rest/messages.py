@@ -8,6 +8,7 @@ from urllib.parse import parse_qsl, unquote
 
 from penstock.node.schemas.errors import RegistryErrorKind, SchemaRegistryError
 from penstock.node.schemas.formats import NAMES
+from penstock.node.schemas.json_text import outline_of
 from penstock.node.schemas.registrar import SchemaRegistration
 from penstock.node.schemas.registry import SubmittedSchema, UnresolvedSchemaReference
 from penstock.protocol.errors import PenstockError
@@ -125,6 +126,8 @@ MAX_STRUCTURE = 128 * 1024
 """Bytes of a body outside of its texts: brackets, commas, numbers. Parsing them holds the event loop, while texts are
 parsed quickly. 1,000 references have 60 KiB."""
 MAX_TEXTS = 20_000
+MAX_FIELDS = 100
+"""Segments and parameters of an address."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +164,8 @@ class RegistryRequest:
 def path_of(target: str) -> tuple[tuple[str, ...], dict[str, str]]:
     """Return the segments and the parameters of a request's target. A segment may contain an escaped slash."""
     path, _, query = target.partition("?")
+    if path.count("/") + query.count("&") > MAX_FIELDS:
+        raise plain(400, f"the address has more than {MAX_FIELDS} segments and parameters")
     try:
         segments = tuple(unquote(segment, errors="strict") for segment in path.split("/") if segment)
         return segments, dict(parse_qsl(query, keep_blank_values=True, errors="strict"))
@@ -202,9 +207,8 @@ def object_of(data: bytes) -> dict[str, Any]:
 
 def _check_structure(data: bytes) -> None:
     """Refuse a body of many small parts, by means that take little time for any body."""
-    plain_texts = data.replace(rb"\\", b"").replace(rb"\"", b"")
-    quotes = plain_texts.count(b'"')
-    if quotes > 2 * MAX_TEXTS or sum(map(len, plain_texts.split(b'"')[::2])) > MAX_STRUCTURE:
+    outline = outline_of(data, MAX_TEXTS)
+    if outline is None or len(outline) > MAX_STRUCTURE:
         raise plain(400, "the body has too many lists, objects, texts or numbers")
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from functools import partial
 from types import ModuleType
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from penstock.client.local.ports import free_ports
 from penstock.node.listeners.metrics.exporter import HealthProbes
 from penstock.node.network import http_server
-from penstock.node.network.http_server import HttpListener, HttpPage, HttpPageConnection
+from penstock.node.network.http_server import HttpLimits, HttpListener, HttpPage, HttpPageConnection
 from penstock.node.settings.config import Endpoint
 from tests.node.schemas.http_client import HttpClient
 
@@ -30,9 +31,7 @@ async def listener() -> AsyncIterator[HttpListener]:
     serving = iter((True, False))
     routes = {"/ready": HealthProbes(lambda: next(serving)).ready, "/broken": broken, "/large": large}
     (port,) = free_ports(1)
-    listener = HttpListener(
-        lambda *streams: HttpPageConnection(routes, *streams), Endpoint("127.0.0.1", port), None, LIMIT
-    )
+    listener = HttpListener(partial(HttpPageConnection, routes), Endpoint("127.0.0.1", port), None, HttpLimits(LIMIT))
     await listener.start()
     yield listener
     await listener.stop(0.0)
@@ -83,13 +82,13 @@ async def test_above_the_limit_the_oldest_connection_without_a_request_makes_roo
         await client.close()
 
 
-async def test_connections_with_requests_make_no_room(http: HttpClient) -> None:
+async def test_connections_with_requests_keep_no_probe_out(http: HttpClient) -> None:
     clients = [await asyncio.open_connection("127.0.0.1", http._port) for _ in range(LIMIT)]
     for _, writer in clients:
         writer.write(b"GET /large HTTP/1.1\r\nHost: x\r\n\r\n")
     for reader, _ in clients:
         assert await reader.read(8) == b"HTTP/1.1"
-    assert await http.raw(b"GET /nothing HTTP/1.1\r\nHost: x\r\n\r\n") == b""
+    assert (await http.request("GET", "/ready")).status == 200
     for _, writer in clients:
         writer.close()
 
