@@ -3,8 +3,12 @@
 A reader takes the frame and a position, and returns the value and the next position. Nothing is allocated for a size
 or count that is larger than what is left of the frame; whatever does not fit raises KafkaDecodeError,
 struct.error or IndexError, which `MessageCodec.read` turns into the first. A writer appends to a `WriteBuffer`.
+
+Objects cost more than their bytes, so a message may have only so many *items*: elements of arrays, tagged fields, and
+each ITEM_TEXT_BYTES of a long string. They are counted before they are made.
 """
 
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from struct import Struct, error, pack, unpack_from
 from typing import Generic, NamedTuple, TypeVar
@@ -17,10 +21,27 @@ Reader = Callable[[memoryview, int], tuple[Item, int]]
 _INT16 = Struct(">h")
 _INT32 = Struct(">i")
 _MAX_VARINT = 2**32 - 1
+MAX_STRING_BYTES = 2**15 - 1
+"""Of a compact string too, as in Kafka."""
+ITEM_TEXT_BYTES = 256
+_ANY_ITEMS = 1 << 29
+
+
+class _Allowance(threading.local):
+    """The items that the message which is being read may still have. An argument would slow down each reader."""
+
+    left = _ANY_ITEMS
+
+
+_allowance = _Allowance()
 
 
 class KafkaDecodeError(ValueError):
     """Bytes that are not a message of this version."""
+
+
+class TooManyItemsError(KafkaDecodeError):
+    """A message with more items than its reader allows."""
 
 
 class WriteBuffer(bytearray):
@@ -55,16 +76,31 @@ class MessageCodec(NamedTuple, Generic[Message]):
 
         Raises KafkaDecodeError.
         """
+        return self.read_within(_ANY_ITEMS, version, frame, position)[0]
+
+    def read_within(self, most_items: int, version: int, frame: memoryview, position: int) -> tuple[Message, int]:
+        """Return what `read` does, and how many items it has. Raises KafkaDecodeError, TooManyItemsError."""
+        _allowance.left = most_items
         try:
             message, end = self.readers[version](frame, position)
+        except TooManyItemsError:
+            raise TooManyItemsError(f"{self.message.__name__} has more than {most_items} items") from None
         except (KafkaDecodeError, error, IndexError, UnicodeDecodeError) as problem:
             raise KafkaDecodeError(f"no {self.message.__name__} of version {version}: {problem}") from problem
+        finally:
+            items, _allowance.left = most_items - _allowance.left, _ANY_ITEMS
         if end > len(frame):
             raise KafkaDecodeError(f"{self.message.__name__} is cut off")
-        return message
+        return message, items
 
 
 # Sizes and counts
+
+
+def _count_items(count: int) -> None:
+    left = _allowance.left = _allowance.left - count
+    if left < 0:
+        raise TooManyItemsError
 
 
 def get_varint(frame: memoryview, at: int) -> tuple[int, int]:
@@ -144,6 +180,8 @@ def get_nstring(frame: memoryview, at: int) -> tuple[str | None, int]:
     if size == -1:
         return None, at
     end = at + _fits(size, frame, at)
+    if size >= ITEM_TEXT_BYTES:
+        _count_items(size // ITEM_TEXT_BYTES)
     return str(frame[at:end], "utf-8"), end
 
 
@@ -152,6 +190,10 @@ def get_cstring(frame: memoryview, at: int) -> tuple[str, int]:
     size, at = get_ccount(frame, at)
     if size < 0:
         raise _misfit(size, frame, at)
+    if size >= ITEM_TEXT_BYTES:
+        if size > MAX_STRING_BYTES:
+            raise KafkaDecodeError(f"a string cannot have {size} bytes")
+        _count_items(size // ITEM_TEXT_BYTES)
     return str(frame[at : at + size], "utf-8"), at + size
 
 
@@ -312,6 +354,9 @@ def get_items(frame: memoryview, at: int, size: int, read: Reader[Item]) -> tupl
     """Read the items of an array. Raises KafkaDecodeError for a null one."""
     if size < 0:
         raise KafkaDecodeError("null, where an array must be")
+    left = _allowance.left = _allowance.left - size  # `_count_items` without its call: each Produce comes here twice
+    if left < 0:
+        raise TooManyItemsError
     found: list[Item] = []
     append = found.append
     for _ in range(size):
@@ -325,6 +370,7 @@ def get_numbers(frame: memoryview, at: int, size: int, kind: str, width: int) ->
     end = at + _fits(size, frame, at) * width
     if end > len(frame):
         raise KafkaDecodeError(f"{size} numbers, and {len(frame) - at} bytes left")
+    _count_items(size)
     return list(unpack_from(f">{size}{kind}", frame, at)), end
 
 
@@ -346,8 +392,9 @@ def get_uuid(frame: memoryview, at: int) -> tuple[bytes, int]:
 def get_tags(frame: memoryview, at: int) -> tuple[dict[int, memoryview], int]:
     """Read tagged fields: their bytes by tag."""
     size, at = get_varint(frame, at)
+    _count_items(_fits(size, frame, at))
     found = {}
-    for _ in range(_fits(size, frame, at)):
+    for _ in range(size):
         tag, at = get_varint(frame, at)
         length, at = get_varint(frame, at)
         end = at + _fits(length, frame, at)

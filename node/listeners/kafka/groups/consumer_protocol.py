@@ -46,6 +46,8 @@ ASSIGNMENT_VERSION = 0
 """Every client reads it, and later versions say nothing more."""
 SUBSCRIPTION_VERSION = 1
 """The first one with the partitions that the member has."""
+MAX_ITEMS = 25_000
+"""Topics and partitions in a subscription: twice what a group may have."""
 _VERSION = Struct(">h")
 
 Partitions = Mapping[str, Sequence[int]]
@@ -60,8 +62,8 @@ def read_subscription(data: bytes) -> ConsumerProtocolSubscription:
     """
     for version in range(_version(data), 0, -1):
         with suppress(KafkaDecodeError):
-            return CONSUMER_PROTOCOL_SUBSCRIPTION.read(version, memoryview(data), _VERSION.size)
-    return CONSUMER_PROTOCOL_SUBSCRIPTION.read(0, memoryview(data), _VERSION.size)
+            return CONSUMER_PROTOCOL_SUBSCRIPTION.read_within(MAX_ITEMS, version, memoryview(data), _VERSION.size)[0]
+    return CONSUMER_PROTOCOL_SUBSCRIPTION.read_within(MAX_ITEMS, 0, memoryview(data), _VERSION.size)[0]
 
 
 def read_assignment(data: bytes) -> dict[str, list[int]]:

@@ -28,6 +28,26 @@ def test_an_array_of_numbers_must_fit_too():
     assert wire.get_numbers(memoryview(bytes(100)), 0, 25, "i", 4) == ([0] * 25, 100)
 
 
+def test_items_are_counted_before_they_are_made():
+    frame = memoryview((100_000).to_bytes(4, "big") + bytes(200_004))
+    assert DELETE_TOPICS_REQUEST.read_within(100_000, 1, frame, 0)[1] == 100_000
+    tracemalloc.start()
+    try:
+        with pytest.raises(wire.TooManyItemsError, match="more than 99999 items"):
+            DELETE_TOPICS_REQUEST.read_within(99_999, 1, frame, 0)
+        assert tracemalloc.get_traced_memory()[1] < 100_000
+    finally:
+        tracemalloc.stop()
+    assert len(DELETE_TOPICS_REQUEST.read(1, frame).topic_names) == 100_000
+
+
+def test_a_compact_string_is_no_longer_than_another():
+    out = bytearray()
+    wire.put_cstring(out, "x" * (wire.MAX_STRING_BYTES + 1))
+    with pytest.raises(wire.KafkaDecodeError, match="a string cannot have"):
+        wire.get_cstring(memoryview(out), 0)
+
+
 def test_null_where_something_must_be_is_refused():
     with pytest.raises(wire.KafkaDecodeError, match="null"):
         LIST_OFFSETS_REQUEST.read(1, memoryview(b"\xff\xff\xff\xff" * 2))
