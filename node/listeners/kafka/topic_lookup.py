@@ -8,7 +8,7 @@ from penstock.node.listeners.kafka.api import RequestContext
 from penstock.node.listeners.kafka.errors import ErrorCode, code_of
 from penstock.node.listeners.kafka.metadata import address_of, leader_of
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.limits import INTERNAL_TOPICS, topic_name_problem
+from penstock.protocol.limits import INTERNAL_TOPICS, MAX_TOPIC_NAME, topic_name_problem
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 
@@ -38,6 +38,7 @@ def topic_of(context: RequestContext, asked: str | bytes) -> TopicInfo:
     """
     locator = context.services.locator
     if isinstance(asked, str):
+        asked = asked[: MAX_TOPIC_NAME + 1]  # the error of each partition repeats it
         context.permissions.check(TOPIC, asked)
         return locator.topic_named(asked)
     topic = locator.topic_of(asked)
@@ -47,6 +48,7 @@ def topic_of(context: RequestContext, asked: str | bytes) -> TopicInfo:
 
 def valid_topic_of(context: RequestContext, name: str) -> TopicInfo:
     """Like `topic_of`, for the APIs in which Kafka tells an invalid name from an unknown one: INVALID_TOPIC_NAME."""
+    name = name[: MAX_TOPIC_NAME + 1]
     context.permissions.check(TOPIC, name)
     if name not in INTERNAL_TOPICS and (problem := topic_name_problem(name)):
         raise PenstockError(Reason.INVALID_TOPIC_NAME, problem)

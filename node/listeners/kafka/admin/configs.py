@@ -119,7 +119,7 @@ def _listener(protocol: str, endpoint: Endpoint | None) -> str:
 async def describe_configs(request: DescribeConfigsRequest, context: RequestContext) -> DescribeConfigsResponse:
     """Return settings of topics, of share groups, or of this node."""
     results = []
-    for asked in request.resources:
+    for asked in {(one.resource_type, one.resource_name): one for one in request.resources}.values():
         try:
             found = _settings_of(asked, context)
         except PenstockError as error:

@@ -98,7 +98,7 @@ async def describe_transactions(
 ) -> describing.DescribeTransactionsResponse:
     """Describe ids, with the partitions that their transactions have written to."""
     found = []
-    for transactional_id in request.transactional_ids:
+    for transactional_id in dict.fromkeys(request.transactional_ids):
         try:
             context.permissions.check(TRANSACTIONAL_ID, transactional_id)
             coordinator = context.services.transactions.coordinators.find(transactional_id)

@@ -153,7 +153,7 @@ GROUP_ID_NOT_FOUND_SINCE = 6
 
 async def describe_groups(request: DescribeGroupsRequest, context: RequestContext) -> DescribeGroupsResponse:
     """Describe groups in the form of the classic protocol."""
-    groups = [_describe(group_id, context) for group_id in request.groups]
+    groups = [_describe(group_id, context) for group_id in dict.fromkeys(request.groups)]
     if request.include_authorized_operations:
         groups = [group._replace(authorized_operations=_operations(group, context)) for group in groups]
     return DescribeGroupsResponse(groups=groups)
@@ -236,7 +236,7 @@ async def consumer_group_describe(
     request: ConsumerGroupDescribeRequest, context: RequestContext
 ) -> ConsumerGroupDescribeResponse:
     """Describe groups in the form of KIP-848."""
-    groups = [_describe_consumer(group_id, context) for group_id in request.group_ids]
+    groups = [_describe_consumer(group_id, context) for group_id in dict.fromkeys(request.group_ids)]
     if request.include_authorized_operations:
         groups = [group._replace(authorized_operations=_operations(group, context)) for group in groups]
     return ConsumerGroupDescribeResponse(groups=groups)

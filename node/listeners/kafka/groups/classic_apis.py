@@ -66,6 +66,7 @@ from penstock.node.listeners.kafka.messages.sync_group import (
 )
 from penstock.node.listeners.kafka.wire import KafkaDecodeError
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_GROUP_MEMBERS
 
 MEMBER_ID_REQUIRED_SINCE = 4
 NO_GENERATION = 0
@@ -308,6 +309,8 @@ async def leave_group(request: LeaveGroupRequest, context: RequestContext) -> Le
     which it has asked to leave, so a late request finds nobody who still reads.
     """
     asked = request.members if context.version >= MEMBERS_SINCE else [MemberIdentity(request.member_id)]
+    if len(asked) > MAX_GROUP_MEMBERS:
+        return LeaveGroupResponse(error_code=ErrorCode.INVALID_REQUEST)
     try:
         members = None if is_client_assigned(request.group_id, context) else members_at(context, request.group_id)
         leaving = {one.member_id or members.holder(one.group_instance_id or "") for one in asked if members is not None}

@@ -259,7 +259,8 @@ Offsets = Mapping[GroupPartition, pb.CommittedOffset]
 async def offset_fetch(request: OffsetFetchRequest, context: RequestContext) -> OffsetFetchResponse:
     """Return committed offsets. With `require_stable`, none that a commit in flight or a transaction may change."""
     if context.version >= GROUPS_SINCE:
-        groups = [await _fetch(group, context, stable=request.require_stable) for group in request.groups]
+        once = {group.group_id: group for group in request.groups}.values()
+        groups = [await _fetch(group, context, stable=request.require_stable) for group in once]
         return OffsetFetchResponse(groups=groups)
     topics = None
     if request.topics is not None:
