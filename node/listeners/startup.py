@@ -105,9 +105,8 @@ def _kafka(parts: BrokerComponents, servers: GrpcServers, address: Endpoint) -> 
         first_served_s=parts.first_served_s,
     )
     startup_gate(services)
-    listener = KafkaListener(
-        services, address, parts.tls, servers.client if isinstance(servers.client, LoopServer) else None
-    )
+    grpc_server = servers.client if isinstance(servers.client, LoopServer) else None
+    listener = KafkaListener(services, address, parts.tls, grpc_server, parts.budget)
     parts.node_health.watch(listener.counts)
     return listener
 

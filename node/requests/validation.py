@@ -71,10 +71,14 @@ def check_batch_schemas(
 
 
 def check_kafka_batch_schemas(
-    topic: TopicInfo, header: BatchHeader, payload: bytes, schemas: SchemaRegistryImage
+    topic: TopicInfo,
+    header: BatchHeader,
+    payload: bytes,
+    schemas: SchemaRegistryImage,
+    unpacked_bytes: int = MAX_COMPACTED_RECORDS_SIZE,
 ) -> None:
     """Refuse a Kafka batch as `check_batch_schemas` does."""
-    records = decode_records(kafka_data(payload, MAX_COMPACTED_RECORDS_SIZE), header.record_count)
+    records = decode_records(kafka_data(payload, unpacked_bytes), header.record_count)
     if _has_wrong(topic, records.keys, records.values, schemas):
         _refuse_wrong(topic, records.keys, records.values, schemas)
 
@@ -140,6 +144,8 @@ def _refuse_wrong(topic: TopicInfo, keys: Column, values: Column, schemas: Schem
 
 RECORDS_IN_LOOP_BYTES = 256 * 1024
 """Size of a Kafka batch up to which `admit_kafka` does not take long, though it reads the records."""
+UNPACKED_IN_LOOP_BYTES = 4 * RECORDS_IN_LOOP_BYTES
+"""The same after decompression."""
 
 Schemas = Callable[[], SchemaRegistryImage]
 
@@ -167,12 +173,17 @@ def admit(payload: bytes, topic: TopicInfo, now_ms: int, schemas: Schemas = no_s
 
 
 def admit_kafka(
-    batch: "bytes | bytearray | memoryview", topic: TopicInfo, now_ms: int, schemas: Schemas = no_schemas
+    batch: "bytes | bytearray | memoryview",
+    topic: TopicInfo,
+    now_ms: int,
+    schemas: Schemas = no_schemas,
+    unpacked_bytes: int = MAX_COMPACTED_RECORDS_SIZE,
 ) -> tuple[BatchHeader, bytes]:
     """Check a whole Kafka batch of a client as `admit` does, and return its header and the payload to be stored.
 
     The batch must be appended with this `now_ms`, because the payload states it if the topic has append times. If the
     topic `reads_records`, this takes long for large batches: above RECORDS_IN_LOOP_BYTES call it in a thread.
+    Records that it reads are an INVALID_BATCH if they have more than `unpacked_bytes`.
     """
     refuse_producers(topic)
     check_size(topic, len(batch))
@@ -182,7 +193,7 @@ def admit_kafka(
         raise _refused(error) from error
     _check_header(topic, header, now_ms)
     if topic.config.reads_records:
-        _check_kafka_content(topic, header, payload, schemas)
+        _check_kafka_content(topic, header, payload, schemas, unpacked_bytes)
     if topic.config.timestamp_type == common.TIMESTAMP_TYPE_APPEND:
         payload = with_append_time(payload, now_ms)
         header = header_of_kafka(payload)
@@ -329,12 +340,12 @@ def _check_content(topic: TopicInfo, header: BatchHeader, batch: record_pb2.Reco
             check_batch_schemas(topic, header, batch, schemas())
 
 
-def _check_kafka_content(topic: TopicInfo, header: BatchHeader, payload: bytes, schemas: Schemas) -> None:
+def _check_kafka_content(topic: TopicInfo, header: BatchHeader, payload: bytes, schemas: Schemas, most: int) -> None:
     if topic.config.compacts:
-        _check_kafka_keys(topic, header, payload)
+        _check_kafka_keys(topic, header, payload, most)
     if topic.config.key_schema_validation or topic.config.value_schema_validation:
         with _named():
-            check_kafka_batch_schemas(topic, header, payload, schemas())
+            check_kafka_batch_schemas(topic, header, payload, schemas(), most)
 
 
 def _check_keys(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordBatch) -> None:
@@ -354,10 +365,10 @@ def _check_keys(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordB
         _look_at_each(topic, header, batch)
 
 
-def _check_kafka_keys(topic: TopicInfo, header: BatchHeader, payload: bytes) -> None:
+def _check_kafka_keys(topic: TopicInfo, header: BatchHeader, payload: bytes, most: int) -> None:
     """Refuse a Kafka batch for a compacted topic if a record has no key, or if the records do not match the header."""
     with _named():
-        keyless = first_keyless(kafka_data(payload, MAX_COMPACTED_RECORDS_SIZE), header.record_count)
+        keyless = first_keyless(kafka_data(payload, most), header.record_count)
     if keyless is not None:
         raise _keyless(topic, keyless)
 

@@ -17,7 +17,12 @@ from penstock.node.guard.quotas.throttling import paid, turn_to_write
 from penstock.node.listeners.kafka.messages.produce import ProduceResponse
 from penstock.node.listeners.kafka.server import connection as module
 from penstock.node.listeners.kafka.server.backpressure import BUFFERED_BYTES, CAUGHT_UP_S, SendTimeEstimator
-from penstock.node.listeners.kafka.server.connection import THROTTLED_BYTES, KafkaConnection, KafkaListenerState
+from penstock.node.listeners.kafka.server.connection import (
+    ITEM_BYTES,
+    THROTTLED_BYTES,
+    KafkaConnection,
+    KafkaListenerState,
+)
 from penstock.node.listeners.kafka.server.versions import APIS
 from penstock.node.listeners.kafka.throttling import LONGEST_WAIT_S, fetch_bytes
 from penstock.node.network.in_flight_limit import InFlightLimit
@@ -26,6 +31,8 @@ from penstock.node.settings.config import NodeLimits
 from penstock.raft.metadata.quotas import QuotaEntity
 
 STEP_S = 1 / 32
+WEIGHT = 1_000 + 3 * ITEM_BYTES
+"""The memory of a request that `produce` makes."""
 LARGE = THROTTLED_BYTES + 1_000
 
 
@@ -153,7 +160,7 @@ async def test_the_connection_ends_before_its_client_gives_up_a_request(node: No
 
 async def test_requests_that_wait_leave_half_of_the_memory_to_others(node: Node) -> None:
     node.limit(200)
-    node.shared.memory.limit = 4_000
+    node.shared.memory.limit = 4 * WEIGHT
     await node.sent(*map(produce, "ab"))
     await node.sent(produce("c"))
     await node.run_until(1)
@@ -161,7 +168,7 @@ async def test_requests_that_wait_leave_half_of_the_memory_to_others(node: Node)
     node.writers.append(writer)
     writer.write(produce("x"))
     await until(lambda: any(one._has_shed for one in node.shared.connections.values()))
-    assert node.shared.memory.used == 2_000
+    assert node.shared.memory.used == 2 * WEIGHT
     await node.run_until(20)
     assert (node.begun, await reader.read()) == ({"a": 0, "b": 4, "c": 9}, b"")
 
@@ -232,7 +239,7 @@ async def test_requests_without_acknowledgements_wait_even_after_their_client_ha
 async def test_requests_without_acknowledgements_leave_half_of_the_memory_too(node: Node) -> None:
     """Nobody would send them again. So one begins early, and its connection is not read until that is paid."""
     node.limit(200)
-    node.shared.memory.limit = 3_000
+    node.shared.memory.limit = 3 * WEIGHT
     await node.sent(*(produce(name, acks=0) for name in "ab"))
     await node.sent(produce("c", acks=0))
     _, writer = await asyncio.open_connection("127.0.0.1", node.port)
@@ -242,7 +249,7 @@ async def test_requests_without_acknowledgements_leave_half_of_the_memory_too(no
     writer.write(produce("y", acks=0))
     writer.close()
     await node.run_until(1)
-    assert node.shared.memory.used == 2_000
+    assert node.shared.memory.used == 2 * WEIGHT
     await node.run_until(21)
     assert node.begun == {"a": 0, "x": 0, "b": 4, "c": 9, "y": 19}
 

@@ -18,6 +18,7 @@ from penstock.node.cluster.producer_ids import ProducerIdManager
 from penstock.node.guard.access.identity import CallerIdentity
 from penstock.node.guard.quotas.meter import QuotaManager, QuotaMeter
 from penstock.node.listeners.kafka.authorization import RequestPermissions
+from penstock.node.listeners.kafka.shared_limits import SharedLimits
 from penstock.node.listeners.kafka.wire import MessageCodec
 from penstock.node.network.in_flight_limit import InFlightLimit
 from penstock.node.partitions.batch_formats import BatchConversionCache
@@ -143,6 +144,8 @@ class ConnectionState:
     """The client's library, as it has named itself in ApiVersions (KIP-511)."""
     transactional_id: str = ""
     """Of the last request that a coordinator of transactions has granted."""
+    limits: SharedLimits = field(default_factory=SharedLimits)
+    """What it shares with the node's other connections."""
 
 
 class RequestContext(NamedTuple):

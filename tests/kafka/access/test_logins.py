@@ -113,8 +113,8 @@ def test_json_web_tokens(users: Users, provider: Provider) -> None:
 
 
 def test_a_stranger_may_send_little(users: Users) -> None:
-    """What a client sends before its login takes memory. After it, a request may be as large as ever."""
-    large = "x" * 600_000
+    """What a client sends before its login takes memory. After it, a request may be larger."""
+    large = "x" * 30_000
     with users.stranger() as stranger, pytest.raises(ConnectionError):
         stranger.call("ApiVersions", client_software_name=large)
     with users.connect() as client:

@@ -3,7 +3,6 @@
 The controller decides; this node answers when its own metadata shows the change.
 """
 
-import asyncio
 from collections import Counter
 from collections.abc import Sequence
 
@@ -76,8 +75,8 @@ _TWICE = "the request names this topic more than once"
 async def create_topics(request: CreateTopicsRequest, context: RequestContext) -> CreateTopicsResponse:
     """Create topics. Each has its own result. A name that comes twice is refused, as there could be two intentions."""
     names = Counter(topic.name for topic in request.topics)
-    results = await asyncio.gather(
-        *(_create(topic, request, context) for topic in request.topics if names[topic.name] == 1)
+    results = await context.connection.limits.heavy.gather(
+        _create(topic, request, context) for topic in request.topics if names[topic.name] == 1
     )
     twice = [
         CreatableTopicResult(name, NO_ID, ErrorCode.INVALID_REQUEST, _TWICE, configs=None)
@@ -150,8 +149,8 @@ def _assignment(broker_ids: Sequence[int]) -> pb.ReplicaAssignment:
 async def create_partitions(request: CreatePartitionsRequest, context: RequestContext) -> CreatePartitionsResponse:
     """Add partitions to topics. A name that comes twice is refused."""
     names = Counter(topic.name for topic in request.topics)
-    results = await asyncio.gather(
-        *(_add(topic, request, context) for topic in request.topics if names[topic.name] == 1)
+    results = await context.connection.limits.heavy.gather(
+        _add(topic, request, context) for topic in request.topics if names[topic.name] == 1
     )
     twice = [CreatePartitionsTopicResult(name, ErrorCode.INVALID_REQUEST, _TWICE) for name in names if names[name] > 1]
     return CreatePartitionsResponse(0, [*results, *twice])
@@ -194,7 +193,7 @@ async def delete_topics(request: DeleteTopicsRequest, context: RequestContext) -
     """Delete topics, by name or by id."""
     topics = request.topics or [DeleteTopicState(name) for name in request.topic_names]
     timeout_s = controller_timeout_s(request.timeout_ms)
-    results = await asyncio.gather(*(_delete(topic, timeout_s, context) for topic in topics))
+    results = await context.connection.limits.heavy.gather(_delete(topic, timeout_s, context) for topic in topics)
     return DeleteTopicsResponse(0, results)
 
 
@@ -224,8 +223,8 @@ async def delete_records(request: DeleteRecordsRequest, context: RequestContext)
     """Delete the oldest records of partitions that this node leads."""
     timeout_s, topics = controller_timeout_s(request.timeout_ms), []
     for topic in request.topics:
-        results = await asyncio.gather(
-            *(_trim(topic.name, partition, timeout_s, context) for partition in topic.partitions)
+        results = await context.connection.limits.heavy.gather(
+            _trim(topic.name, partition, timeout_s, context) for partition in topic.partitions
         )
         log_trimmed(topic.name, [(one.partition_index, one.low_watermark) for one in results if not one.error_code])
         topics.append(DeleteRecordsTopicResult(topic.name, results))
@@ -261,6 +260,9 @@ OF_KAFKA = frozenset({"__consumer_offsets", "__transaction_state", "__share_grou
 async def metadata(request: MetadataRequest, context: RequestContext) -> EncodedResponse:
     """Answer from this node's metadata, and create the topics that are missing."""
     refused = frozenset[str]()
+    if request.topics:  # as by Kafka, a topic is described once however often it is named
+        once = {topic.name if topic.topic_id == NO_ID else topic.topic_id: topic for topic in request.topics}
+        request = request._replace(topics=list(once.values()))
     if context.services.config.kafka_auto_create_topics and request.allow_auto_topic_creation:
         missing = _missing(request, context)[:MOST_AUTO_CREATED]
         if missing:  # a failure is the client's UNKNOWN_TOPIC_OR_PARTITION, after which it asks again

@@ -35,12 +35,21 @@ from penstock.node.listeners.kafka.records.fetch_session import (
     asked,
     forgotten,
 )
+from penstock.node.listeners.kafka.shared_limits import (
+    FULL_RESPONSE_BYTES,
+    ITEM_US,
+    LIGHT_ITEMS,
+    LITTLE_RESPONSE_BYTES,
+    MAX_SESSION_PARTITIONS,
+    SHORT_RESPONSE_BYTES,
+)
 from penstock.node.listeners.kafka.throttling import charge_fetched, fetch_bytes
 from penstock.node.listeners.kafka.topic_lookup import LeaderHint, code_for, endpoints, leader_after, topic_of
 from penstock.node.partitions import Partition, PartitionReadRequest
 from penstock.node.process.clock import loop_s
 from penstock.node.process.counters import TopicTrafficCounters
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_TOPIC_NAME
 from penstock.protocol.reasons import Reason
 from penstock.storage import LogBatch
 from penstock.v1 import common_pb2 as common
@@ -52,6 +61,8 @@ MAX_RESPONSE_BYTES = 8 << 20
 MAX_READ_BYTES = 1 << 20
 """Read from one partition at a time, as in a Consume stream."""
 MAX_WAIT_MS = 60_000
+LOOK_S = 1.0
+"""How often a request that waits with records looks whether others need their memory."""
 ISOLATIONS = {0: common.ISOLATION_READ_UNCOMMITTED, 1: common.ISOLATION_READ_COMMITTED}
 _SESSION = StateKey[FetchSession]()
 
@@ -76,6 +87,7 @@ class _DelayedFetch:
         self._room = MAX_RESPONSE_BYTES if room is None else room
         self._may_read = room is not None
         self._bytes = 0
+        self._responses = context.connection.limits.responses
         self._is_urgent = False  # an error must not wait
         self._changed = asyncio.Event()
         self._ready: dict[FetchPartitionKey, None] = {}
@@ -96,7 +108,7 @@ class _DelayedFetch:
             await self._read([place for place in self._wanted if not self.found[place].records])
             while not self._is_enough() and not connection.queued and (left := deadline - loop_s()) > 0:
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(left):
+                    async with asyncio.timeout(min(left, LOOK_S) if self._bytes else left):
                         await self._changed.wait()
                 self._changed.clear()
                 ready, self._ready = list(self._ready), {}
@@ -114,7 +126,15 @@ class _DelayedFetch:
         charge_fetched(self._context, self._bytes)
 
     def _is_enough(self) -> bool:
-        return self._is_urgent or self._bytes >= self._request.min_bytes or self._bytes >= self._room
+        if self._is_urgent or self._bytes >= self._request.min_bytes or self._bytes >= self._room:
+            return True
+        return bool(self._bytes) and self._responses.used > SHORT_RESPONSE_BYTES
+
+    def release(self) -> None:
+        """Stop counting what was found, once the connection has sent the response or counts it."""
+        task = asyncio.current_task()
+        if task is not None and self in self._responses.held:
+            task.add_done_callback(lambda _: self._responses.hold(self, 0))
 
     def _watch(self) -> list[Any]:
         """Learn when a partition has something new. Returns the functions that end this."""
@@ -145,6 +165,7 @@ class _DelayedFetch:
             except PenstockError as error:
                 self._is_urgent = True
                 self.found[place] = self._refused(place, error)
+            self._responses.hold(self, self._bytes)
 
     async def _read_one(self, place: FetchPartitionKey, wanted: FetchPartition) -> PartitionData:
         leading = self._partition(place)
@@ -182,10 +203,17 @@ class _DelayedFetch:
         buffers: list[bytes] = []
         size = records = 0
         while size < request.max_bytes:
-            piece = request._replace(max_bytes=min(MAX_READ_BYTES, request.max_bytes - size))
-            batches = await leading.read(piece)
-            if buffers and batches and size + _first_size(batches) > request.max_bytes:
+            had, most = self._bytes + size, min(MAX_READ_BYTES, request.max_bytes - size)
+            if self._responses.used > SHORT_RESPONSE_BYTES and (most := min(most, LITTLE_RESPONSE_BYTES - had)) <= 0:
                 break
+            self._responses.hold(self, had + most)
+            batches = await leading.read(request._replace(max_bytes=most))
+            if not batches or (buffers and size + _first_size(batches) > request.max_bytes):
+                break
+            if (first := _first_size(batches)) > most:
+                if self._responses.used > FULL_RESPONSE_BYTES:
+                    break
+                self._responses.hold(self, had + first)
             found = await self._services.converted.kafka_bytes(leading.key, batches, leading.last_stable_offset)
             if not found:
                 break
@@ -219,24 +247,36 @@ async def handle(request: FetchRequest, context: RequestContext) -> FetchRespons
     """Read for a client, in its session if it has one."""
     by_id, state = context.version >= IDS_SINCE, context.connection.state
     changed = asked(request, by_id=by_id)
-    session = state.get(_SESSION)
+    session, limits = state.get(_SESSION), context.connection.limits
+    limits.sessions.hold(context.connection.id, 0)
+    most = min(MAX_PARTITIONS, MAX_SESSION_PARTITIONS - limits.sessions.used)
+    if any(len(topic.topic) > MAX_TOPIC_NAME for topic in request.topics):
+        most = 0
     if request.session_epoch in {FINAL_EPOCH, INITIAL_EPOCH}:
         state.pop(_SESSION)
         session = None
-        if request.session_epoch == INITIAL_EPOCH and 0 < len(changed) <= MAX_PARTITIONS:
+        if request.session_epoch == INITIAL_EPOCH and 0 < len(changed) <= most:
             session = state[_SESSION] = FetchSession(_new_id(context), by_id=by_id)
             session.wanted = changed
     else:
         problem = ErrorCode.FETCH_SESSION_ID_NOT_FOUND if session is None else session.problem(request, by_id=by_id)
         if session is None or problem is not None:
+            limits.sessions.hold(context.connection.id, 0 if session is None else len(session.wanted))
             return FetchResponse(0, problem or ErrorCode.NONE)
         session.update(changed, forgotten(request, by_id=by_id))
-        if len(session.wanted) > MAX_PARTITIONS:
+        if len(session.wanted) > most:
             state.pop(_SESSION)
             return FetchResponse(0, ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
+    if session is not None:
+        limits.sessions.hold(context.connection.id, len(session.wanted))
+        if (unnamed := len(session.wanted) - len(changed)) > LIGHT_ITEMS:
+            await limits.heavy.turn(unnamed * ITEM_US)
     room = await fetch_bytes(context, max(0, min(request.max_bytes, MAX_RESPONSE_BYTES)))
     fetch = _DelayedFetch(request, changed if session is None else session.wanted, context, room)
-    await fetch.run()
+    try:
+        await fetch.run()
+    finally:
+        fetch.release()
     fetch.count()
     found = fetch.found if session is None else session.changes(fetch.found)
     nodes = [NodeEndpoint(*node) for node in endpoints(context.services.image, fetch.leaders)]

@@ -1,5 +1,7 @@
 """Lookups of offsets: ListOffsets, and the end of a leader epoch (KIP-320)."""
 
+import itertools
+
 from penstock.node.listeners.kafka.api import KafkaApi, RequestContext
 from penstock.node.listeners.kafka.errors import ErrorCode, code_of, expected
 from penstock.node.listeners.kafka.messages.list_offsets import (
@@ -39,10 +41,11 @@ NOTHING = -1
 async def list_offsets(request: ListOffsetsRequest, context: RequestContext) -> ListOffsetsResponse:
     """Find an offset in each partition. One that fails does not affect the others."""
     isolation = ISOLATIONS.get(request.isolation_level, common.ISOLATION_READ_COMMITTED)
-    topics = []
+    topics, done = [], itertools.count()
     for topic in request.topics:
         results = []
         for partition in topic.partitions:
+            await context.connection.limits.heavy.pace(next(done))
             try:
                 found = await _find(topic.name, partition, isolation, context)
             except PenstockError as error:

@@ -1,13 +1,14 @@
 """Produce: batches of Kafka's producers go to their partitions as they came.
 
 A request's batches are appended before `handle` returns, so that those of the next request follow them. Three kinds
-take longer, and then the connection's next request waits: a large batch for a compacted topic is read in a thread, for
-producers that keep their epoch the coordinator is asked (see sequences), and with access control it is asked once for
-each producer, whose it is (see coordinators/transaction).
+take longer, and then the connection's next request waits: a batch for a compacted topic is read in a thread if it is
+large or the loop has no time, for producers that keep their epoch the coordinator is asked (see sequences), and with
+access control it is asked once for each producer, whose it is (see coordinators/transaction).
 """
 
 import asyncio
 from functools import partial
+from time import perf_counter
 from typing import NamedTuple
 
 from penstock.node.guard.access.call_rules import TRANSACTIONAL_ID
@@ -32,11 +33,17 @@ from penstock.node.listeners.kafka.records.sequences import (
     epoch_stamper,
     refused_batches,
 )
+from penstock.node.listeners.kafka.shared_limits import LONG_US
 from penstock.node.listeners.kafka.topic_lookup import LeaderHint, code_for, endpoints, leader_after, topic_of
 from penstock.node.partitions import AppendRequest, AppendResult, Partition
 from penstock.node.partitions.batch_formats import takes_kafka_batches
 from penstock.node.process.clock import monotonic_ms, wall_ms
-from penstock.node.requests.validation import RECORDS_IN_LOOP_BYTES, admit_kafka, check_transactions
+from penstock.node.requests.validation import (
+    RECORDS_IN_LOOP_BYTES,
+    UNPACKED_IN_LOOP_BYTES,
+    admit_kafka,
+    check_transactions,
+)
 from penstock.protocol.batch import NO_PRODUCER, BatchHeader
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
@@ -108,14 +115,18 @@ class _DelayedProduce:
         """Append the batches, at once unless one takes long to check."""
         batches = self._find()
         if self._keeps_epoch or any(map(self._takes_long, batches)):
-            copies = [batch._replace(records=memoryview(bytes(batch.records))) for batch in batches]
-            self._context.connection.is_held = True
-            self._reading = asyncio.get_running_loop().create_task(self._append_each(copies))
+            self._append_later(batches)
         else:
-            for batch in batches:
+            for at, batch in enumerate(batches):
                 try:
                     leading = self._locator.leader_of(batch.topic.topic_id, batch.place.partition)
-                    header, payload = admit_kafka(batch.records, batch.topic, self._now_ms, self._locator.schemas)
+                    if not batch.topic.config.reads_records:
+                        header, payload = admit_kafka(batch.records, batch.topic, self._now_ms)
+                    elif admitted := self._admit_quickly(batch):
+                        header, payload = admitted
+                    else:
+                        self._append_later(batches[at:])
+                        break
                     self._append(batch, leading, header, payload)
                 except PenstockError as error:
                     self._turn_away(batch, error)
@@ -123,9 +134,26 @@ class _DelayedProduce:
         if not self._left:
             self._finish()
 
+    def _append_later(self, batches: list[_ProducedPartitionBatch]) -> None:
+        copies = [batch._replace(records=memoryview(bytes(batch.records))) for batch in batches]
+        self._context.connection.is_held = True
+        self._reading = asyncio.get_running_loop().create_task(self._append_each(copies))
+
+    def _admit_quickly(self, batch: _ProducedPartitionBatch) -> tuple[BatchHeader, bytes] | None:
+        """Check a batch whose records must be read, on the loop. None: a thread must do it."""
+        heavy, began_s = self._context.connection.limits.heavy, perf_counter()
+        if len(batch.records) > RECORDS_IN_LOOP_BYTES or heavy.left_us <= 0:
+            return None
+        try:
+            return admit_kafka(batch.records, batch.topic, self._now_ms, self._locator.schemas, UNPACKED_IN_LOOP_BYTES)
+        except PenstockError as error:
+            if error.reason is Reason.INVALID_BATCH:  # it may only be larger than that
+                return None
+            raise
+        finally:
+            heavy.spend(min(LONG_US, int(1e6 * (perf_counter() - began_s))))
+
     def _takes_long(self, batch: _ProducedPartitionBatch) -> bool:
-        if len(batch.records) > RECORDS_IN_LOOP_BYTES and batch.topic.config.reads_records:
-            return True
         if self._context.permissions.caller.is_open:
             return False
         producer_id = NO_PRODUCER if batch.arrival is None else batch.arrival.place.producer_id
@@ -174,14 +202,18 @@ class _DelayedProduce:
     def _leading(self, batch: _ProducedPartitionBatch) -> Partition:
         return self._locator.leader_of(batch.topic.topic_id, batch.place.partition)
 
+    async def _admit_in_thread(self, batch: _ProducedPartitionBatch) -> tuple[BatchHeader, bytes]:
+        async with self._context.connection.limits.unpacking:
+            if self.answer.cancelled() and self._request.acks:
+                raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the client has gone, and will send the batch again")
+            return await asyncio.to_thread(admit_kafka, batch.records, batch.topic, self._now_ms, self._locator.schemas)
+
     async def _append_slowly(self, batch: _ProducedPartitionBatch) -> None:
         self._leading(batch)
-        if len(batch.records) > RECORDS_IN_LOOP_BYTES and batch.topic.config.reads_records:
-            header, payload = await asyncio.to_thread(
-                admit_kafka, batch.records, batch.topic, self._now_ms, self._locator.schemas
-            )
+        if batch.topic.config.reads_records:
+            header, payload = self._admit_quickly(batch) or await self._admit_in_thread(batch)
         else:
-            header, payload = admit_kafka(batch.records, batch.topic, self._now_ms, self._locator.schemas)
+            header, payload = admit_kafka(batch.records, batch.topic, self._now_ms)
         if not self._context.permissions.caller.is_open:
             await self._locator.owners.learn(header.producer_id, transactional=header.transactional)
         leading = self._leading(batch)

@@ -265,6 +265,14 @@ def _bearer(message: bytes) -> str:
     return token.strip()
 
 
+def largest_request(connection: ConnectionState) -> int:
+    """Return how many bytes the next request may have, of a client that has yet to log in."""
+    login = connection.state.get(_LOGIN)
+    if login is None:
+        return frames.MAX_STRANGER_BYTES
+    return frames.MAX_LOGIN_BYTES if login.mechanism == "OAUTHBEARER" else frames.MAX_PASSWORD_BYTES
+
+
 def as_request(token: memoryview) -> SaslAuthenticateRequest:
     """Return the request that a bare token stands for. Raises KafkaDecodeError."""
     if len(token) > frames.MAX_LOGIN_BYTES:

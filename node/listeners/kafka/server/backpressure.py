@@ -20,10 +20,13 @@ from penstock.node.process.clock import loop_s
 # others may finish theirs, from a reserve as large as the limit. Each takes at once all that its request still needs;
 # one that needs more than the reserve goes alone. Those that wait go on in the order in which they came, one in each
 # turn of the loop: each has read by the time that the next one is considered. Only who needs nothing passes them.
-# When the line stands still, slow requests make way for others, but not for each other.
+# When the line stands still, slow requests make way for others, but not for each other. Nobody gets a part of the
+# reserve while whole requests alone take more than the limit: else those that wait for long would have no bound.
 
 STALLED_S = 10.0
 """How long a connection that is silent or slow may keep others waiting in a full node."""
+LEAST_WHOLE_BYTES = 16 << 20
+"""Whole requests may take so much, however low the limit is."""
 
 
 class PausableConnection(Protocol):
@@ -53,6 +56,9 @@ class RequestMemoryPool(Generic[R]):
     def __init__(self, limit: int, now_s: Callable[[], float] = loop_s) -> None:
         self.limit = limit
         self.used = 0
+        self.arriving = 0
+        """The part of `used` that is not read as requests yet. The connections keep it up to date."""
+        self._most_whole = max(limit, LEAST_WHOLE_BYTES)
         self._now_s = now_s
         self._finishing: dict[R, int] = {}
         """Who may go on with its request although the node is full, and with how much. Empty while it is not."""
@@ -70,6 +76,10 @@ class RequestMemoryPool(Generic[R]):
     def is_full(self) -> bool:
         """Whether more than the limit is used."""
         return self.used > self.limit
+
+    def is_clogged(self) -> bool:
+        """Return whether whole requests take more than the limit and the reserve, as only their items can."""
+        return self.used - self.arriving > 2 * self._most_whole
 
     def count(self, size: int) -> None:
         """So much more is used; less, if negative."""
@@ -139,6 +149,8 @@ class RequestMemoryPool(Generic[R]):
         self.arrived(reader)
         if size:
             if next(iter(self._stuck), reader) is not reader or not self._fits(size, self._reserved):
+                return False
+            if self.used - self.arriving > self._most_whole:
                 return False
             self._moved_s = self._now_s()
         self._finishing[reader] = size

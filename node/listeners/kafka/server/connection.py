@@ -5,13 +5,16 @@ several of them in flight does not wait for each commit; anything else begins wh
 also waits for its turn in a busy node (backpressure.py), and any request for its quotas (throttling.py). Reading
 stops while too much is unanswered, here or in the whole node, or while the client does not take its responses. What is
 no request of Kafka's ends the connection, and a gRPC connection is passed on.
+
+A request is parsed only when the loop has time for it (ADR 45). A client that must log in first, a *stranger*, has one
+request at a time. Reading never stops for it, because TLS would read ahead unseen: it loses its connection instead.
 """
 
 import asyncio
 import logging
 import socket
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, NamedTuple, cast
 
@@ -23,12 +26,11 @@ from penstock.node.listeners.kafka.api import (
     DisconnectError,
     EncodedResponse,
     HandlerDependencies,
+    HandlerState,
     KafkaApi,
     RequestContext,
 )
-from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.messages.fetch import FetchResponse
-from penstock.node.listeners.kafka.messages.produce import ProduceResponse
+from penstock.node.listeners.kafka.authorization import FOR_EVERYBODY, RULES
 from penstock.node.listeners.kafka.server import authentication, frames
 from penstock.node.listeners.kafka.server.authentication import ConnectionAuthenticator
 from penstock.node.listeners.kafka.server.backpressure import (
@@ -38,11 +40,13 @@ from penstock.node.listeners.kafka.server.backpressure import (
     RequestMemoryPool,
     SendTimeEstimator,
 )
+from penstock.node.listeners.kafka.server.counting import KafkaRequestCounter
 from penstock.node.listeners.kafka.server.versions import API_VERSIONS, APIS
-from penstock.node.listeners.kafka.wire import Buffer, KafkaDecodeError
+from penstock.node.listeners.kafka.shared_limits import ITEM_US, LIGHT_ITEMS, MAX_RESPONSES_BYTES, SharedLimits
+from penstock.node.listeners.kafka.wire import Buffer, KafkaDecodeError, TooManyItemsError
+from penstock.node.network.budget import REQUEST_US, ConnectionAccount, NodeBudget
 from penstock.node.network.tls.subject import subject_of_connection
 from penstock.node.process.clock import machine_ms
-from penstock.node.process.counters import KAFKA, NodeCounters
 from penstock.node.process.log_output import RateLimitedLogger
 from penstock.protocol.address import unmapped
 from penstock.protocol.tuples import new
@@ -52,7 +56,7 @@ _log = logging.getLogger("penstock.node.listeners.kafka.connection")
 MAX_WAITING = 100
 """Requests of a connection that have not begun. Above this number, reading stops."""
 MAX_UNSENT_BYTES = 1 << 20
-"""Of responses. Above this size no further request begins until the client has taken them."""
+"""Of responses. Above this size they are sent at once. No request begins while the socket has no room for them."""
 PIECE_BYTES = 256 << 10
 COPIED_BYTES = 16 << 10
 """Up to this size, copying a request costs less than finding out whether it must wait."""
@@ -64,13 +68,39 @@ SLOW_S = 60.0
 """A request is slow if it takes longer than this to arrive, at the pace that it has had for at least STALLED_S."""
 CLOSE_S = 10.0
 """How long a connection that is closed waits until the client has taken its responses."""
+ARRIVAL_S = 60.0
+SLOWEST_BYTES_S = 1024
+"""A request must arrive at this pace, and has ARRIVAL_S more. Nor may it stand still for that long."""
+FULL_ROOM_BYTES = 32 << 10
+"""What is received at once while the node's memory for requests is full."""
+BASE_ITEMS = 50_000
+"""A request may have so many items (see wire.py), and one more for each topic and partition of the cluster."""
+ITEM_BYTES = 512
+"""The estimate for the objects of an item, or of a request itself, until it is answered."""
+FREE_ITEMS = REQUEST_US // ITEM_US
+"""The estimate for a request covers so many."""
+STRANGER_REQUESTS = 20
+STRANGER_BYTES = 2 * frames.MAX_LOGIN_BYTES
+"""All that a client may send until it has logged in. This also bounds its responses."""
+STRANGER_COPIES = 4
+"""SCRAM keeps so many copies of what it is sent."""
+LONG_POLLS = frozenset({1, 11, 14, 78})
+"""Fetch, JoinGroup, SyncGroup and ShareFetch, which wait for as long as their clients wish."""
+LONG_POLL_BYTES = 128 << 10
+"""Above this size, they may not wait for long in a full node."""
 
 
 class KafkaListenerState:
     """The state that all connections of a listener share."""
 
-    def __init__(self, services: HandlerDependencies, pass_on: Callable[[asyncio.Transport, bytes], None]) -> None:
+    def __init__(
+        self,
+        services: HandlerDependencies,
+        pass_on: Callable[[asyncio.Transport, bytes], None],
+        budget: NodeBudget | None = None,
+    ) -> None:
         self.services = services
+        self.budget = budget or NodeBudget()
         self.authenticator = ConnectionAuthenticator(services.access, machine_ms)
         self.counts = KafkaRequestCounter(services.locator.counters)
         self.pass_on = pass_on
@@ -79,6 +109,10 @@ class KafkaListenerState:
         self.connections: dict[int, KafkaConnection] = {}
         self.opened = 0
         self.memory: RequestMemoryPool[KafkaConnection] = RequestMemoryPool(services.config.limits.produce_node_bytes)
+        self.limits = SharedLimits(self.memory.is_clogged)
+        self.most_items = BASE_ITEMS
+        self.blocked: dict[KafkaConnection, None] = {}
+        """Whose responses count in `limits`, in the order in which their clients last took something."""
         self.stopping = False
         self._complaints = RateLimitedLogger(_log)
 
@@ -99,6 +133,8 @@ class QueuedRequest(NamedTuple):
     size: int
     sent_s: float = 0.0
     """The earliest time at which the client may have sent it, by the loop's clock."""
+    weight: int = ITEM_BYTES
+    """The memory that it counts for: its size and its objects."""
 
 
 class _PendingResponse:
@@ -114,6 +150,16 @@ class _PendingResponse:
         self.buffers: Sequence[Buffer] | None = None
 
 
+class _EndedTransport(asyncio.Transport):
+    """The transport of a connection that has ended."""
+
+    def is_closing(self) -> bool:
+        return True
+
+    def abort(self) -> None:
+        """Do nothing."""
+
+
 class KafkaConnection(asyncio.BufferedProtocol):
     """A connection of a Kafka client: reads requests, calls their handlers, answers in order. Loop thread only."""
 
@@ -126,6 +172,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._throttle = throttling.QuotaThrottle(shared.services.quotas, self, self._proceed)
         self._send_times = SendTimeEstimator()
         self._unsent: list[Buffer] = []
+        self._pieces: deque[list[Buffer]] = deque()  # that wait to be encrypted
         self._has_probed = False  # the first byte of the next response is sent
         self._bytes = 0  # of unanswered requests, and of what has arrived of the next ones
         self._held = 0  # the second part of it
@@ -135,6 +182,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._is_lost = False  # but still open: requests without acknowledgements have yet to begin
         self._is_aborted = False
         self._has_shed = False
+        self._is_in_line = False  # its next request is not parsed until the loop has time for it
+        self.is_stranger = False
+        """Whether the client must log in before it may do anything else. Then it counts in the budget, not the pool."""
+        self._stranger_bytes = self._stranger_requests = 0
+        self._account: ConnectionAccount
         self._pause: asyncio.TimerHandle | None = None  # while its address has opened too many connections
         self._transport: asyncio.Transport
         self._low_watermark: ReceiveLowWatermark
@@ -143,7 +195,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """When something arrived last, by the loop's clock."""
         self._resumed_s = 0.0  # when reading went on after a stop
         self._arriving_s = 0.0  # for how long the request that is arriving was read, until `used_s`
-        self._blocked_s = 0.0  # when the client stopped to take its responses
+        self._blocked_s = 0.0  # when the client was last seen to take responses, while some wait
+        self._unread = 0  # how many bytes waited then
 
     # ---- of asyncio
 
@@ -155,6 +208,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         shared.opened += 1
         peer = transport.get_extra_info("peername") or ("",)
         self.info = ConnectionState(shared.opened, unmapped(str(peer[0])), subject_of_connection(transport))
+        self.info.limits, self._account = shared.limits, ConnectionAccount(shared.budget, transport)
         self.info.is_encrypted = transport.get_extra_info("sslcontext") is not None
         limit = shared.services.config.limits.kafka_connections
         if len(shared.connections) >= limit or shared.stopping:
@@ -172,12 +226,13 @@ class KafkaConnection(asyncio.BufferedProtocol):
             )
             stream.abort()
             return
-        stream.set_write_buffer_limits(MAX_UNSENT_BYTES)
+        stream.set_write_buffer_limits(1, 0)  # a response keeps all its memory until its last byte is sent
         shared.connections[self.info.id] = self
         shared.services.quotas.connected.add(self)
         self._is_open = True
         if shared.authenticator.must_log_in(self.info):
-            self._frames.limit = frames.MAX_LOGIN_BYTES
+            self.is_stranger, self._frames.limit = True, frames.MAX_STRANGER_BYTES
+            self._account.expect_login(self.abort, partial(self.refuse, "it has not logged in in time"))
         self.used_s = self._loop.time()
         if pause_s:
             self._pause = self._loop.call_later(pause_s, self._resume)
@@ -186,6 +241,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return where to receive."""
         del sizehint
+        memory = self._shared.memory
+        if memory.used > memory.limit and not self._held:
+            return self._frames.room()[:FULL_ROOM_BYTES]
         return self._frames.room()
 
     def buffer_updated(self, nbytes: int) -> None:
@@ -196,6 +254,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._send_times.received(nbytes, now_s - self._resumed_s)
         self._frames.received(nbytes)
         self._take_all()
+        if self.is_stranger and self._is_open:
+            self._stranger_bytes += nbytes
+            if self._stranger_bytes > STRANGER_BYTES:
+                self.refuse(f"it has sent {self._stranger_bytes} bytes without a login")
+            else:
+                self._account.hold(max(self._held, STRANGER_COPIES * self._stranger_bytes))
 
     def eof_received(self) -> bool:
         """The client sends nothing more. Kafka's clients never close half a connection."""
@@ -209,15 +273,24 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def resume_writing(self) -> None:
         """The client has taken them."""
         self._may_write = True
-        self._proceed()
+        self._loop.call_soon(self._write_on)  # TLS must not be entered again from here
+
+    def _write_on(self) -> None:
+        self._write_pieces()
+        if self._may_write:
+            self._release_responses()
+            self._proceed()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """End what runs for this client. Batches that were appended stay so, and those that count as sent go on."""
         del exc
-        if self._is_open and not self._is_aborted and any(map(_is_unacknowledged, self._waiting)):
+        may_go_on = self._is_open and not self._is_aborted and not self.is_stranger
+        self._pieces.clear()
+        self._release_responses()
+        if may_go_on and (self._frames.is_behind or any(map(_is_unacknowledged, self._waiting))):
             self._is_lost, self._may_write = True, True
             self._shared.memory.leave(self)
-            if not _is_unacknowledged(self._waiting[0]):
+            if self._waiting and not _is_unacknowledged(self._waiting[0]):
                 self._throttle.close()
             self._proceed()
         else:
@@ -226,7 +299,6 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _end(self) -> None:
         self._is_open = self._is_lost = False
         self._forget()
-        self._count(-self._bytes)
         self._admission.close()
         self._throttle.close()
         self._waiting.clear()
@@ -238,6 +310,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._pause.cancel()
         for callback in self.info.on_close:
             callback()
+        # The connection is part of reference cycles, which are collected rarely. What is large must not wait for that.
+        self._frames, self._transport = frames.FrameReader(self._shared.room), _EndedTransport()
+        self._unsent, self.info.state = [], HandlerState()
+        self._account = ConnectionAccount(self._shared.budget, self._transport)
 
     # ---- requests
 
@@ -245,45 +321,54 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Take the requests that have arrived, and stop reading if there is no room for more."""
         self._frames.has_headers = not self.info.sends_bare_tokens
         try:
-            while len(self._waiting) < MAX_WAITING and (frame := self._frames.following()) is not None:
-                self._take(frame)
-                if not self._is_open:
+            may_take = not (self._running or self._waiting or self._is_in_line) or self._may_take()
+            while may_take and (frame := self._frames.following()) is not None:
+                if not self._take(frame):
+                    self._is_in_line = True
+                    self._frames.put_back(frame)
+                if not self._is_open or self._is_aborted:
                     return
+                may_take = bool(self._frames.untaken) and self._may_take()
         except frames.GrpcPrefaceError:
             self._pass_on()
             return
-        except KafkaDecodeError as error:
+        except (KafkaDecodeError, DisconnectError) as error:
             self.refuse(str(error))
             return
         held, self._held = self._held, self._frames.keep()
         if held or self._held:
             if not self._is_lost:
                 self._low_watermark.expect(self._frames.missing_bytes)
-            self._count(self._held - held)
+            self._count(self._held - held, self._held - held)
         if not self._held:
             self._shared.memory.arrived(self)
         self.check_room()
 
-    def _take(self, frame: memoryview) -> None:
+    def _may_take(self) -> bool:
+        if self._is_in_line:
+            return False
+        if not self._running and not self._waiting:
+            return True
+        is_full = self._shared.memory.used > self._shared.memory.limit and self._frames.is_behind
+        return len(self._waiting) < MAX_WAITING and not self.is_stranger and not is_full
+
+    def _on_turn(self) -> None:
+        self._is_in_line = False
+        self._proceed()
+
+    def _take(self, frame: memoryview) -> bool:
+        """Parse a request and queue it. False: the loop has no time for it now, and will call `_on_turn`."""
+        if not self._account.may_work():
+            self._account.wait(self._on_turn)
+            return False
         if not self._frames.has_headers:
-            self._enqueue(
-                QueuedRequest(
-                    authentication.AUTHENTICATE,
-                    0,
-                    None,
-                    authentication.as_request(frame),
-                    self.info.client_id,
-                    len(frame),
-                )
-            )
-            return
+            return self._take_unusual(frame)
         size, (key, version, correlation) = len(frame), frames.header_of(frame)
         api = APIS.get(key)
         if api is None or not api.first <= version <= api.last:
-            if key != API_VERSIONS:
-                raise KafkaDecodeError(f"API {key} in version {version} is not offered")
-            self._enqueue(QueuedRequest(APIS[API_VERSIONS], 0, correlation, None, "", size))
-            return
+            return self._take_unusual(frame)
+        if self.is_stranger and RULES.get(api.name) is not FOR_EVERYBODY:
+            self._shared.authenticator.permissions(self.info, api.name)  # the ACLs may admit it by now
         client_id, at = frames.client_id_of(frame, flexible=version >= api.request.flexible)
         if (
             size <= COPIED_BYTES
@@ -292,11 +377,50 @@ class KafkaConnection(asyncio.BufferedProtocol):
             or not self._may_begin(api, size)
         ):
             frame = self._frames.lasting(frame)  # its records are read when it begins
-        message, sent_s = api.request.read(version, frame, at), self._send_times.sent_s(self.used_s)
-        self._enqueue(new(QueuedRequest, (api, version, correlation, message, client_id, size, sent_s)))
+        try:
+            message, items = api.request.read_within(LIGHT_ITEMS, version, frame, at)
+            self._account.spend(REQUEST_US + (size >> 10) + (items * ITEM_US if items > FREE_ITEMS else 0))
+        except TooManyItemsError:
+            if (found := self._parse_heavy(api, version, frame, at)) is None:
+                return False
+            message, items = found
+        sent_s, weight = self._send_times.sent_s(self.used_s), size + ITEM_BYTES * (1 + items)
+        self._enqueue(new(QueuedRequest, (api, version, correlation, message, client_id, size, sent_s, weight)))
+        return True
+
+    def _parse_heavy(self, api: KafkaApi, version: int, frame: memoryview, at: int) -> tuple[Any, int] | None:
+        """Return a request with many items, and their number. None: as False of `_take`."""
+        heavy, most = self.info.limits.heavy, self._shared.most_items
+        self._account.spend(REQUEST_US)
+        if self.is_stranger:
+            raise KafkaDecodeError(f"{api.name} has more than {LIGHT_ITEMS} items before a login")
+        if heavy.left_us <= 0:
+            heavy.wait(self._on_turn)
+            return None
+        try:
+            message, items = api.request.read_within(most, version, frame, at)
+        except KafkaDecodeError:
+            heavy.spend(min(most, len(frame)))  # an item is read in about a microsecond
+            raise
+        heavy.spend(items * ITEM_US)
+        return message, items
+
+    def _take_unusual(self, frame: memoryview) -> bool:
+        """Take a bare token of SASL, or a request in a version that is not offered."""
+        self._account.spend(REQUEST_US)
+        if self._frames.has_headers:
+            key, version, correlation = frames.header_of(frame)
+            if key != API_VERSIONS:
+                raise KafkaDecodeError(f"API {key} in version {version} is not offered")
+            request = QueuedRequest(APIS[API_VERSIONS], 0, correlation, None, "", len(frame))
+        else:
+            token, size, login = authentication.as_request(frame), len(frame), authentication.AUTHENTICATE
+            request = QueuedRequest(login, 0, None, token, self.info.client_id, size, 0.0, size + ITEM_BYTES)
+        self._enqueue(request)
+        return True
 
     def _enqueue(self, request: QueuedRequest) -> None:
-        self._count(request.size)
+        self._count(request.weight)
         self._waiting.append(request)
         self._begin_next()
         if self._waiting and self.info.on_next is not None:
@@ -307,7 +431,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
         `request`: None if it is not read yet, and no limit can hold it back.
         """
-        if not self._may_write or self.info.is_held or self._pause is not None:
+        if not self._may_write or self._pieces or self.info.is_held or self._pause is not None:
             return False
         if self._running and not (api.side_by_side and self._running[-1].request.api.side_by_side):
             return False
@@ -321,14 +445,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """What the connection has waited for has happened."""
         self._begin_next()
         self._go_on()
-        if self._is_lost and not self._running and not self._waiting:
+        if self._is_lost and not self._running and not self._waiting and not self._is_in_line:
             self._end()
 
     def _begin_next(self) -> None:
         waiting = self._waiting
         while waiting and self._is_open:
             if self._is_lost and not _is_unacknowledged(waiting[0]):
-                self._count(-waiting.popleft().size)
+                self._count(-waiting.popleft().weight)
             elif self._may_begin(waiting[0].api, waiting[0].size, waiting[0]):
                 self._begin(waiting.popleft())
             else:
@@ -363,10 +487,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         request = pending.request
         if request.api.key == throttling.PRODUCE:
             self._admission.answered(request.size, is_little=pending.is_little)
-        if self.info.identity is not None and self.is_stranger:
-            self._frames.limit = frames.MAX_FRAME_BYTES
         try:
             response = future.result()
+            if self.is_stranger:
+                self._follow_login()
             pending.buffers = self._written(request, response)
             self._shared.counts.look(request.api.name, response)
         except DisconnectError as error:
@@ -379,13 +503,26 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self._bytes or not self._may_read or self._is_lost:  # else nothing waits for this answer
             self._proceed()
 
+    def _follow_login(self) -> None:
+        """Set the limits of a stranger after one of its requests. Raises DisconnectError if it has had too many."""
+        self._stranger_requests += 1
+        if self.info.identity is not None:
+            self.is_stranger, self._frames.limit = False, frames.MAX_FRAME_BYTES
+            self._account.authenticated()
+            self._shared.memory.arriving += self._held
+            self._shared.memory.count(self._bytes)
+        elif self._stranger_requests < STRANGER_REQUESTS:
+            self._frames.limit = authentication.largest_request(self.info)
+        else:
+            raise DisconnectError(f"it has sent {STRANGER_REQUESTS} requests without a login")
+
     def _deliver(self) -> None:
         """Send the responses whose turn it is: at once, unless further ones may join them in this turn of the loop."""
         running, is_due = self._running, bool(self._unsent)
         while running and running[0].buffers is not None:
             done = running.popleft()
             self._unsent += done.buffers or ()
-            self._count(-done.request.size)
+            self._count(-done.request.weight)
         # The next request must begin only if the client takes a large response.
         if not self._bytes or sum(map(len, self._unsent)) > MAX_UNSENT_BYTES:
             self._send()
@@ -408,31 +545,65 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Send what was answered in this turn of the loop.
 
         With TLS, asyncio sees only what waits to be encrypted. It encrypts a piece as soon as the one before is almost
-        sent, so large ones would wait unseen.
+        sent, so large ones would wait unseen. And its buffer never shrinks, so the other pieces wait here.
         """
         unsent, self._unsent = self._unsent, []
-        if unsent and self._is_open and not self._is_lost:
+        if unsent and self._is_open and not self._is_lost and not self._is_aborted:
             if self._has_probed:
                 unsent[0], self._has_probed = unsent[0][1:], False
-            for piece in _pieces(unsent) if self.info.is_encrypted else (unsent,):
-                self._transport.writelines(piece)
+            if self.info.is_encrypted:
+                self._pieces += _pieces(unsent)
+                self._write_pieces()
+            else:
+                self._transport.writelines(unsent)
+            if not self._may_write:
+                self._hold_responses(sum(map(len, unsent)))
+
+    def _write_pieces(self) -> None:
+        while self._pieces and self._may_write and not self._transport.is_closing():
+            self._transport.writelines(self._pieces.popleft())
+
+    def _hold_responses(self, size: int) -> None:
+        """Count responses that the socket has no room for."""
+        responses, blocked = self.info.limits.responses, self._shared.blocked
+        responses.hold(self, responses.held.get(self, 0) + size)
+        blocked[self], self._unread = None, self._unread_bytes()
+        while responses.used > MAX_RESPONSES_BYTES and len(blocked) > 1:
+            next(iter(blocked)).refuse("the memory for responses is full, and this client is the slowest to take them")
+
+    def _release_responses(self) -> None:
+        self.info.limits.responses.hold(self, 0)
+        self._shared.blocked.pop(self, None)
+
+    def _unread_bytes(self) -> int:
+        return self._transport.get_write_buffer_size() + PIECE_BYTES * len(self._pieces)
+
+    def unread_s(self, now_s: float) -> float:
+        """Return for how long the client has taken none of the responses that wait, as far as these calls have seen."""
+        if (unread := self._unread_bytes()) < self._unread:
+            self._unread, self._blocked_s = unread, now_s
+            self._shared.blocked[self] = self._shared.blocked.pop(self)
+        return now_s - self._blocked_s
 
     # ---- room
 
-    def _count(self, size: int) -> None:
+    def _count(self, size: int, arriving: int = 0) -> None:
         self._bytes += size
-        self._shared.memory.count(size)
+        if not self.is_stranger:
+            if arriving:
+                self._shared.memory.arriving += arriving
+            self._shared.memory.count(size)
 
     def _go_on(self) -> None:
         """Take what has arrived already, then read on if there is room."""
-        if self._is_open and self._frames.is_behind and len(self._waiting) < MAX_WAITING:
+        if self._is_open and self._frames.is_behind and not self._is_aborted and self._may_take():
             self._take_all()
         else:
             self.check_room()
 
     def check_room(self) -> None:
         """Stop reading, or go on with it."""
-        if not self._is_open or self._is_lost:
+        if not self._is_open or self._is_lost or self.is_stranger:
             return
         has_room = self._may_go_on()
         if has_room and self._bytes:
@@ -446,7 +617,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._may_read = False
             self._send_times.stopped(self._loop.time())
             self._transport.pause_reading()
-            if self.info.is_encrypted and self._holds_back_unacknowledged:
+            if self.info.is_encrypted:
                 # TLS reads ahead, and drops what it has read when it finds the connection's end.
                 cast("Any", self._transport).set_read_buffer_limits(1, 0)
 
@@ -460,10 +631,21 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Whether that request will take more than SLOW_S to arrive. The time in which it was not read is left out."""
         return self._arriving_s > max(STALLED_S, SLOW_S * self._frames.arrived_share)
 
+    @property
+    def is_overdue(self) -> bool:
+        """Whether that request takes too long even for a node that has room."""
+        if not self._frames.arrived_bytes or not self._may_read:
+            return False
+        silent_s = self._silent_s(self._loop.time())
+        return max(silent_s, silent_s + self._arriving_s - self._frames.arrived_bytes / SLOWEST_BYTES_S) > ARRIVAL_S
+
     def stalled_s(self, now_s: float) -> float:
         """Return for how long the client has held memory and done nothing that would free it."""
         if not self._may_write and self._bytes > LITTLE_SHARE * self._shared.memory.limit:
             return now_s - self._blocked_s
+        first = self._running[0].request if self._running else None
+        if first is not None and first.api.key in LONG_POLLS and self._bytes > LONG_POLL_BYTES:
+            return now_s - self.used_s
         return self._silent_s(now_s) if self._held and self._may_read else 0.0
 
     def _silent_s(self, now_s: float) -> float:
@@ -487,11 +669,6 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return self._throttle.is_waiting and bool(self._waiting) and _is_unacknowledged(self._waiting[0])
 
     @property
-    def _holds_back_unacknowledged(self) -> bool:
-        """Whether quotas keep requests unread that may count as sent."""
-        return self._throttle.is_paying or (self._throttle.is_waiting and any(map(_is_unacknowledged, self._waiting)))
-
-    @property
     def throttled_bytes(self) -> int:
         """The memory of requests that wait for their client's quotas."""
         return self._bytes if self._throttle.is_waiting else 0
@@ -511,14 +688,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
             return False
         self._has_shed = True
         while self._waiting:
-            self._count(-self._waiting.pop().size)
+            self._count(-self._waiting.pop().weight)
         self.check_room()
         return True
 
     @property
     def has_answered(self) -> bool:
         """Whether the responses of all requests that have begun are sent."""
-        return not self._running and not self._unsent and not self._transport.get_write_buffer_size()
+        return not self._running and not self._unsent and not self._unread_bytes()
 
     def probe(self) -> None:
         """Find out whether the client has closed the connection, of which the news would wait behind unread requests.
@@ -550,28 +727,27 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.abort()
 
     def _pass_on(self) -> None:
-        if self.info.on_close or self._running or self._waiting:
+        if self.info.on_close or self._running or self._waiting or self._is_lost:
             self.refuse("it continued with gRPC")
             return
         self._is_open = False
         self._forget()
-        self._count(-self._bytes)
+        self._transport.set_write_buffer_limits(MAX_UNSENT_BYTES)
         self._shared.pass_on(self._transport, self._frames.rest())
 
     def _forget(self) -> None:
         self._shared.connections.pop(self.info.id, None)
         self._shared.memory.leave(self)
         self._shared.services.quotas.connected.discard(self)
+        self._shared.limits.sessions.hold(self.info.id, 0)
+        self._account.close()
+        self._count(-self._bytes, -self._held)
+        self._held = 0
 
     @property
     def caller(self) -> MeteredCaller:
         """Whose connection it is."""
         return throttling.caller_at(self.info, self.info.client_id)
-
-    @property
-    def is_stranger(self) -> bool:
-        """Whether the client must log in before it may do anything else."""
-        return self._frames.limit == frames.MAX_LOGIN_BYTES
 
     @property
     def is_idle(self) -> bool:
@@ -591,6 +767,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self._transport.is_closing():
             return
         self._send()
+        while self._pieces:
+            self._transport.writelines(self._pieces.popleft())
         self._transport.close()
         self._loop.call_later(CLOSE_S, self._transport.abort)
 
@@ -600,6 +778,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._end()
         else:
             self._is_aborted = True
+            self._release_responses()
             self._transport.abort()
 
 
@@ -636,43 +815,3 @@ def _encoded(request: QueuedRequest, message: Any) -> Sequence[Buffer]:
     else:
         api.response.writers[version](out, message)
     return frames.end(out)
-
-
-# ---- metrics
-
-_NAMES = {code.value: code.name for code in ErrorCode}
-
-
-class KafkaRequestCounter:
-    """A counter of requests and of their errors, by API. Loop thread only."""
-
-    def __init__(self, counters: NodeCounters) -> None:
-        self._counters = counters
-
-    def begin(self, api: str) -> None:
-        """A request begins."""
-        self._counters.requests[KAFKA, api] += 1
-
-    def look(self, api: str, response: Any) -> None:
-        """Count the errors of a response."""
-        for code in errors_of(response):
-            self._counters.errors[KAFKA, api, _NAMES.get(code, str(code))] += 1
-
-
-def errors_of(response: Any) -> Iterable[int]:
-    """Return the error codes of a response: of each topic, partition and so on that has one."""
-    if isinstance(response, ProduceResponse):  # these two are many, so this must be quick
-        return [one.error_code for topic in response.responses for one in topic.partition_responses if one.error_code]
-    if isinstance(response, FetchResponse) and not response.error_code:
-        return [one.error_code for topic in response.responses for one in topic.partitions if one.error_code]
-    return _errors_in(response) if isinstance(response, tuple) else ()
-
-
-def _errors_in(message: tuple[Any, ...]) -> Iterator[int]:
-    code = getattr(message, "error_code", ErrorCode.NONE)
-    if code:
-        yield code
-    for value in message:
-        if isinstance(value, list | tuple) and value and isinstance(value[0], tuple):
-            for item in value:
-                yield from _errors_in(item)

@@ -5,19 +5,26 @@ of each API's own on, headers have tagged fields; the client id in them stays an
 """
 
 from struct import Struct, error
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
-from penstock.node.listeners.kafka.wire import Buffer, KafkaDecodeError, WriteBuffer, get_nstring, get_tags
+from penstock.node.listeners.kafka.wire import Buffer, KafkaDecodeError, WriteBuffer, get_nstring, get_varint
+from penstock.protocol.bearer import MAX_TOKEN
 from penstock.protocol.tuples import new
 
 MAX_FRAME_BYTES = 64 << 20
 """The largest request. It is refused before anything is allocated."""
 MAX_OTHER_BYTES = 4 << 20
-"""The largest request but for Produce: small fields become larger objects."""
-MAX_LOGIN_BYTES = 512 << 10
-"""The largest request of a client that must log in first, as in Kafka."""
+"""The largest request but for Produce. It may list all partitions of a node, or the assignments of a group."""
+MAX_STRANGER_BYTES = 8 << 10
+"""The largest request of a client that must log in first, until it has chosen a mechanism."""
+MAX_PASSWORD_BYTES = 16 << 10
+"""Then, for a password. PLAIN has the name twice; each of the three has up to 1,000 characters of four bytes."""
+MAX_LOGIN_BYTES = MAX_TOKEN + MAX_STRANGER_BYTES
+"""Then, for OAUTHBEARER."""
 ROOM_BYTES = 256 << 10
 """What is received at once, from any connection."""
+MAX_HEADER_TAGS = 16
+"""Kafka has defined none."""
 FIRST_PIECE_BYTES = 16 << 10
 """Memory for a request that is arriving. It doubles with what has arrived, so that a stated size alone takes none."""
 GRPC_PREFACE = b"PRI "
@@ -26,7 +33,9 @@ GRPC_PREFACE = b"PRI "
 _SIZE = Struct(">i")
 _HEADER = Struct(">hhi")
 _RESPONSE_HEADER = Struct(">ii")
-_PRODUCE = b"\0\0"
+_WITHOUT_LISTS = (12, 17, 18, 22, 25, 26, 29, 36, 60)
+_LARGEST = {0: MAX_FRAME_BYTES} | dict.fromkeys(_WITHOUT_LISTS, ROOM_BYTES)
+"""The largest request by API key, if it is not MAX_OTHER_BYTES."""
 _NOTHING = memoryview(b"")
 
 
@@ -52,10 +61,12 @@ class FrameReader:
     def __init__(self, shared: memoryview) -> None:
         """`shared`: memory for what arrives, which all connections of a loop may use."""
         self._shared = shared
-        self._data = shared[:0]  # received, not yet taken
+        self.untaken = shared[:0]
+        """What was received and is not taken yet. Others only read this."""
         self._part: bytearray | None = None  # of a request that is longer than what has arrived
         self._filled = 0
         self._size = 0
+        self._first = _NOTHING  # a request that was put back
         self.limit = MAX_FRAME_BYTES
         """The largest request."""
         self.has_headers = True
@@ -64,9 +75,8 @@ class FrameReader:
     @property
     def held_bytes(self) -> int:
         """Memory that this connection takes for itself."""
-        return (0 if self._part is None else len(self._part)) + (
-            0 if self._data.obj is self._shared.obj else len(self._data)
-        )
+        rest = 0 if self.untaken.obj is self._shared.obj else len(self.untaken)
+        return (0 if self._part is None else len(self._part)) + len(self._first) + rest
 
     @property
     def missing_bytes(self) -> int:
@@ -79,6 +89,11 @@ class FrameReader:
         return 0 if self._part is None else self._size - len(self._part)
 
     @property
+    def arrived_bytes(self) -> int:
+        """What has arrived of a request that is not whole yet."""
+        return 0 if self._part is None else self._filled
+
+    @property
     def arrived_share(self) -> float:
         """How much has arrived of a request whose size is known, from 0 to 1. Else 1."""
         return self._filled / self._size if self.missing_bytes else 1.0
@@ -86,7 +101,7 @@ class FrameReader:
     @property
     def is_behind(self) -> bool:
         """Whether requests may have arrived that were not taken."""
-        return self._part is None and len(self._data) > 0
+        return self._part is None and bool(self.untaken or self._first)
 
     def room(self) -> memoryview:
         """Return where the next bytes belong."""
@@ -96,10 +111,12 @@ class FrameReader:
 
     def received(self, count: int) -> None:
         """So many bytes were written into `room()`."""
-        if self._part is None:
-            self._data = self._shared[:count]
-        else:
+        if self._part is not None:
             self._filled += count
+        elif self.untaken:
+            self.untaken = memoryview(b"".join((self.untaken, self._shared[:count])))
+        else:
+            self.untaken = self._shared[:count]
 
     def following(self) -> memoryview | None:
         """Return the next request without its size; None: the rest has yet to arrive.
@@ -108,39 +125,47 @@ class FrameReader:
         """
         if self._part is not None:
             return self._whole_part()
-        data = self._data
+        if self._first:
+            frame, self._first = self._first, _NOTHING
+            return frame
+        data = self.untaken
         if len(data) >= 4:
             end = 4 + self._size_of(data)
             if end <= len(data):
-                self._data = data[end:]
+                self.untaken = data[end:]
                 return data[4:end]
         if data:
             self._begin_part(data)
         return None
 
+    def put_back(self, frame: memoryview) -> None:
+        """Let `following` return its last request once more."""
+        self._first = self.lasting(frame)
+
     def lasting(self, frame: memoryview) -> memoryview:
         """Return a request in memory that is its own. One that has arrived in pieces has that already."""
-        is_own = isinstance(frame.obj, bytearray) and frame.obj is not self._shared.obj
+        is_own = frame.obj is not self._shared.obj and len(frame) + 4 >= len(cast("bytes", frame.obj))
         return frame if is_own else memoryview(bytes(frame))
 
     def keep(self) -> int:
         """Copy what is not taken yet: the shared memory will be used again. Return `held_bytes`."""
-        if not self._data:
-            self._data = _NOTHING
-            return 0 if self._part is None else len(self._part)
-        if self._data.obj is self._shared.obj:
-            self._data = memoryview(bytes(self._data))
+        if not self.untaken:
+            self.untaken = _NOTHING
+            return len(self._first if self._part is None else self._part)
+        if self.untaken.obj is self._shared.obj:
+            self.untaken = memoryview(bytes(self.untaken))
         return self.held_bytes
 
     def rest(self) -> bytes:
         """Return everything that was received and not taken."""
-        return bytes(self._data) if self._part is None else bytes(self._part[: self._filled])
+        return bytes(self.untaken) if self._part is None else bytes(self._part[: self._filled])
 
     def _begin_part(self, data: memoryview) -> None:
         self._size = 4 + self._size_of(data) if len(data) >= 4 else 4
+        self._check_size(data)
         self._part = bytearray(min(self._size, max(FIRST_PIECE_BYTES, 2 * len(data))))
         self._part[: len(data)] = data
-        self._filled, self._data = len(data), self._shared[:0]
+        self._filled, self.untaken = len(data), self._shared[:0]
 
     def _whole_part(self) -> memoryview | None:
         part = self._part
@@ -151,11 +176,16 @@ class FrameReader:
             return memoryview(part)[4:]
         if self._size == 4:  # it was not known yet
             self._size += self._size_of(part)
-        if self._size > MAX_OTHER_BYTES and len(part) > 4 and part[4:6] != _PRODUCE:
-            raise KafkaDecodeError(f"a request of API {int.from_bytes(part[4:6], 'big')} with {self._size} bytes")
+        self._check_size(part)
         self._part = bytearray(min(self._size, max(FIRST_PIECE_BYTES, 2 * len(part))))
         self._part[: self._filled] = part
         return None
+
+    def _check_size(self, begun: Buffer | bytearray) -> None:
+        if self._size > ROOM_BYTES and len(begun) >= 6:
+            key = int.from_bytes(begun[4:6], "big")
+            if self._size - 4 > _LARGEST.get(key, MAX_OTHER_BYTES):
+                raise KafkaDecodeError(f"a request of API {key} with {self._size} bytes")
 
     def _size_of(self, data: Buffer | bytearray) -> int:
         size: int = _SIZE.unpack_from(data)[0]
@@ -179,10 +209,20 @@ def client_id_of(frame: memoryview, *, flexible: bool) -> tuple[str, int]:
     try:
         client_id, at = get_nstring(frame, _HEADER.size)
         if flexible:
-            at = get_tags(frame, at)[1] if frame[at] else at + 1
+            at = _behind_tags(frame, at) if frame[at] else at + 1
     except (error, IndexError, UnicodeDecodeError) as problem:
         raise KafkaDecodeError(f"no request header: {problem}") from problem
     return client_id or "", at
+
+
+def _behind_tags(frame: memoryview, at: int) -> int:
+    count, at = get_varint(frame, at)
+    if count > MAX_HEADER_TAGS:
+        raise KafkaDecodeError(f"a request header cannot have {count} tagged fields")
+    for _ in range(count):
+        size, at = get_varint(frame, get_varint(frame, at)[1])
+        at += size
+    return at
 
 
 def bare(token: bytes) -> list[Buffer]:

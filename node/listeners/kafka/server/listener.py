@@ -7,8 +7,10 @@ import socket
 
 from penstock.node.listeners.kafka.api import HandlerDependencies
 from penstock.node.listeners.kafka.server.backpressure import STALLED_S
-from penstock.node.listeners.kafka.server.connection import KafkaConnection, KafkaListenerState
+from penstock.node.listeners.kafka.server.connection import BASE_ITEMS, KafkaConnection, KafkaListenerState
+from penstock.node.listeners.kafka.shared_limits import SHORT_RESPONSE_BYTES
 from penstock.node.listeners.kafka.transactions import is_stuck
+from penstock.node.network.budget import NodeBudget
 from penstock.node.network.loop_grpc.server import LoopServer
 from penstock.node.network.proxy import GrpcProxy
 from penstock.node.network.tls.credentials import ClientListenerTls
@@ -22,8 +24,6 @@ _log = logging.getLogger("penstock.node.listeners.kafka.listener")
 IDLE_S = 600.0
 """A connection is closed after this time, as by Kafka, if nothing arrives and nothing is unanswered, or if the client
 does not take its responses."""
-LOGIN_S = 10.0
-"""The same before a login."""
 CHECK_S = 1.0
 STOP_POLL_S = 0.01
 
@@ -37,6 +37,7 @@ class KafkaListener:
         address: Endpoint,
         tls: ClientListenerTls | None = None,
         grpc_server: LoopServer | None = None,
+        budget: NodeBudget | None = None,
     ) -> None:
         """`grpc_server` takes over the connections of gRPC's clients. None: a proxy passes them on to their port."""
         self._grpc_server = grpc_server
@@ -44,13 +45,16 @@ class KafkaListener:
         self._tls = tls
         self._grpc = services.config.client_listen
         self._proxy = GrpcProxy()
-        self._shared = KafkaListenerState(services, self._pass_on)
+        self._shared = KafkaListenerState(services, self._pass_on, budget)
         self._port: ListeningPort | None = None
         self._idle: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         """Open the port. Raises OSError."""
-        self._port = await open_port(self._address, lambda: KafkaConnection(self._shared), self._tls, self._pass_on_tls)
+        shared = self._shared
+        self._port = await open_port(
+            self._address, lambda: KafkaConnection(shared), self._tls, self._pass_on_tls, shared.budget
+        )
         self._idle = asyncio.get_running_loop().create_task(self._close_idle())
         _log.info("Kafka's clients are served at %s", self._address)
 
@@ -95,13 +99,25 @@ class KafkaListener:
             close_idle(self._shared)
             close_stuck(self._shared)
             close_stalled(self._shared, loop_s())
+            close_unread(self._shared, loop_s())
+            topics = self._shared.services.image.topics.values()
+            self._shared.most_items = BASE_ITEMS + sum(1 + len(topic.partitions) for topic in topics)
 
 
 def close_idle(shared: KafkaListenerState) -> None:
-    """Close the connections that nobody uses."""
+    """Close the connections that nobody uses, or whose request does not come to an end."""
     for connection in list(shared.connections.values()):
-        if connection.idle_s() > (LOGIN_S if connection.is_stranger else IDLE_S):
+        if connection.idle_s() > IDLE_S:
             connection.close()
+        elif connection.is_overdue:
+            connection.refuse("it has begun a request, and sends the rest too slowly")
+
+
+def close_unread(shared: KafkaListenerState, now_s: float) -> None:
+    """End the connections that take none of their responses while the memory for responses is short."""
+    for connection in list(shared.blocked):
+        if connection.unread_s(now_s) > STALLED_S and shared.limits.responses.used > SHORT_RESPONSE_BYTES:
+            connection.refuse(f"the memory for responses is short, and this client has taken none for {STALLED_S:g} s")
 
 
 def close_stuck(shared: KafkaListenerState) -> None:

@@ -17,7 +17,7 @@ from penstock.node.listeners.kafka.messages.produce import (
     ProduceResponse,
     TopicProduceResponse,
 )
-from penstock.node.listeners.kafka.server.connection import errors_of
+from penstock.node.listeners.kafka.server.counting import errors_of
 from penstock.node.listeners.metrics.families import ClusterMetrics, ClusterMetricsSource
 from penstock.node.listeners.metrics.partition_counts import PartitionChangeCounter, problem_counts
 from penstock.node.listeners.metrics.requests import GrpcRequestCounter

@@ -84,7 +84,7 @@ async def server(monkeypatch) -> AsyncIterator[Server]:
     for open_one in list(found.shared.connections.values()):
         open_one.abort()
     await until(lambda: not found.shared.connections)
-    assert found.shared.memory.used == 0
+    assert (found.shared.memory.used, found.shared.memory.arriving, found.shared.limits.responses.used) == (0, 0, 0)
     await until(lambda: found.shared.services.in_flight.used == 0)
 
 

@@ -77,6 +77,20 @@ def test_only_produce_may_be_large(frames):
     assert receive(FrameReader(memoryview(bytearray(ROOM_BYTES))), large, 10**6) == [large[4:]]
 
 
+def test_a_request_without_lists_is_small(frames):
+    with pytest.raises(KafkaDecodeError, match="API 12"):
+        receive(frames, request(12, ROOM_BYTES + 1)[:6], 6)
+
+
+def test_a_request_that_is_put_back_comes_before_all_that_arrives_later(frames):
+    sent = [request(0, size) for size in (50, 60, 70)]
+    frames.room()[:118] = sent[0] + sent[1]
+    frames.received(118)
+    frames.put_back(frames.following())
+    assert (frames.keep(), frames.is_behind) == (114, True)
+    assert receive(frames, sent[2], 1000) == [one[4:] for one in sent]
+
+
 @pytest.mark.parametrize("piece", [1, 100])
 def test_a_grpc_connection_is_recognized_with_all_that_it_sent(frames, piece):
     preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"

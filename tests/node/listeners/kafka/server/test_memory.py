@@ -2,7 +2,7 @@
 
 import asyncio
 
-from penstock.node.listeners.kafka.server.backpressure import STALLED_S, RequestMemoryPool
+from penstock.node.listeners.kafka.server.backpressure import LEAST_WHOLE_BYTES, STALLED_S, RequestMemoryPool
 
 LIMIT = 100
 
@@ -54,6 +54,17 @@ async def test_a_request_above_the_reserve_gets_its_turn_and_later_ones_do_not_p
     node.memory.arrived(large)
     await turns()
     assert later.reads
+
+
+async def test_no_request_gets_the_reserve_while_whole_ones_take_more_than_the_limit():
+    node = Node()
+    node.memory.count(LEAST_WHOLE_BYTES)
+    waiting = Sender(node, 30)
+    await turns()
+    assert (waiting.reads, Sender(node, 0).reads) == (False, True)
+    node.memory.count(-LEAST_WHOLE_BYTES)
+    await turns()
+    assert waiting.reads
 
 
 async def test_only_as_many_slow_requests_are_overdue_as_the_one_that_has_waited_needs():

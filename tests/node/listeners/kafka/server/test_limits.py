@@ -1,0 +1,189 @@
+"""What a connection may cost: before its login, in time of the loop, and in responses that are not taken."""
+
+import asyncio
+import contextlib
+import struct
+from collections.abc import AsyncIterator
+from types import SimpleNamespace
+
+import pytest
+
+from penstock.node.listeners.kafka.api import DisconnectError, EncodedResponse
+from penstock.node.listeners.kafka.server import connection, frames, listener
+from penstock.node.listeners.kafka.server.backpressure import STALLED_S
+from penstock.node.listeners.kafka.server.connection import ARRIVAL_S, BASE_ITEMS, STRANGER_REQUESTS
+from penstock.node.listeners.kafka.server.versions import APIS
+from penstock.node.listeners.kafka.shared_limits import LIGHT_ITEMS
+from penstock.node.network import budget
+from tests.floods.test_kafka import login, produce
+from tests.floods.test_kafka import request as written
+from tests.node.listeners.kafka.server.test_connection import Server, answer, large, request, server, until
+
+__all__ = ["server"]
+
+VERSIONS = written("ApiVersions", 0)
+
+
+@contextlib.asynccontextmanager
+async def sent(server: Server, data: bytes) -> AsyncIterator[SimpleNamespace]:
+    """Connect, and send once the node knows the connection."""
+    number = server.shared.opened + 1
+    reader, writer = await asyncio.open_connection("127.0.0.1", server.port, limit=1024)
+    await until(lambda: number in server.shared.connections)
+    writer.write(data)
+    try:
+        yield SimpleNamespace(reader=reader, writer=writer, served=server.shared.connections[number])
+    finally:
+        writer.transport.abort()
+
+
+async def has_ended(client: SimpleNamespace) -> None:
+    await until(lambda: not client.served._is_open)
+
+
+@pytest.fixture
+def guarded(server: Server, monkeypatch) -> Server:
+    """All clients must log in, and have time for it."""
+    monkeypatch.setattr(budget, "LOGIN_S", 600.0)
+    monkeypatch.setattr(server.shared.authenticator, "must_log_in", lambda _: True)
+    server.shared.services.config.access = SimpleNamespace(sasl_mechanisms=("PLAIN", "OAUTHBEARER"))
+    return server
+
+
+@pytest.mark.parametrize(
+    ("mechanism", "most"),
+    [("", frames.MAX_STRANGER_BYTES), ("PLAIN", frames.MAX_PASSWORD_BYTES), ("OAUTHBEARER", frames.MAX_LOGIN_BYTES)],
+)
+async def test_a_strangers_request_is_as_large_as_its_mechanism_needs(guarded, mechanism, most):
+    handshake = written("SaslHandshake", 1, mechanism=mechanism)
+    async with sent(guarded, handshake + written("ApiVersions", 0, most - 10)) as client:
+        await until(lambda: client.served._stranger_requests == 2)
+        assert guarded.shared.budget.unauthenticated_bytes > most
+        client.writer.write(struct.pack(">i", most + 1))
+        await has_ended(client)
+    assert guarded.shared.budget.unauthenticated_bytes == 0
+
+
+async def test_a_stranger_has_few_requests(guarded):
+    async with sent(guarded, VERSIONS * 100) as client:
+        await has_ended(client)
+    assert client.served._stranger_requests == STRANGER_REQUESTS
+
+
+async def test_a_stranger_has_little_time_although_it_is_not_idle(guarded, monkeypatch):
+    monkeypatch.setattr(budget, "LOGIN_S", 0.0)
+    reader, writer = await asyncio.open_connection("127.0.0.1", guarded.port)
+    with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
+        await answer(reader)
+    writer.close()
+
+
+async def test_a_strangers_request_is_refused_unparsed(guarded, monkeypatch):
+    def refuse(*_: object) -> None:
+        raise DisconnectError("who are you?")
+
+    parsed = []
+    monkeypatch.setattr(guarded.shared.authenticator, "permissions", refuse)
+    monkeypatch.setitem(APIS[12].request.readers, 0, lambda *given: parsed.append(given))
+    async with sent(guarded, request(12, "a")) as client:
+        await has_ended(client)
+    assert not parsed
+
+
+async def test_a_login_lifts_the_limits_also_for_what_was_sent_behind_it(guarded):
+    async def by_password(*_: object) -> SimpleNamespace:
+        return SimpleNamespace(user="ada", expires_ms=0)
+
+    guarded.shared.services.access.authenticator = SimpleNamespace(by_password=by_password)
+    async with sent(guarded, login("PLAIN", b"\0ada\0secret") + large("a")):
+        await until(lambda: guarded.begun)
+        assert guarded.shared.budget.unauthenticated_bytes == 0
+        assert guarded.shared.memory.used > len(large("a"))
+
+
+async def test_a_request_waits_unparsed_for_a_turn_with_room_and_outlasts_its_connection(server, monkeypatch):
+    turn = server.shared.budget.turn
+    monkeypatch.setattr(turn, "renew_soon", lambda: None)
+    turn.left_us, begun = 0, []
+
+    async def handle(message, _) -> None:
+        begun.append(message.acks)
+
+    monkeypatch.setitem(connection.APIS, 0, APIS[0]._replace(handle=handle))
+    async with sent(server, written("Produce", 3, acks=0) * 3) as client:
+        await until(lambda: turn.line)
+        assert (begun, client.served._may_read) == ([], False)
+        client.served._transport.abort()
+        await until(lambda: client.served._is_lost)
+        turn._renew()
+        await has_ended(client)
+    assert begun == [0, 0, 0]
+
+
+async def test_light_requests_pass_heavy_ones_that_wait(server, monkeypatch):
+    heavy, begun = server.shared.limits.heavy, []
+
+    async def handle(message, _) -> None:
+        begun.append(len(message.topic_data[0].partition_data))
+
+    monkeypatch.setitem(connection.APIS, 0, APIS[0]._replace(handle=handle))
+    heavy.left_us = 0
+    async with sent(server, produce("t", [b""] * LIGHT_ITEMS)):
+        await until(lambda: heavy._line)
+        async with sent(server, produce("t", [b""])):
+            await until(lambda: begun == [1])
+        heavy.spend(0)
+        await until(lambda: begun == [1, LIGHT_ITEMS])
+
+
+async def test_a_request_with_too_many_items_ends_the_connection(server):
+    async with sent(server, written("DescribeGroups", 0, groups=[""] * (BASE_ITEMS + 1))) as client:
+        await has_ended(client)
+    assert not server.shared.services.locator.counters.requests
+
+
+@pytest.mark.parametrize(
+    ("arriving_s", "silent_s", "ends"), [(0, ARRIVAL_S + 1, True), (ARRIVAL_S + 301, 0, True), (200, 0, False)]
+)
+async def test_a_request_must_arrive_at_some_pace(server, arriving_s, silent_s, ends):
+    async with sent(server, produce("t", [bytes(1 << 20)])[:100]) as client:
+        served = client.served
+        await until(lambda: served._held)
+        served._frames._filled, served._arriving_s = 300 << 10, arriving_s
+        served.used_s -= silent_s
+        served._resumed_s = served.used_s
+        listener.close_idle(server.shared)
+        assert served._is_aborted == ends
+
+
+@pytest.fixture
+def talkative(server: Server, monkeypatch) -> Server:
+    """Each response has 32 MiB."""
+
+    async def answer_much(_, __) -> EncodedResponse:
+        return EncodedResponse(32 << 20)
+
+    monkeypatch.setitem(connection.APIS, 12, connection.APIS[12]._replace(handle=answer_much))
+    return server
+
+
+async def test_unread_responses_have_a_sum(talkative, monkeypatch):
+    monkeypatch.setattr(connection, "MAX_RESPONSES_BYTES", 48 << 20)
+    responses = talkative.shared.limits.responses
+    async with sent(talkative, request(12, "a")) as first:
+        await until(lambda: responses.used)
+        async with sent(talkative, request(12, "b")) as second:
+            await has_ended(first)
+            await second.reader.readexactly(8 + (32 << 20))
+            await until(lambda: not responses.used)
+
+
+async def test_when_memory_for_responses_is_short_only_who_takes_nothing_is_dropped(talkative, monkeypatch):
+    monkeypatch.setattr(listener, "SHORT_RESPONSE_BYTES", 0)
+    shared, now_s = talkative.shared, asyncio.get_running_loop().time()
+    async with sent(talkative, request(12, "a")) as silent, sent(talkative, request(12, "b")) as slow:
+        await until(lambda: len(shared.blocked) == 2)
+        await slow.reader.readexactly(12 << 20)
+        silent.served._unread = 0  # what the sockets' buffers have taken meanwhile is no progress
+        listener.close_unread(shared, now_s + 100 * STALLED_S)
+        assert (silent.served._is_aborted, slow.served._is_aborted) == (True, False)
