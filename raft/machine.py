@@ -51,6 +51,7 @@ MAX_FORWARDED = 100_000  # commands forwarded by other nodes that may wait here
 BATCH_BYTES = 1024 * 1024  # of commands per message; a larger command is sent alone
 PIPELINE_ENTRIES = 65_536  # entries that may be sent to a follower without an acknowledgement
 APPLY_PER_ROUND = 4096
+MAX_SNAPSHOT_DELAY = 100  # rounds in which a due snapshot is prepared; then it is made, however much is left
 CATCH_UP_ENTRIES = 1024  # an observer may become a voter if it is at most this far behind
 
 DEFINITE = frozenset(
@@ -89,6 +90,10 @@ class ReplicatedStateMachine(Protocol):
 
         Must be deterministic, and return a result even for bad input, never raise.
         """
+        ...
+
+    def prepare_snapshot(self) -> bool:
+        """Do a short part of the work of `snapshot` in advance. Return whether little is left."""
         ...
 
     def snapshot(self) -> bytes:
@@ -290,6 +295,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         self._floors: dict[PeerNode, int] = {}  # for followers that are probed: the next index to try; only decreases
         self._snapshot_senders: dict[PeerNode, SnapshotSender] = {}
         self._sequences = itertools.count(1)  # numbers of messages about snapshots
+        self._snapshot_delay = 0  # rounds for which a due snapshot has been prepared
         self._snapshot_receiver: SnapshotReceiver | None = None
         super().__init__(PeerNode(self._me), [], self._library_conf(settings), transport=outbox)
         outbox.name_journal = self._name_journal
@@ -1084,7 +1090,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
     # --- snapshots -------------------------------------------------------------------------------------------------
 
     def __tryLogCompaction(self) -> None:
-        """Store a snapshot when it is due.
+        """Store a snapshot when it is due, and the state has prepared it.
 
         Library bugs: it forks and writes files, and loses acknowledged entries if it is killed between writing the dump
         and the log. It keeps no entries for followers that are slightly behind. Here, snapshot and truncation are one
@@ -1095,6 +1101,10 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         applied = self.__raftLastApplied
         if applied - since < self._settings.snapshot_entries:
             return
+        if self._snapshot_delay < MAX_SNAPSHOT_DELAY and not self._state.prepare_snapshot():
+            self._snapshot_delay += 1
+            return
+        self._snapshot_delay = 0
         membership = self._membership_at(applied)
         frame = SnapshotFrame(applied, self._entry(applied).term, membership, self._state.snapshot())
         log.store_snapshot(frame.encode(), keep_from=applied - self._settings.snapshot_tail)

@@ -1,5 +1,6 @@
 """Converts the image to and from its stored form (MetadataSnapshot). Equal images have equal bytes."""
 
+import sys
 from collections.abc import Iterable, Iterator, Mapping
 
 from google.protobuf.message import DecodeError
@@ -31,6 +32,8 @@ FORMAT = 1
 _ALWAYS_STORED = tuple(one.attribute for one in TOPIC_SETTINGS if one.feature_level == 1 and one.default is not None)
 _UNSTORED_DEFAULTS = {one.attribute: one.default for one in TOPIC_SETTINGS if one.attribute not in _ALWAYS_STORED}
 """These settings are stored only if they differ from the default, so that data of lower levels stays the same."""
+_TOPIC_AS_PARTITIONS = 4
+"""A topic's name and settings take as long to encode as so many partitions."""
 
 
 class SnapshotError(Exception):
@@ -56,12 +59,40 @@ class GroupSnapshotEncoder:
         return b"".join(field for _, field in self._known.values())
 
 
+class TopicSnapshotEncoder:
+    """An encoder of the topics of successive images for MetadataSnapshot, which encodes only those that changed.
+
+    A fence changes most topics at once. So `prepare` does the work in portions, between which consensus goes on.
+    """
+
+    def __init__(self) -> None:
+        self._known: dict[bytes, tuple[TopicInfo, bytes]] = {}
+
+    def prepare(self, topics: Mapping[bytes, TopicInfo], partitions: int) -> bool:
+        """Encode changed topics until they have about so many partitions. Return whether none is left."""
+        for topic in topics.values():
+            former = self._known.get(topic.topic_id)
+            if former is None or former[0] is not topic:
+                if partitions <= 0:
+                    return False
+                self._known[topic.topic_id] = (topic, _topic_field(topic))
+                partitions -= len(topic.partitions) + _TOPIC_AS_PARTITIONS
+        return True
+
+    def encode(self, topics: Mapping[bytes, TopicInfo]) -> bytes:
+        """Return the serialized field `topics` of MetadataSnapshot."""
+        self.prepare(topics, sys.maxsize)
+        self._known = {topic_id: self._known[topic_id] for topic_id in sorted(topics)}
+        return b"".join(field for _, field in self._known.values())
+
+
 def encode_image(
     image: MetadataImage,
     groups: GroupSnapshotEncoder | None = None,
     schemas: SchemaSnapshotEncoder | None = None,
     access: AccessSnapshotEncoder | None = None,
     quotas: QuotaSnapshotEncoder | None = None,
+    topics: TopicSnapshotEncoder | None = None,
 ) -> bytes:
     """Encode an image as a snapshot. Callers that encode successive images keep the encoders of the larger parts."""
     snapshot = pb.MetadataSnapshot(
@@ -71,17 +102,20 @@ def encode_image(
         feature_level=image.feature_level,
         next_producer_id=image.next_producer_id,
         nodes=[_node_record(image.nodes[node_id]) for node_id in sorted(image.nodes)],
-        topics=[_topic_record(image.topics[topic_id]) for topic_id in sorted(image.topics)],
+    )
+    requests = pb.MetadataSnapshot(
         requests=[
             pb.RequestRecord(request_id=request_id, topic_id=request.topic_id, name=request.name)
             for request_id, request in image.requests.items()
         ],
     )
     last = pb.MetadataSnapshot(voter_change=_change_record(image.voter_change), cluster_uuid=image.cluster_uuid)
-    # What follows has the highest field numbers, so this equals a serialization of the complete message.
+    # The parts are in the order of their field numbers, so this equals a serialization of the complete message.
     return b"".join(
         (
             snapshot.SerializeToString(deterministic=True),
+            (topics or TopicSnapshotEncoder()).encode(image.topics),
+            requests.SerializeToString(deterministic=True),
             (groups or GroupSnapshotEncoder()).encode(image.groups),
             (schemas or SchemaSnapshotEncoder()).encode(image.schemas),
             (access or AccessSnapshotEncoder()).encode(image.access),
@@ -208,6 +242,9 @@ def _address_of(record: pb.NodeAddress) -> Address:
     return Address(record.host, record.port)
 
 
+_TOPICS_TAG = varint(pb.MetadataSnapshot.TOPICS_FIELD_NUMBER << 3 | 2)
+
+
 def _topic_record(topic: TopicInfo) -> pb.TopicRecord:
     return pb.TopicRecord(
         topic_id=topic.topic_id,
@@ -217,6 +254,11 @@ def _topic_record(topic: TopicInfo) -> pb.TopicRecord:
         internal=topic.internal,
         config_epoch=topic.config_epoch,
     )
+
+
+def _topic_field(topic: TopicInfo) -> bytes:
+    data = _topic_record(topic).SerializeToString(deterministic=True)
+    return _TOPICS_TAG + varint(len(data)) + data
 
 
 def _topic_of(record: pb.TopicRecord) -> TopicInfo:

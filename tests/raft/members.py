@@ -35,6 +35,9 @@ class Ledger:
         self.commands.append(command)
         return str(len(self.commands)).encode()
 
+    def prepare_snapshot(self) -> bool:
+        return True
+
     def snapshot(self) -> bytes:
         return b"\n".join(self.commands)
 

@@ -8,6 +8,7 @@ import pytest
 from penstock.raft.errors import DamagedJournalError
 from penstock.raft.journal import RaftJournal
 from penstock.raft.journal_records import StoredSnapshot
+from penstock.raft.machine import MAX_SNAPSHOT_DELAY
 from penstock.raft.membership import VoterSet
 from penstock.raft.snapshot import SnapshotChunk, SnapshotFrame, SnapshotReceiver, SnapshotSender
 from tests.raft import mutants
@@ -105,6 +106,21 @@ def test_a_follower_behind_the_log_gets_a_snapshot_and_what_follows(monkeypatch:
     bench.run(2)
     assert bench.peers[3].recorder.commands == bench.peers[1].recorder.commands
     assert bench.peers[3].machine.raftCurrentTerm >= term
+
+
+@pytest.mark.parametrize("rounds", [3, 10 * MAX_SNAPSHOT_DELAY])
+def test_a_snapshot_waits_until_it_is_prepared_but_not_for_ever(rounds: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    bench = Bench(monkeypatch, count=1)
+    bench.options = {"snapshot_entries": 5}
+    bench.start(1)
+    peer = bench.elect(1)
+    for _ in range(2):
+        former, asked = peer.journal.snapshot, itertools.count(1)
+        monkeypatch.setattr(peer.recorder, "prepare_snapshot", lambda asked=asked: next(asked) == rounds)
+        while peer.journal.snapshot is former:
+            peer.submit(b"goes on")
+        assert next(asked) - 1 == min(rounds, MAX_SNAPSHOT_DELAY)
+        assert SnapshotFrame.decode(peer.journal.snapshot).state == peer.recorder.snapshot()
 
 
 def test_a_superseded_snapshot_does_not_hold_a_follower_back(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,6 +14,7 @@ the ISR, since they would only block appends.
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
+from itertools import zip_longest
 
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
@@ -89,8 +90,8 @@ def better_leader(info: PartitionInfo, nodes: Mapping[int, NodeInfo]) -> int | N
 
 # ---- Finds the partitions that need another leader, and creates their elections.
 #
-# Only topics that changed are checked again. They are compared by identity, since images share what a command did not
-# change.
+# Only partitions that changed, or that have a replica on a node that changed, are checked again. They are compared by
+# identity, since images share what a command did not change.
 
 ELECTIONS_PER_COMMAND = 1_000
 """Nodes act on a command without a pause, so a larger one would keep them from their heartbeats."""
@@ -114,24 +115,27 @@ class PendingElectionTracker:
         """Partitions with a live leader and a better one in sync, and since when."""
         self._giving_way: set[int] = set()
         """Nodes that should not lead: they are about to stop, or their store is full."""
+        self._fit: set[int] = set()
+        """The live nodes that need not give way."""
+        self._standings: set[tuple[int, bool, bool, bool]] = set()
+        """Each node with all that `needs_leader` and `better_leader` read of it."""
         self._returned_ms = -PREFERRED_PAUSE_MS
         """When leaderships went back to preferred leaders last."""
 
     def update(self, image: MetadataImage, now_ms: int) -> None:
         """Use a newer image."""
         old, self._image = self._image, image
-        nodes_changed = image.nodes is not old.nodes
-        if image.topics is old.topics and not nodes_changed:
+        changed = self._follow_nodes(image.nodes) if image.nodes is not old.nodes else set()
+        if image.topics is old.topics and not changed:
             return
-        if nodes_changed:
-            nodes = image.nodes
-            self._giving_way = {node for node, info in nodes.items() if info.draining or is_full(nodes, node)}
         for topic_id in old.topics.keys() - image.topics.keys():
             self._forget(old.topics[topic_id])
         for topic_id, topic in image.topics.items():
-            if nodes_changed or old.topics.get(topic_id) is not topic:
-                for info in topic.partitions:
-                    self._look_at((topic_id, info.partition), info, now_ms)
+            former = old.topics.get(topic_id)
+            if changed or former is not topic:
+                for info, was in zip_longest(topic.partitions, former.partitions if former else ()):
+                    if info is not was or not changed.isdisjoint(info.replicas):
+                        self._look_at((topic_id, info.partition), info, now_ms)
 
     def rest_ms(self, now_ms: int) -> int | None:
         """Return how long nothing is due, unless the image changes. None: for ever."""
@@ -154,17 +158,27 @@ class PendingElectionTracker:
         elections += [self._move(key) for key in self._returning(now_ms)]
         return [election for election in elections if election is not None]
 
+    def _follow_nodes(self, nodes: Mapping[int, NodeInfo]) -> set[int]:
+        """Return the nodes whose change may matter to elections."""
+        former = self._standings
+        self._standings = {(node, info.fenced, info.draining, is_full(nodes, node)) for node, info in nodes.items()}
+        self._giving_way = {node for node, info in nodes.items() if info.draining or is_full(nodes, node)}
+        self._fit = {node for node in nodes if is_live(nodes, node)} - self._giving_way
+        return {standing[0] for standing in former ^ self._standings}
+
     def _forget(self, topic: TopicInfo) -> None:
         for info in topic.partitions:
             self._leaderless.discard((topic.topic_id, info.partition))
             self._movable.pop((topic.topic_id, info.partition), None)
 
     def _look_at(self, key: Key, info: PartitionInfo, now_ms: int) -> None:
-        if needs_leader(info, self._image.nodes):
+        # A new controller looks at all partitions, and nearly all have a fit leader that is also the preferred one.
+        is_settled = info.leader == info.replicas[0] and info.leader in self._fit and not info.target
+        if not is_settled and needs_leader(info, self._image.nodes):
             self._leaderless.add(key)
         else:
             self._leaderless.discard(key)
-        if better_leader(info, self._image.nodes) is not None:
+        if not is_settled and better_leader(info, self._image.nodes) is not None:
             self._movable.setdefault(key, now_ms)
         else:
             self._movable.pop(key, None)

@@ -12,12 +12,17 @@ and then lead what they would lead if they had been there.
 """
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import chain
+from operator import add
+from typing import Any
 
 from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.isr import is_full
+
+_CounterChange = Callable[[Counter[Any], Iterable[Any]], None]
 
 
 class TooFewNodesError(ValueError):
@@ -38,18 +43,19 @@ class ReplicaCountsByNode:
     successors: Counter[tuple[int, int]] = field(default_factory=Counter)
     """How often a node is the second replica behind a leader."""
 
-    def add_replicas(self, replicas: Sequence[int], count: int = 1) -> None:
-        """Count one partition. With `count` -1, it is gone."""
-        self.leaders[replicas[0]] += count
+    def add_replicas(self, replicas: Sequence[int]) -> None:
+        """Count one partition."""
+        self.leaders[replicas[0]] += 1
         for node_id in replicas:
-            self.replicas[node_id] += count
+            self.replicas[node_id] += 1
         if len(replicas) > 1:
-            self.successors[replicas[0], replicas[1]] += count
+            self.successors[replicas[0], replicas[1]] += 1
 
-    def add_topic(self, topic: TopicInfo, count: int = 1) -> None:
-        """Count all partitions of a topic."""
-        for info in topic.partitions:
-            self.add_replicas(info.replicas, count)
+    def add_all(self, placed: Sequence[Sequence[int]], change: _CounterChange = Counter.update) -> None:
+        """Count the replicas of many partitions, faster than one by one. With `Counter.subtract`, they are gone."""
+        change(self.leaders, [replicas[0] for replicas in placed])
+        change(self.replicas, chain.from_iterable(placed))
+        change(self.successors, [(replicas[0], replicas[1]) for replicas in placed if len(replicas) > 1])
 
     def copy(self) -> "ReplicaCountsByNode":
         """Return a load that can be changed by itself."""
@@ -70,16 +76,30 @@ class ReplicaCountCache:
         """Return the load from the partitions of these topics. The caller may change it."""
         former, self._topics = self._topics, topics
         if topics is not former:
-            for topic_id, topic in former.items():
-                if topics.get(topic_id) is not topic:
-                    self._load.add_topic(topic, -1)
-            for topic_id, topic in topics.items():
-                if former.get(topic_id) is not topic:
-                    self._load.add_topic(topic)
+            gone, new = _replicas_only_in(former, topics), _replicas_only_in(topics, former)
+            self._load.add_all(gone, Counter.subtract)
+            self._load.add_all(new)
         return self._load.copy()
 
 
+def _replicas_only_in(topics: Mapping[bytes, TopicInfo], others: Mapping[bytes, TopicInfo]) -> list[tuple[int, ...]]:
+    """Return the replicas of the partitions that `others` lack, or have on other nodes."""
+    found: list[tuple[int, ...]] = []
+    for topic_id, topic in topics.items():
+        other = others.get(topic_id)
+        if other is not topic:
+            same = other.partitions if other else ()
+            found += [info.replicas for info in topic.partitions[len(same) :]]
+            found += [a.replicas for a, b in zip(topic.partitions, same, strict=False) if a.replicas != b.replicas]
+    return found
+
+
 _memo = ReplicaCountCache()
+
+
+def count_replicas(image: MetadataImage) -> None:
+    """Count the load of all topics in advance, so that the next placement counts only what has changed since."""
+    _memo.load_of(image.topics)
 
 
 def candidates(image: MetadataImage) -> dict[int, str]:
@@ -89,6 +109,11 @@ def candidates(image: MetadataImage) -> dict[int, str]:
         for node_id in sorted(image.nodes)
         if not image.nodes[node_id].fenced and not image.nodes[node_id].draining
     }
+
+
+# What a follower costs is one number, a sum of counts with these weights. Each weight exceeds all that the later ones
+# can add up to, so sums compare as tuples of the counts would. But they can be added in parts, for all nodes at once.
+_SAME_MACHINE, _SAME_RACK, _IN_TOPIC, _BEHIND_IN_TOPIC, _IN_CLUSTER = (1 << 32 * rank for rank in range(5, 0, -1))
 
 
 @dataclass
@@ -103,25 +128,36 @@ class _ReplicaPlacer:
     cluster: ReplicaCountsByNode
     topology: ClusterTopology
 
+    def __post_init__(self) -> None:
+        # Invariant: each table of costs has all nodes in this order, and is in step with `topic` and `cluster`.
+        self._all = [*self.racks, *self.absent]
+        self._as_leader = {node: self._cost_as_leader(node) for node in self._all}
+        self._as_follower = {node: self._cost_as_follower(node) for node in self._all}
+        self._behind: dict[int, dict[int, int]] = {}
+        self._beside: dict[int, list[int]] = {}
+        self._live_machines = self.topology.machine_count(self.racks)
+
     def place(self, index: int, replication_factor: int) -> tuple[int, ...]:
         order = self._nodes(index, replication_factor)
-        leader = min(
-            order, key=lambda node: (self.topic.leaders[node], self.cluster.leaders[node], self.topic.replicas[node])
-        )
-        chosen = [leader]
+        leader = min(order, key=self._as_leader.__getitem__)
+        if leader not in self._behind:
+            self._behind[leader] = {node: self._cost_behind(leader, node) for node in self._all}
+        chosen, costs = [leader], list(map(add, self._as_follower.values(), self._behind[leader].values()))
         while len(chosen) < replication_factor:
-            used = Counter(self._rack(node) for node in chosen)
-            free = self.topology.on_other_machines(order, chosen)
-            chosen.append(min(free, key=lambda node: self._cost(leader, node, used)))
+            costs = list(map(add, costs, self._costs_beside(chosen[-1])))
+            chosen.append(min(order, key=dict(zip(self._all, costs, strict=True)).__getitem__))
         self.topic.add_replicas(chosen)
         self.cluster.add_replicas(chosen)
+        for node in chosen:
+            self._as_leader[node], self._as_follower[node] = self._cost_as_leader(node), self._cost_as_follower(node)
+            self._behind[leader][node] = self._cost_behind(leader, node)
         return tuple(chosen)
 
     def _nodes(self, index: int, replication_factor: int) -> list[int]:
         """Return the nodes to choose from: all live ones, and an absent one for each machine that is lacking."""
         nodes = _rotated(list(self.racks), self.seed + index)
         free = _rotated(list(self.absent), self.seed + index)
-        while self.topology.machine_count(nodes) < replication_factor:
+        for _ in range(self._live_machines, replication_factor):
             used = Counter({self.topology.machines.get(node, node): self._rack(node) for node in nodes}.values())
             free = self.topology.on_other_machines(free, nodes)
             nodes.append(min(free, key=lambda node: (used[self._rack(node)], self.topic.replicas[node])))
@@ -130,10 +166,23 @@ class _ReplicaPlacer:
     def _rack(self, node: int) -> str:
         return self.racks[node] if node in self.racks else self.absent[node]
 
-    def _cost(self, leader: int, node: int, used: Counter[str]) -> tuple[int, ...]:
+    def _cost_as_leader(self, node: int) -> tuple[int, ...]:
+        return (self.topic.leaders[node], self.cluster.leaders[node], self.topic.replicas[node])
+
+    def _cost_as_follower(self, node: int) -> int:
+        return _IN_TOPIC * self.topic.replicas[node] + _IN_CLUSTER * self.cluster.replicas[node]
+
+    def _cost_behind(self, leader: int, node: int) -> int:
         pair = (leader, node)
-        in_topic = (self.topic.replicas[node], self.topic.successors[pair])
-        return (used[self._rack(node)], *in_topic, self.cluster.replicas[node], self.cluster.successors[pair])
+        return _BEHIND_IN_TOPIC * self.topic.successors.get(pair, 0) + self.cluster.successors.get(pair, 0)
+
+    def _costs_beside(self, replica: int) -> list[int]:
+        if replica not in self._beside:
+            racks, free = self.topology.racks, set(self.topology.on_other_machines(self._all, [replica]))
+            self._beside[replica] = [
+                _SAME_RACK * (racks[node] == racks[replica]) if node in free else _SAME_MACHINE for node in self._all
+            ]
+        return self._beside[replica]
 
 
 def _rotated(nodes: list[int], start: int) -> list[int]:
@@ -160,6 +209,6 @@ def place(
     known = len(present.partitions) if present is not None else 0
     topic = ReplicaCountsByNode()
     if present is not None:
-        topic.add_topic(present)
+        topic.add_all([info.replicas for info in present.partitions])
     placer = _ReplicaPlacer(racks, absent, seed, topic, _memo.load_of(image.topics), topology)
     return [placer.place(known + index, replication_factor) for index in range(partitions)]

@@ -19,6 +19,7 @@ from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.controller.core import ControllerCore, ControllerTimeouts
 from penstock.node.cluster.controller.election import preferred_election, resignation
 from penstock.node.cluster.controller.event_log import event_lines
+from penstock.node.cluster.controller.placement import count_replicas
 from penstock.node.cluster.controller.reassignments import reassignment
 from penstock.node.cluster.controller.registrations import (
     StaleRegistrationError,
@@ -335,6 +336,7 @@ class Controller:
         return tasks
 
     async def _run_term(self, term: ControllerTerm) -> None:
+        count_replicas(self.view.image)
         await self._take_over(term)
         cluster_uuid = completed(self.raft.cluster_uuid, self.rng.randbytes(16))
         core = term.core = ControllerCore(

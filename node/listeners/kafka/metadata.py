@@ -4,7 +4,10 @@ Only nodes with a Kafka address are shown. A partition whose leader has none has
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from functools import cache
+from itertools import chain
+from operator import attrgetter
 from typing import NamedTuple
 
 from penstock.node.guard.access.call_rules import CLUSTER, CLUSTER_NAME, TOPIC
@@ -30,11 +33,12 @@ from penstock.node.listeners.kafka.messages.metadata import (
 from penstock.node.listeners.kafka.startup_gate import (
     wait_for_startup,
 )
-from penstock.node.listeners.kafka.wire import WriteBuffer
+from penstock.node.listeners.kafka.wire import WriteBuffer, put_ccount, put_count
 from penstock.node.partitions.batch_formats import allow_kafka_batches, takes_kafka_batches
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import INTERNAL_TOPICS, topic_name_problem
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
+from penstock.raft.metadata.view import MetadataCache
 
 LEVEL_TIMEOUT_S = 10.0
 CACHED_RESPONSES = 64
@@ -44,7 +48,12 @@ MOST_TOPICS = 1_000
 NOT_ASKED = -(2**31)
 NO_ID = bytes(16)
 NO_NODE = -1
+PARTITIONS_AT_ONCE = 4_000
+"""About so many are encoded for an answer with all topics before the event loop does other work."""
+MOST_PASSES = 3
+"""So often the topics are gone through in portions, since they may change meanwhile. The rest is encoded at once."""
 _SINCE_NULL_IS_ALL = 1
+_SINCE_OPERATIONS = 8
 
 
 class _MetadataCacheKey(NamedTuple):
@@ -79,7 +88,97 @@ class MetadataResponseCache:
         return answer
 
 
+class TopicEncodingCache:
+    """A cache of each topic as it stands in responses, by version. It forgets only the topics that a change affects."""
+
+    def __init__(self) -> None:
+        self._image = MetadataImage()
+        self._found: dict[bytes, dict[int, bytes]] = {}
+        self._preparing = asyncio.Lock()
+
+    async def prepare(self, view: MetadataCache, version: int, permissions: RequestPermissions) -> None:
+        """Encode the topics that the client may see, in portions. Clients take turns, so portions do not add up."""
+        async with self._preparing:
+            for _ in range(MOST_PASSES):
+                image, work = view.image, 0
+                self._follow(image)
+                for topic in image.topics.values():
+                    work += 1
+                    if work > PARTITIONS_AT_ONCE:
+                        work = 0
+                        await asyncio.sleep(0)
+                    if permissions.may(TOPIC, topic.name) and version not in self._found.get(topic.topic_id, ()):
+                        self._encoded(topic, version)
+                        work += len(topic.partitions)
+                if view.image.topics is image.topics and view.image.nodes is image.nodes:
+                    return
+
+    def topics(self, image: MetadataImage, version: int, permissions: RequestPermissions) -> dict[str, bytes]:
+        """Return the topics that the client may see, sorted by name. Call it after `prepare`, without an `await`."""
+        self._follow(image)
+        visible = [name for name in sorted(image.topic_ids) if permissions.may(TOPIC, name)]
+        return {name: self._encoded(image.topics[image.topic_ids[name]], version) for name in visible}
+
+    def _follow(self, image: MetadataImage) -> None:
+        old, self._image = self._image, image
+        changed = {standing[0] for standing in _standings(old) ^ _standings(image)}
+        if changed or image.topics is not old.topics:
+            self._found = {
+                topic_id: found
+                for topic_id, found in self._found.items()
+                if (topic := old.topics[topic_id]) is image.topics.get(topic_id)
+                and (not changed or changed.isdisjoint(chain.from_iterable(map(_REPLICAS, topic.partitions))))
+            }
+
+    def _encoded(self, topic: TopicInfo, version: int) -> bytes:
+        found = self._found.setdefault(topic.topic_id, {})
+        if version not in found:
+            before, after = _around_topics(version)
+            data = _written(MetadataResponse(topics=[_topic(self._image, topic)]), version)
+            found[version] = data[before : len(data) - after]
+        return found[version]
+
+
+_REPLICAS = attrgetter("replicas")
+
+
+def _standings(image: MetadataImage) -> set[tuple[int, bool, bool]]:
+    """Return each node with all that `leader_of` and `offline_of` read of it."""
+    return {(node_id, node.fenced, node.kafka_address is None) for node_id, node in image.nodes.items()}
+
+
+def _written(found: MetadataResponse, version: int) -> bytes:
+    out = WriteBuffer()
+    METADATA_RESPONSE.writers[version](out, found)
+    return bytes(out)
+
+
+@cache
+def _around_topics(version: int) -> tuple[int, int]:
+    """Return how many bytes of an empty response stand before and after its topics. Their count is the last before."""
+    empty, other = (_written(MetadataResponse(topics=topics), version) for topics in ([], [MetadataResponseTopic()]))
+    before = 1 + next(at for at, byte in enumerate(empty) if byte != other[at])
+    return before, len(empty) - before
+
+
+def _with_topics(empty: bytes, topics: Collection[bytes], version: int) -> bytes:
+    """Return a response that was written without topics, with these."""
+    put = put_ccount if version >= METADATA_RESPONSE.flexible else put_count
+    none, count = bytearray(), bytearray()
+    put(none, 0)
+    put(count, len(topics))
+    at = len(empty) - _around_topics(version)[1]
+    return b"".join((empty[: at - len(none)], count, *topics, empty[at:]))
+
+
+def _with_operations(topic: bytes, operations: int, version: int) -> bytes:
+    """Return an encoded topic with what the client may do. That is its last field, before the empty tagged ones."""
+    end = len(topic) - (version >= METADATA_RESPONSE.flexible)
+    return topic[: end - 4] + operations.to_bytes(4, "big", signed=True) + topic[end:]
+
+
 _CACHE = StateKey[MetadataResponseCache]()
+_TOPICS = StateKey[TopicEncodingCache]()
 
 
 async def answer(
@@ -88,21 +187,37 @@ async def answer(
     """Answer from this node's metadata. `refused`: topics that the client wants to have, but may not create."""
     await wait_for_startup(context.services)
     await _reach_level(context.services)
-    image, version = context.services.image, context.version
+    services, version, permissions = context.services, context.version, context.permissions
     asked = request.topics if request.topics is None else tuple(request.topics)
-    controller_id, permissions = controller_of(image, context.services.controller_id()), context.permissions
-    key = _MetadataCacheKey(version, controller_id, request._replace(topics=asked), permissions.asker, refused)
-    cache = context.services.state.get_or_create(_CACHE, MetadataResponseCache)
-    kept = cache.find(image, key)
-    if kept is not None:
+    responses = services.state.get_or_create(_CACHE, MetadataResponseCache)
+
+    def key_now() -> _MetadataCacheKey:
+        controller_id = controller_of(services.image, services.controller_id())
+        return _MetadataCacheKey(version, controller_id, request._replace(topics=asked), permissions.asker, refused)
+
+    key = key_now()
+    if (kept := responses.find(services.image, key)) is not None:
         return kept
-    out = WriteBuffer()
-    found = response(image, request, version, controller_id, permissions)
+    if asked is None or (not asked and version < _SINCE_NULL_IS_ALL):
+        await services.state.get_or_create(_TOPICS, TopicEncodingCache).prepare(services.view, version, permissions)
+        key = key_now()
+        kept = responses.find(services.image, key)
+        return kept or responses.keep(key, _all_topics(request, context, key.controller_id))
+    found = response(services.image, request, key.controller_id, permissions)
     if refused:
         found = found._replace(topics=[_refused(topic) if topic.name in refused else topic for topic in found.topics])
-    METADATA_RESPONSE.writers[version](out, found)
-    encoded = EncodedResponse(out)
-    return encoded if asked and len(asked) > MOST_TOPICS else cache.keep(key, encoded)
+    encoded = EncodedResponse(_written(found, version))
+    return encoded if len(asked) > MOST_TOPICS else responses.keep(key, encoded)
+
+
+def _all_topics(request: MetadataRequest, context: RequestContext, controller_id: int) -> EncodedResponse:
+    image, version, permissions = context.services.image, context.version, context.permissions
+    topics = context.services.state.get_or_create(_TOPICS, TopicEncodingCache).topics(image, version, permissions)
+    if request.include_topic_authorized_operations and version >= _SINCE_OPERATIONS:
+        for name, topic in topics.items():
+            topics[name] = _with_operations(topic, permissions.operations(TOPIC, name), version)
+    empty = _written(response(image, request, controller_id, permissions), version)
+    return EncodedResponse(_with_topics(empty, topics.values(), version))
 
 
 async def _reach_level(services: HandlerDependencies) -> None:
@@ -124,23 +239,13 @@ async def _reach_level(services: HandlerDependencies) -> None:
 
 
 def response(
-    image: MetadataImage, request: MetadataRequest, version: int, controller_id: int, permissions: RequestPermissions
+    image: MetadataImage, request: MetadataRequest, controller_id: int, permissions: RequestPermissions
 ) -> MetadataResponse:
-    """Return the answer to a request."""
+    """Return the answer to a request, with the topics that it names."""
     brokers = [
         MetadataResponseBroker(node.node_id, *address_of(node), node.rack or None) for node in live_brokers(image)
     ]
-    may = permissions.may
-    every = request.topics is None or (not request.topics and version < _SINCE_NULL_IS_ALL)
-    topics = (
-        [
-            _topic(image, image.topics[topic_id])
-            for name, topic_id in sorted(image.topic_ids.items())
-            if may(TOPIC, name)
-        ]
-        if every
-        else [_named(image, asked, permissions) for asked in request.topics or ()]
-    )
+    topics = [_named(image, asked, permissions) for asked in request.topics or ()]
     if request.include_topic_authorized_operations:
         topics = [
             topic._replace(topic_authorized_operations=permissions.operations(TOPIC, topic.name or ""))

@@ -36,6 +36,9 @@ class Recorder:
         self.commands.append(command)
         return b"%d" % len(self.commands)
 
+    def prepare_snapshot(self) -> bool:
+        return True
+
     def snapshot(self) -> bytes:
         return b"\n".join(self.commands)
 

@@ -52,6 +52,9 @@ class Ledger:
         self.node.world.checks.applied(self.node, index, command, (self.digest, result, effective))
         return result
 
+    def prepare_snapshot(self) -> bool:
+        return True
+
     def snapshot(self) -> bytes:
         self.node.see_commit()  # now, for the log is about to be cut behind it
         numbers = b"".join(map(_NUMBER.pack, self.once))

@@ -262,7 +262,7 @@ def test_a_handlers_own_refusals_are_in_the_table() -> None:
 )
 def test_a_name_that_no_topic_can_have_is_told_from_a_missing_topic(name: str, code: ErrorCode) -> None:
     request = MetadataRequest([MetadataRequestTopic(name=name)])
-    (topic,) = response(IMAGE, request, 9, 1, open_permissions("Metadata")).topics
+    (topic,) = response(IMAGE, request, 1, open_permissions("Metadata")).topics
     assert topic.error_code == code
 
 
