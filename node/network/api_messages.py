@@ -1,11 +1,14 @@
 """Converts the metadata image to messages of the public API."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from penstock.protocol.versions import NodeVersion
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 from penstock.v1 import cluster_service_pb2 as cluster
 from penstock.v1 import topic_service_pb2 as topics
+
+CACHED_PARTITIONS = 10_000
+"""The cached messages of topics have at most so many partitions together."""
 
 
 def partition_message(info: PartitionInfo) -> topics.Partition:
@@ -34,6 +37,24 @@ def topic_message(topic: TopicInfo) -> topics.Topic:
     )
 
 
+class TopicMessageCache:
+    """A cache of the messages of topics: after a change, many clients get the same ones. When full, it begins anew."""
+
+    def __init__(self) -> None:
+        self._found: dict[bytes, tuple[TopicInfo, topics.Topic]] = {}
+        self._partitions = 0
+
+    def message(self, topic: TopicInfo) -> topics.Topic:
+        """Return `topic_message(topic)`. The caller must not change it."""
+        known = self._found.get(topic.topic_id)
+        if known is None or known[0] is not topic:
+            self._partitions += len(topic.partitions)
+            if self._partitions > CACHED_PARTITIONS:
+                self._found, self._partitions = {}, len(topic.partitions)
+            known = self._found[topic.topic_id] = (topic, topic_message(topic))
+        return known[1]
+
+
 def broker_message(node: NodeInfo) -> cluster.Broker:
     """Return a node as clients see it."""
     version, commit = NodeVersion.of(node.version)
@@ -56,7 +77,10 @@ def broker_message(node: NodeInfo) -> cluster.Broker:
 
 
 def metadata_message(
-    image: MetadataImage, controller: int | None, selected: Iterable[TopicInfo]
+    image: MetadataImage,
+    controller: int | None,
+    selected: Iterable[TopicInfo],
+    convert: Callable[[TopicInfo], topics.Topic] = topic_message,
 ) -> cluster.ClusterMetadata:
     """Return the cluster with the selected topics, sorted by name."""
     return cluster.ClusterMetadata(
@@ -66,6 +90,6 @@ def metadata_message(
         controller=controller,
         feature_level=image.feature_level,
         brokers=[broker_message(image.nodes[node_id]) for node_id in sorted(image.nodes)],
-        topics=[topic_message(topic) for topic in sorted(selected, key=lambda topic: topic.name)],
+        topics=[convert(topic) for topic in sorted(selected, key=lambda topic: topic.name)],
         voter_change=None if image.voter_change is None else cluster.VoterChange(**image.voter_change._asdict()),
     )

@@ -5,6 +5,7 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from operator import attrgetter
 from typing import Protocol
 
 from penstock.node.cluster.controller import ControllerClient
@@ -13,7 +14,7 @@ from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.guard.quotas.meter import UNLIMITED, QuotaManager
 from penstock.node.guard.quotas.rules import KEYS_OF_CLIENTS
 from penstock.node.guard.quotas.usage import GRPC, KAFKA, MAX_ADDRESSES, ClientUsageTotal, UsageCounters
-from penstock.node.network.api_messages import broker_message, metadata_message
+from penstock.node.network.api_messages import TopicMessageCache, broker_message, metadata_message
 from penstock.node.partitions import Partition
 from penstock.node.process.usage import ProcessUsage, StoreUsage
 from penstock.node.services.rpc.metadata_reader import MetadataReader
@@ -235,6 +236,7 @@ class ClusterService(services.ClusterServiceServicer):
         self.undraining: UndrainBrokerHandler
         """The same."""
         self._closing = asyncio.Event()
+        self._topics = TopicMessageCache()
 
     def close(self) -> None:
         """End all watches."""
@@ -249,15 +251,25 @@ class ClusterService(services.ClusterServiceServicer):
     async def WatchMetadata(  # noqa: N802
         self, request: pb.WatchMetadataRequest, context: Context
     ) -> AsyncIterator[pb.WatchMetadataResponse]:
-        """Send the metadata now and after each change. Changes in quick succession are sent together."""
+        """Send the metadata now and after each change of the answer. Changes in quick succession are sent together.
+
+        A newer version alone is no such change.
+        """
         await self._reader.at_least(request.min_metadata_version, context)
         selection = request.topics if request.HasField("topics") else None
-        view = self._reader.view
-        changed = asyncio.Event()
-        unsubscribe = view.subscribe(lambda _old, _new: changed.set())
+        view, changed = self._reader.view, asyncio.Event()
+        is_filtered, controller = PERMISSIONS.get().is_enforced, self._controller()
+
+        def look(old: MetadataImage, new: MetadataImage) -> None:
+            has_other_rights = is_filtered and old.access is not new.access
+            if has_other_rights or self._controller() != controller or _shows_change(old, new, selection):
+                changed.set()
+
+        unsubscribe = view.subscribe(look)
         try:
             while not self._closing.is_set():
                 changed.clear()
+                controller = self._controller()
                 yield pb.WatchMetadataResponse(metadata=self._metadata(view.image, selection))
                 await _first(changed, self._closing)
         finally:
@@ -342,13 +354,25 @@ class ClusterService(services.ClusterServiceServicer):
     def _metadata(self, image: MetadataImage, selection: pb.TopicSelection | None) -> pb.ClusterMetadata:
         permissions, selected = PERMISSIONS.get(), _select(image, selection)
         if not permissions.is_enforced:
-            return metadata_message(image, self._controller(), selected)
+            return metadata_message(image, self._controller(), selected, self._topics.message)
         may_see = partial(permissions.may, OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC)
-        found = metadata_message(image, self._controller(), [topic for topic in selected if may_see(topic.name)])
+        visible = [topic for topic in selected if may_see(topic.name)]
+        found = metadata_message(image, self._controller(), visible, self._topics.message)
         for name in dict.fromkeys(selection.names) if selection else ():
             if name and not permissions.permits(OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC, name):
                 found.denied_topics.append(name)
         return found
+
+
+_CLUSTER = attrgetter("cluster_id", "cluster_uuid", "feature_level", "nodes", "voter_change")
+"""What `metadata_message` shows of an image, apart from its version and its topics."""
+
+
+def _shows_change(old: MetadataImage, new: MetadataImage, selection: pb.TopicSelection | None) -> bool:
+    """Return whether the answers may differ in more than the version. Images share what has not changed."""
+    if _CLUSTER(old) != _CLUSTER(new):
+        return True
+    return old.topics is not new.topics and (selection is None or _select(old, selection) != _select(new, selection))
 
 
 def _select(image: MetadataImage, selection: pb.TopicSelection | None) -> list[TopicInfo]:
