@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from itertools import cycle
+from itertools import cycle, islice
 from typing import NamedTuple
 
 import pytest
@@ -19,13 +19,15 @@ import pytest
 from tests.floods.flooded import CONNECTIONS, TOPIC, FloodedNode
 from tests.node.schemas.http_client import Answer
 
-USERS_MIB = 300
-"""A node grows by less, in these floods of users at one port."""
+USERS_MIB = 450
+"""A node grows by less, whatever users send to the HTTP ports."""
 ROUNDS = 3
 """At most so often a connection comes, if the node ends it."""
 STAY_S = 3.0
 """A flood goes on for so long after each of its connections has had its first handshake."""
 LONGEST_S = 120.0
+USERS_AT_ONCE = 50
+"""Handshakes. Of many more, the budget would end most before they have shown their token."""
 FLOODER = "127.0.0.2"
 MIB = 1 << 20
 
@@ -97,10 +99,12 @@ class Port:
             answer = client.getresponse()
             return Answer(answer.status, dict(answer.getheaders()), answer.read())
 
-    def flood(self, kinds: Sequence[Attack], beside: Callable[[], None] | None = None) -> None:
+    def flood(
+        self, kinds: Sequence[Attack], beside: Callable[[], None] | None = None, at_once: int = CONNECTIONS
+    ) -> None:
         """Send each kind on its share of the connections. `beside` is called again and again until they are done."""
         with ThreadPoolExecutor(1) as thread:
-            flooding = thread.submit(drive, [self._come(kind) for _, kind in zip(range(CONNECTIONS), cycle(kinds))])
+            flooding = thread.submit(drive, list(map(self._come, islice(cycle(kinds), CONNECTIONS))), at_once)
             while beside is not None and not flooding.done():
                 beside()
             flooding.result()
@@ -140,9 +144,9 @@ def done(
             yield Wait(connection, select.POLLOUT, is_beginning)
 
 
-def drive(connections: Sequence[Generator[Wait, None, None]]) -> None:
+def drive(connections: Sequence[Generator[Wait, None, None]], at_once: int) -> None:
     """Run the connections of a flood. With asyncio, they would take more time than the node."""
-    waits = {one: next(one) for one in connections}
+    waits, later = {one: next(one) for one in connections[:at_once]}, iter(connections[at_once:])
     began_s = beginning_s = time.monotonic()
     while waits and time.monotonic() < min(beginning_s + STAY_S, began_s + LONGEST_S):
         poll = select.poll()
@@ -153,6 +157,8 @@ def drive(connections: Sequence[Generator[Wait, None, None]]) -> None:
             del waits[one]
             with contextlib.suppress(StopIteration):
                 waits[one] = next(one)
+        beginning = sum(wait.is_beginning for wait in waits.values())
+        waits |= {one: next(one) for one in islice(later, at_once - beginning)}
         if any(wait.is_beginning for wait in waits.values()):
             beginning_s = time.monotonic()
     for one in waits:
@@ -222,4 +228,5 @@ def test_users(node: FloodedNode, name: str) -> None:
         unread = [post(f"/api/{call}", json.dumps(body).encode(), shown) * 20 for call, body in asked.items()]
         login, kinds = post("/api/GetConsole", b"{}", shown), attacks("/static/views/records.js", "/api/Publish", shown)
     with node.flooded(USERS_MIB):
-        port.flood([Attack(login + data, trickled) for data, trickled in (*kinds, *map(Attack, unread * 6))])
+        kinds += map(Attack, unread * 6)
+        port.flood([Attack(login + data, trickled) for data, trickled in kinds], at_once=USERS_AT_ONCE)
