@@ -58,3 +58,9 @@ class LoopWorkBudget:
                     await asyncio.sleep(0)
                     self._items = 0
         self._items += items
+
+
+async def take_turn(places: asyncio.Semaphore) -> None:
+    """Wait, in order, for a place in a turn of the event loop. It is free again in the next turn."""
+    await places.acquire()
+    asyncio.get_running_loop().call_soon(places.release)

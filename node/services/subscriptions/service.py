@@ -24,6 +24,7 @@ from penstock.node.guard.quotas.interceptor import client_id_of, connected
 from penstock.node.guard.quotas.meter import QuotaManager, QuotaMeter
 from penstock.node.guard.quotas.rules import CONSUMED, REQUESTS
 from penstock.node.process.clock import loop_s
+from penstock.node.process.scheduling import take_turn
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.coordination.group_service import check_topics
 from penstock.node.services.rpc.status import Context
@@ -49,14 +50,17 @@ CONNECT_S = 2.0
 CLOSE_S = 5.0
 CHECK_S = 1.0
 """How often all streams are checked for whether they may go on."""
-STARTING = 64
-"""So many consumers start at a time. If more did than the node gets through, they would time out and begin again."""
+AT_A_TIME = 64
+"""So many consumers start at a time, and so many close. More than the node gets through would time out and begin again.
+
+With few, a large group would have a new generation for each few, and all its members hear of each generation.
+"""
 STARTING_S = 5.0
 """A consumer that takes longer to start makes room for the next one: its group may be full, or lack a coordinator."""
-TURN_CONSUMERS = 2
-"""So many consumers start or close in a turn of the event loop. Each takes milliseconds, with the calls that follow."""
+CLOSING_S = 1.0
+"""The same for one that closes."""
 TURN_RESPONSES = 32
-"""So many responses are sent in a turn."""
+"""So many responses are sent in a turn of the event loop."""
 _NO_ANSWER = frozenset({Reason.NOT_SERVING, Reason.OUTCOME_UNKNOWN})
 _log = logging.getLogger("penstock.node.services.subscriptions.service")
 
@@ -87,8 +91,7 @@ class SubscriptionService:
         self._streams: dict[str, _SubscribeStreamSlot] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._is_stopping = False
-        self._starting = asyncio.Semaphore(STARTING)
-        self._consumer_turns = asyncio.Semaphore(TURN_CONSUMERS)
+        self._starts, self._closes = asyncio.Semaphore(AT_A_TIME), asyncio.Semaphore(AT_A_TIME)
         self._response_turns = asyncio.Semaphore(TURN_RESPONSES)
         self._next_check: asyncio.TimerHandle | None = None
 
@@ -152,8 +155,7 @@ class SubscriptionService:
     async def _serve(
         self, name: str, stream: _SubscribeStreamSlot, options: SubscribeOptions, context: Context, meter: QuotaMeter
     ) -> None:
-        async with _place(self._starting, STARTING_S):
-            await _take_turn(self._consumer_turns)
+        async with _place(self._starts, STARTING_S):
             stream.subscription = self._new_subscription(name, options, context, meter)
             await stream.subscription.start()
         await stream.subscription.run()
@@ -176,7 +178,7 @@ class SubscriptionService:
                 check=self._checker(PERMISSIONS.get(), options),
                 position=lambda number: str(position(number)),
                 group=lambda: self._locator.image.groups.get(options.group),
-                turn=partial(_take_turn, self._response_turns),
+                turn=partial(take_turn, self._response_turns),
             ),
         )
 
@@ -190,8 +192,9 @@ class SubscriptionService:
     async def _close(self, name: str, stream: _SubscribeStreamSlot) -> None:
         try:
             if stream.subscription is not None:
-                await _take_turn(self._consumer_turns)
-                await stream.subscription.close()
+                stream.subscription.end()
+                async with _place(self._closes, CLOSING_S):
+                    await stream.subscription.close()
         except PenstockError as error:
             _log.warning("the consumer of a subscriber did not end well: %s", error)
         finally:
@@ -309,12 +312,6 @@ async def _place(places: asyncio.Semaphore, most_s: float) -> AsyncIterator[None
         held.callback(places.release)
         held.callback(asyncio.get_running_loop().call_later(most_s, held.close).cancel)
         yield
-
-
-async def _take_turn(places: asyncio.Semaphore) -> None:
-    """Wait, in order, for a place in a turn of the event loop. It is free again in the next turn."""
-    await places.acquire()
-    asyncio.get_running_loop().call_soon(places.release)
 
 
 def _check_permissions(permissions: CallerPermissions, options: SubscribeOptions) -> None:

@@ -176,7 +176,7 @@ class SubscribeCallContext:
 
 
 class SubscribeStreamHandler:
-    """The server's side of one Subscribe stream. Start and run it once, then close it. Loop thread only."""
+    """The server's side of one Subscribe stream. Start and run it once, then end and close it. Loop thread only."""
 
     def __init__(self, options: SubscribeOptions, reading: ConsumerRuntime, client: SubscribeCallContext) -> None:
         self._options = options
@@ -229,10 +229,13 @@ class SubscribeStreamHandler:
         if wait_s:
             await acknowledgements.wait_until_complete(wait_s)
 
-    async def close(self) -> None:
-        """End the consumer. It leaves its group."""
+    def end(self) -> None:
+        """The stream is over: nothing more can be acknowledged."""
         if self.acknowledgements is not None:
             self.acknowledgements.end()
+
+    async def close(self) -> None:
+        """End the consumer. It leaves its group."""
         try:
             await self._reading.finish(told=True)
         finally:

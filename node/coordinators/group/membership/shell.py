@@ -29,6 +29,7 @@ from penstock.node.coordinators.group.membership.streams import (
 )
 from penstock.node.coordinators.group.membership.subscription import SubscribableTopics
 from penstock.node.process.clock import wait_with_timeout
+from penstock.node.process.scheduling import take_turn
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage
@@ -43,6 +44,9 @@ TICK_MS = 500
 """Longest time between two timer checks."""
 TICKED_GROUPS = 50
 """Groups whose timers are checked at a time. After a takeover, all are due at once."""
+TURN_ASSIGNMENTS = 64
+"""So many members of larger groups are told their assignments in a turn of the event loop. Each generation is for all
+members. One that has waited gets only the latest."""
 PAUSE_MS = 500
 """If the event loop was blocked for longer than this, all sessions are extended."""
 CALL_TIMEOUT_S = 10.0
@@ -164,6 +168,7 @@ class GroupMembershipManager:
         """Each group with members has one. Others get it when something happens to them."""
         self._due = GroupDeadlineHeap()
         self._wake = asyncio.Event()
+        self._assignment_turns = asyncio.Semaphore(TURN_ASSIGNMENTS)
         self._ticked_ms = dependencies.now_ms()
         self._deaf_ms = 0
         """For so long this node has not served, and has refused heartbeats. No session runs out meanwhile."""
@@ -277,8 +282,11 @@ class GroupMembershipManager:
             core.on_stream_end(stream.member_id, stream.number)
             self._drop_idle(core)
 
-    def _assignment(self, stream: JoinStreamWriter) -> bytes | None:
+    async def _assignment(self, stream: JoinStreamWriter) -> bytes | None:
         core = self._cores.get(stream.group_id)
+        if core is not None and len(core.sessions) > TURN_ASSIGNMENTS:
+            await take_turn(self._assignment_turns)
+            core = self._cores.get(stream.group_id) if self._error is None else None
         assigned = None if core is None else core.assignment(stream.member_id, self._dependencies.now_ms())
         if core is None or assigned is None:
             return None

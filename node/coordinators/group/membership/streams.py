@@ -101,6 +101,8 @@ class MemberStreamRegistry:
 
 Send = Callable[[bytes], Awaitable[None]]
 """Sends one serialized JoinResponse."""
+EncodeAssignment = Callable[[], Awaitable[bytes | None]]
+"""Returns the member's encoded assignment, or None. It may wait for a turn first."""
 
 
 class JoinStreamWriter:
@@ -169,8 +171,8 @@ class JoinStreamWriter:
             self._ended, self._error = True, error
             self._changed.set()
 
-    async def write(self, send: Send, assignment: Callable[[], bytes | None]) -> None:
-        """Send until the stream ends, and raise its error. `assignment` returns the encoded assignment, or None."""
+    async def write(self, send: Send, assignment: EncodeAssignment) -> None:
+        """Send until the stream ends, and raise its error."""
         while True:
             await self._changed.wait()
             self._changed.clear()
@@ -182,7 +184,7 @@ class JoinStreamWriter:
             if not self._commits:  # every commit is answered, at the latest when it times out
                 return
 
-    async def _write_due(self, send: Send, assignment: Callable[[], bytes | None]) -> None:
+    async def _write_due(self, send: Send, assignment: EncodeAssignment) -> None:
         if self._joined is not None:
             joined, self._joined = self._joined, None
             await send(_joined_response(joined))
@@ -191,7 +193,7 @@ class JoinStreamWriter:
             await send(pb.JoinResponse(heartbeat_ack=pb.HeartbeatAck(sequence=sequence)).SerializeToString())
         if self._must_assign:
             self._must_assign = False
-            encoded = assignment()
+            encoded = await assignment()
             if encoded is not None:
                 await send(encoded)
         while self._commits and self._commits[0][1].done():

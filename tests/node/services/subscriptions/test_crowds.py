@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
+from penstock.node.process.scheduling import take_turn
 from penstock.node.services.subscriptions.consuming import session_timeout_ms
-from penstock.node.services.subscriptions.service import _place, _take_turn
+from penstock.node.services.subscriptions.service import _place
 from penstock.node.settings.config import NodeLimits
 
 
@@ -23,7 +24,7 @@ async def test_other_work_runs_between_the_turns_of_a_crowd() -> None:
     places, done, steps = asyncio.Semaphore(4), list[int](), list[int]()
 
     async def work(number: int) -> None:
-        await _take_turn(places)
+        await take_turn(places)
         done.append(number)
 
     crowd = asyncio.gather(*map(work, range(40)))
