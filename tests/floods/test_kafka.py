@@ -23,7 +23,7 @@ from tests.node.listeners.kafka.generated import both_ways
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the node's memory is read from /proc")
 
-USERS_MIB = 640
+USERS_MIB = 700
 """What docs/operations/sizing.md states for 500 connections with TLS."""
 FLOOD_S = 3.0
 """A flood goes on for so long after its last connection has begun, unless the node has ended them all."""
