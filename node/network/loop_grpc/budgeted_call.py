@@ -83,7 +83,8 @@ class BudgetedCall(ServedCall):
         self, limits: GrpcLimits, request: Request, caller: Caller, holder: BudgetedConnection, memory: CallMemory
     ) -> None:
         super().__init__(limits, request, caller)
-        self.holder: Any = holder
+        self.holder: Holder = holder
+        self._count_unauthenticated = holder.count_unauthenticated
         self._account, self._memory = holder.account, memory
 
     def authenticate(self) -> None:
@@ -149,17 +150,18 @@ class BudgetedCall(ServedCall):
         if inbox.missing > 0 and inbox.size > FIRST_WINDOW_BYTES and not self._pools:
             return self._reserve_arriving(memory.large if inbox.size > LARGE_BYTES else memory.ordinary)
         if self._arrival is None and not (inbox.is_empty and self._handler.request_deserializer.is_stream):
-            self._watch(None)
+            self._watch()
         return super()._wait_for_data()
 
     async def _reserve_arriving(self, pool: ReservationPool) -> None:
         self._unwatch()
         await self._reserve(pool, self._inbox.size)
         if not self._has_all:
-            self._watch(pool)
+            self._watch()
 
-    def _watch(self, pool: ReservationPool | None) -> None:
-        self._arrival = Arrival(SLOW_CHECKS if self._account.is_authenticated else UNAUTHENTICATED_SLOW_CHECKS, pool)
+    def _watch(self) -> None:
+        patience = SLOW_CHECKS if self._account.is_authenticated else UNAUTHENTICATED_SLOW_CHECKS
+        self._arrival = Arrival(patience, self._inbox.missing)
         self._memory.watch(self, self._arrival)
 
     def _unwatch(self) -> None:
@@ -222,7 +224,7 @@ class BudgetedCall(ServedCall):
             self._memory.count_unsent(self, size + CALL_BYTES)
         else:
             self._keep(size)
-            self.holder.count_unauthenticated()
+            self._count_unauthenticated()
 
     def on_sent(self) -> None:
         """See StreamListener."""

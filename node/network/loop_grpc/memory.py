@@ -33,7 +33,10 @@ SLOW_CHECKS = 30
 UNAUTHENTICATED_SLOW_CHECKS = 5
 CONTENDED_CHECKS = 20
 CONTENDED_SLOW_CHECKS = 3
-"""While others wait for its pool, the pace is the whole message in CONTENDED_CHECKS, and the patience is this."""
+"""While others wait for its pool, a message is slow when it is so many checks behind the pace at which it would be
+whole in CONTENDED_CHECKS."""
+SLOW_S = 60.0
+"""A connection whose message had to make way counts as slow for so long."""
 SITTING_CHECKS = 2
 """A handler that keeps others waiting for so long has its request counted without reservations, if there is room."""
 LAST_SITTING_CHECKS = 30
@@ -48,6 +51,7 @@ class Holder(Protocol):
     reserved_bytes: int
     asked_bytes: int
     """Its place in the lines of the pools, which own this number."""
+    slow_until_s: float
 
     def shed(self) -> None:
         """End calls that hold half of its unreserved bytes."""
@@ -72,17 +76,21 @@ class Call(Protocol):
         """End the call, and give back all that it holds."""
 
 
+def _is_slow(holder: Holder) -> bool:
+    return holder.slow_until_s > loop_s()
+
+
 class ReservationPool:
     """Bytes that calls reserve. It admits while less than its limit is used, so one reservation may exceed that.
 
-    Its line is fair to connections: the one that has asked for the least goes first.
+    Its line is fair to connections: the one that has asked for the least goes first. Slow ones go last.
     """
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
         self.used = 0
         self.reservations: dict[Call, int] = {}
-        self._line: list[tuple[int, int, int, Call, asyncio.Future[None]]] = []
+        self._line: list[tuple[bool, int, int, int, Call, asyncio.Future[None]]] = []
         self._served_bytes = 0
         self._arrivals = itertools.count()
 
@@ -93,7 +101,7 @@ class ReservationPool:
             return None
         holder, granted = call.holder, asyncio.get_running_loop().create_future()
         holder.asked_bytes = max(holder.asked_bytes, self._served_bytes) + size
-        heapq.heappush(self._line, (holder.asked_bytes, next(self._arrivals), size, call, granted))
+        heapq.heappush(self._line, (_is_slow(holder), holder.asked_bytes, next(self._arrivals), size, call, granted))
         return granted
 
     def release(self, call: Call, left: int = 0) -> None:
@@ -101,7 +109,7 @@ class ReservationPool:
         if call in self.reservations:
             self._set(call, left)
         while self._line and self.used < self.limit:
-            place, _, size, waiter, granted = heapq.heappop(self._line)
+            _, place, _, size, waiter, granted = heapq.heappop(self._line)
             if not granted.done():
                 self._served_bytes = max(self._served_bytes, place - size)
                 self._set(waiter, size)
@@ -116,7 +124,7 @@ class ReservationPool:
 
     def waiting(self) -> list[Call]:
         """Forget the calls that have given up, and return the others."""
-        self._line = [entry for entry in self._line if not entry[-1].done()]
+        self._line = [(_is_slow(entry[-2].holder), *entry[1:]) for entry in self._line if not entry[-1].done()]
         heapq.heapify(self._line)
         return [entry[-2] for entry in self._line]
 
@@ -127,12 +135,13 @@ class Arrival:
 
     patience: int
     """In checks."""
-    pool: ReservationPool | None = None
-    """Where it has its reservation."""
+    missing_bytes: int
+    """At the last check."""
     moved_bytes: int = 0
     """Since the last check."""
     behind: float = 0.0
     """In checks. They are counted, and not timed, so that a stall of the node is not held against its clients."""
+    behind_contended: float = 0.0
 
 
 class CallMemory:
@@ -215,7 +224,9 @@ class CallMemory:
         for calls in waiting.values():
             for call in calls:
                 call.tell_waiting()
-        self._check_arrivals({pool: {call.holder for call in calls} for pool, calls in waiting.items()})
+        for pool, calls in waiting.items():
+            self._make_way(pool, {call.holder for call in calls})
+        self._check_paces()
         sitting = [call for pool in waiting for call in pool.reservations if call.is_with_handler]
         self._sitting = {call: self._sitting.get(call, 0) + 1 for call in sitting}
         for call, checks in self._sitting.items():
@@ -224,15 +235,32 @@ class CallMemory:
                 call.set_aside()
         self.shed()
 
-    def _check_arrivals(self, waiting: dict[ReservationPool, set[Holder]]) -> None:
+    def _make_way(self, pool: ReservationPool, waiting: set[Holder]) -> None:
+        """End the messages that stand still, and one slow message for each connection that waits and is not slow.
+
+        So clients on slow links wait for each other, and do not end each other's messages for ever (ADR 45).
+        """
+        slow: list[tuple[Call, Arrival]] = []
+        for call, size in pool.reservations.items():
+            arrival = self._arrivals.get(call)
+            if arrival is not None and len(waiting) > (call.holder in waiting):
+                done = arrival.moved_bytes * CONTENDED_CHECKS / size
+                arrival.behind_contended = max(0.0, arrival.behind_contended + 1 - done)
+                if arrival.behind_contended > CONTENDED_SLOW_CHECKS:
+                    slow.append((call, arrival))
+        quick = sum(not _is_slow(holder) for holder in waiting)
+        slow.sort(key=lambda one: (one[1].behind >= CONTENDED_SLOW_CHECKS, one[1].missing_bytes), reverse=True)
+        for at, (call, arrival) in enumerate(slow):
+            if at < quick or arrival.behind >= CONTENDED_SLOW_CHECKS:
+                call.holder.slow_until_s = loop_s() + SLOW_S
+                call.refuse_overloaded("a request has arrived too slowly while others waited for memory")
+
+    def _check_paces(self) -> None:
         for call, arrival in list(self._arrivals.items()):
-            pace, patience, why = float(LEAST_BYTES_PER_CHECK), arrival.patience, "a request has arrived too slowly"
-            if arrival.pool in waiting and any(other is not call.holder for other in waiting[arrival.pool]):
-                pace = max(pace, arrival.pool.reservations.get(call, 0) / CONTENDED_CHECKS)
-                patience, why = CONTENDED_SLOW_CHECKS, f"{why} while others waited for memory"
-            arrival.behind, arrival.moved_bytes = max(0.0, arrival.behind + 1 - arrival.moved_bytes / pace), 0
-            if arrival.behind > patience:
-                call.refuse_overloaded(why)
+            arrival.behind = max(0.0, arrival.behind + 1 - arrival.moved_bytes / LEAST_BYTES_PER_CHECK)
+            arrival.missing_bytes, arrival.moved_bytes = arrival.missing_bytes - arrival.moved_bytes, 0
+            if arrival.behind > arrival.patience:
+                call.refuse_overloaded("a request has arrived too slowly")
 
     # ---- responses
 

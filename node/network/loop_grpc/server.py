@@ -237,6 +237,7 @@ class _ServerConnection(Http2Connection):
         self._caller: Caller
         self.account: ConnectionAccount
         self.reserved_bytes = self.asked_bytes = 0
+        self.slow_until_s = 0.0
         self._known: dict[bytes, Request] = {}
         self._last_stream = self._handler_count = self._arrived_bytes = self._unread_bytes = 0
         self._begun: list[ServedCall] = []

@@ -6,7 +6,7 @@ a stream of requests, and an interceptor reads the request when those before it 
 
 from collections.abc import AsyncIterator, Callable
 from inspect import isasyncgenfunction
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 from google.protobuf.descriptor_pool import Default
@@ -89,13 +89,13 @@ class UnreadRequests(grpc.aio.ServerInterceptor):
         self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
     ) -> "Handler | None":
         """Return the same handler as one with a stream of requests."""
-        handler: Any = await continuation(handler_call_details)
+        handler = await continuation(handler_call_details)
         if handler is None or handler.request_streaming:
             return handler
         codec = (handler.request_deserializer, handler.response_serializer)
         if handler.unary_unary:
             return grpc.stream_unary_rpc_method_handler(handler.unary_unary, *codec)
-        return grpc.stream_stream_rpc_method_handler(handler.unary_stream, *codec)
+        return grpc.stream_stream_rpc_method_handler(cast("Any", handler.unary_stream), *codec)
 
 
 class RequestReader(grpc.aio.ServerInterceptor):

@@ -135,6 +135,27 @@ async def test_a_slow_message_makes_way_for_another_client() -> None:
         assert open_streams(served) == [3]
 
 
+async def test_clients_on_slow_links_do_not_end_each_others_messages_for_ever() -> None:
+    memory = CallMemory(MIB, 0)
+    async with serving(memory) as served, raw_client(served.address) as one, raw_client(served.address) as two:
+
+        async def trickle(client: RawClient, stream: int, checks: int) -> None:
+            for _ in range(checks):
+                client.writer.write(frame(ends.DATA, bytes(2 * limits.LEAST_BYTES_PER_CHECK), 0, stream))
+                await settled(client)
+                memory.check()
+
+        for client, stream in ((one, 1), (two, 3)):
+            client.writer.write(begun(stream, MIB))
+            await settled(client)
+        await trickle(one, 1, limits.CONTENDED_SLOW_CHECKS + 1)
+        assert open_streams(served) == [3]
+        one.writer.write(begun(5, MIB))
+        await until_waiting(memory.ordinary, 1)
+        await trickle(two, 3, 2 * limits.SLOW_CHECKS)
+        assert open_streams(served) == [3, 5]
+
+
 async def test_a_refusal_says_that_nothing_happened_only_before_the_handler_has_a_request() -> None:
     memory = CallMemory(MIB, 0)
     async with serving(memory) as served, served.channel() as channel:
