@@ -23,6 +23,9 @@ KEPT_FILES = 5
 REPEATED_MS = 60_000
 MAX_REMEMBERED = 10_000
 """Refusals whose repetitions are counted."""
+MAX_UNKNOWN = 1_000
+"""Different refusals of unknown callers in REPEATED_MS. Further ones are only counted, or a stranger could push all
+other lines out of the files."""
 MAX_NEEDS = 100
 """Resources in one line."""
 
@@ -36,6 +39,7 @@ class AuditLog:
         self._wall_ms = wall_ms
         self._file = self._open()
         self._said: dict[tuple[object, ...], tuple[int, int]] = {}  # of refusals: since when, and how often
+        self._unknown = (0, 0)  # since when, and how many different ones
         self._failed = False
 
     def _open(self) -> IO[bytes]:
@@ -59,7 +63,13 @@ class AuditLog:
 
     def unknown(self, host: str, call: str, why: str) -> None:
         """Note that a caller has not proved who it is."""
-        self._refusal(("", host, call, why))
+        key, now_ms = ("", host, call, why), self._wall_ms()
+        if key not in self._said:
+            since_ms, count = self._unknown
+            self._unknown = (since_ms, count + 1) if since_ms <= now_ms < since_ms + REPEATED_MS else (now_ms, 1)
+            if self._unknown[1] > MAX_UNKNOWN:
+                key = ("", "", "", "too many different refusals to write each")
+        self._refusal(key)
 
     def _refusal(self, key: tuple[object, ...]) -> None:
         now_ms = self._wall_ms()

@@ -246,6 +246,7 @@ class BudgetedCall(ServedCall):
 
     def refuse_overloaded(self, why: str) -> None:
         """See Call."""
+        self._memory.complaints.say(f"ended a call from {self._account.host}: {why}")
         self._refuse(PenstockError(Reason.OVERLOADED, f"{why}; try again"), Code.UNAVAILABLE)
 
     def _on_bad_message(self, code: grpc.StatusCode, details: str) -> None:

@@ -12,10 +12,14 @@ other. What cannot be prevented is counted, and above its sum calls are ended. L
 import asyncio
 import heapq
 import itertools
+import logging
 from dataclasses import dataclass
 from typing import Protocol
 
 from penstock.node.process.clock import loop_s
+from penstock.node.process.log_output import RateLimitedLogger
+
+_log = logging.getLogger("penstock.node.network.budget")
 
 FIRST_WINDOW_BYTES = 65_535
 """A client may assume this window before it has the node's settings (RFC 9113, 6.9.2)."""
@@ -152,6 +156,7 @@ class CallMemory:
         self.ordinary, self.large = ReservationPool(request_bytes), ReservationPool(request_bytes // 2)
         self.unpacked, self.parsed = ReservationPool(request_bytes // 2), ReservationPool(request_bytes)
         self._pools = (self.ordinary, self.large, self.unpacked, self.parsed)
+        self.complaints = RateLimitedLogger(_log)
         self.holders: set[Holder] = set()
         self.held_bytes = 0
         """Of all requests that are unread or with their handlers."""
