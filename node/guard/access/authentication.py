@@ -7,6 +7,7 @@ import asyncio
 import base64
 import hmac
 import secrets
+from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -95,7 +96,7 @@ class Authenticator:
             found = self.by_token(host, password)
             if found.user == user:
                 return found
-        elif credential := await self._passwords.credential(self._table(), user, password):
+        elif credential := await self._passwords.credential(self._table(), user, password, host):
             return CallerIdentity(user, host, "password", credential=credential)
         raise _refused(f"user {user[:MAX_SHOWN]!r} does not exist, or has another password")
 
@@ -111,7 +112,7 @@ def _refused(text: str) -> PenstockError:
 # Keeps a hash of them with a key that only this process has, until the user's password changes.
 
 MAX_CHECKS = 100
-"""Checks that may wait at the same time. Further ones are refused."""
+"""Checks that may wait at the same time. Further ones are refused, except the only one of an address."""
 MAX_REMEMBERED = 10_000
 MAX_PASSWORD = 1_000
 """Characters."""
@@ -133,10 +134,12 @@ class PasswordVerifier:
     def __init__(self) -> None:
         self._key = secrets.token_bytes(32)
         self._good: dict[str, _VerifiedPassword] = {}
-        self._running = 0
+        self._running = Counter[str]()  # by address
         self._turn = asyncio.Semaphore(2)
 
-    async def credential(self, table: AccessControlImage, user: str, password: str) -> ScramCredential | None:
+    async def credential(
+        self, table: AccessControlImage, user: str, password: str, host: str
+    ) -> ScramCredential | None:
         """Return what the cluster keeps of the user's password if it is this one, or else None. Raises OVERLOADED."""
         if len(password) > MAX_PASSWORD:
             return None
@@ -146,22 +149,22 @@ class PasswordVerifier:
         good = self._good.get(user)
         if good is not None and good.credential == credential and hmac.compare_digest(good.digest, digest):
             return credential
-        if not await self._check(credential, password):
+        if not await self._check(credential, password, host):
             return None
         if len(self._good) >= MAX_REMEMBERED:
             self._good.clear()
         self._good[user] = _VerifiedPassword(credential, digest)
         return credential
 
-    async def _check(self, credential: ScramCredential, password: str) -> bool:
-        if self._running >= MAX_CHECKS:
+    async def _check(self, credential: ScramCredential, password: str, host: str) -> bool:
+        if self._running[host] and self._running.total() >= MAX_CHECKS:
             raise PenstockError(Reason.OVERLOADED, "this node checks too many passwords at the moment; try again")
-        self._running += 1
+        self._running[host] += 1
         try:
             async with self._turn:
                 proof = await asyncio.to_thread(
                     proof_of, password, credential.mechanism, credential.salt, credential.iterations
                 )
         finally:
-            self._running -= 1
+            self._running -= Counter([host])
         return hmac.compare_digest(proof.stored_key, credential.stored_key)
