@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, cast
 
+from penstock._system import peer_has_closed
 from penstock.node.network.tls.accepted import limit_reads, shake_hands
 from penstock.node.process.clock import loop_s
 from penstock.node.process.log_output import RateLimitedLogger
@@ -26,8 +27,15 @@ LOGIN_S = 10.0
 UNAUTHENTICATED_BYTES = 40 << 20
 """The memory of all connections that have not authenticated."""
 PLAIN_BYTES = 32 << 10
-TLS_BYTES = 128 << 10
-"""What such a connection counts for besides what it holds."""
+TLS_BYTES = 192 << 10
+"""What such a connection counts for besides what it holds. TLS uses half of that, but allocates 256 KiB more, which
+become resident as connections come and go."""
+YOUNG_S = 2.0
+MAX_YOUNG = 160
+"""A handshake waits while so many connections without a login are younger than YOUNG_S. So a crowd of clients that come
+at once do not end each other's connections."""
+LOOK_AGAIN_S = 0.02
+BEGUN_PER_LOOK = 16
 TURN_US = 25_000
 UNAUTHENTICATED_TURN_US = 4_000
 """The work that connections begin in one turn, in estimated microseconds. Each of the two kinds has its own."""
@@ -50,12 +58,13 @@ class _TurnBudget:
         self.line: list[tuple[int, int, Callable[[], None]]] = []
         """A heap, by the work that each has done."""
         self.served_us = 0
-        """The work of the one that has left the line last. Nobody counts as having done less."""
+        """The work of the one that has left the line last. A newcomer counts as having done a little more, or a
+        stream of newcomers would keep all others waiting."""
         self._arrivals = itertools.count()
         self._is_due = False
 
     def wait(self, done_us: int, resume: Callable[[], None]) -> None:
-        heapq.heappush(self.line, (max(done_us, self.served_us), next(self._arrivals), resume))
+        heapq.heappush(self.line, (max(done_us, self.served_us + REQUEST_US), next(self._arrivals), resume))
         self.renew_soon()
 
     def renew_soon(self) -> None:
@@ -83,6 +92,8 @@ class NodeBudget:
         self.unauthenticated_bytes = 0
         self._unauthenticated: dict[ConnectionAccount, int] = {}
         """What each of these connections counts for."""
+        self._handshakes: list[tuple[str, asyncio.Future[None]]] = []
+        """Those that wait and their addresses, the newest last. A timer runs while there are any."""
         self._by_host = Counter[str]()
         self._complaints = RateLimitedLogger(_log)
 
@@ -93,7 +104,15 @@ class NodeBudget:
 
         Raises OSError. The calling task is cancelled if the connection must make room.
         """
-        account, arrived = ConnectionAccount(self, None, connection.getpeername()[0]), 0
+        host = connection.getpeername()[0]
+        if self._room_for_young() <= 0:
+            if not self._handshakes:
+                asyncio.get_running_loop().call_later(LOOK_AGAIN_S, self._begin_newest)
+            self._handshakes.append((host, asyncio.get_running_loop().create_future()))
+            await self._handshakes[-1][1]
+            if peer_has_closed(connection):
+                raise ConnectionAbortedError("it has not waited for the handshake")
+        account, arrived = ConnectionAccount(self, None, host), 0
 
         def on_bytes(size: int) -> None:
             nonlocal arrived
@@ -105,6 +124,19 @@ class NodeBudget:
             await shake_hands(connection, protocol, context, timeout_s, on_bytes)
         finally:
             account.close()
+
+    def _room_for_young(self) -> int:
+        born_s = loop_s() - YOUNG_S
+        return MAX_YOUNG - sum(account.since_s > born_s for account in self._unauthenticated)
+
+    def _begin_newest(self) -> None:
+        """Addresses that hold the least go first. Of them the newest does, since the oldest may be about to give up."""
+        self._handshakes = [waiting for waiting in self._handshakes if not waiting[1].done()]
+        self._handshakes.sort(key=lambda waiting: -self._by_host[waiting[0]])
+        for _ in range(min(self._room_for_young(), BEGUN_PER_LOOK, len(self._handshakes))):
+            self._handshakes.pop()[1].set_result(None)
+        if self._handshakes:
+            asyncio.get_running_loop().call_later(LOOK_AGAIN_S, self._begin_newest)
 
     def count(self, account: "ConnectionAccount", size: int) -> None:
         """Note the memory of a connection that has not authenticated, and abort connections while there is too much.
@@ -151,13 +183,14 @@ class ConnectionAccount:
         self._done_us = self._held = 0
         self._login: asyncio.TimerHandle | None = None
         """Set while the connection's memory counts."""
+        self._limit_reads(is_limited=False)
 
     # ---- before the login
 
     def expect_login(self, abort: Callable[[], None], expire: Callable[[], None]) -> None:
         """Count the connection as not authenticated, until `authenticated` or `close`.
 
-        `abort` must end it at once and drop what it holds. This method, `received` and `hold` of any connection may
+        `abort` must end it at once and drop what it holds. This method and `hold` of any connection may
         call it. `expire` is called after LOGIN_S; the connection goes on counting if it stays.
         """
         self.close()
@@ -166,9 +199,6 @@ class ConnectionAccount:
         self._login = asyncio.get_running_loop().call_later(LOGIN_S, expire)
         self._limit_reads(is_limited=True)
         self._count()
-
-    def received(self, size: int) -> None:
-        """The transport has passed on so many bytes at once."""
 
     def hold(self, size: int) -> None:
         """The connection now keeps so many bytes in all: of requests, and of responses that were not taken."""

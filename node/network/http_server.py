@@ -209,7 +209,6 @@ class HttpConnection(asyncio.Protocol, ABC):
     def expect_login(self) -> None:
         """Count the connection in the node's budget, which may end it."""
         self._account.expect_login(self.abort, self._expire)
-        self._account.spend(REQUEST_US)  # or new connections would always be before those that wait
 
     async def run(self, pause_s: float) -> None:
         """Wait so long, and then answer requests until the client or an error ends the connection."""

@@ -1,7 +1,7 @@
-"""The TLS of an accepted connection, which reads in small pieces until its client is known. Loop thread only.
+"""The TLS of an accepted connection, which reads in small pieces unless a known client sends much. Loop thread only.
 
-The event loop's TLS reads 256 KiB at once, into two buffers that never shrink. That is most of what a stranger's
-connection could cost. So a protocol of this module stands between it and the socket.
+The event loop's TLS reads 256 KiB at once, into two buffers that never shrink. That is most of what a connection could
+cost. So a protocol of this module stands between it and the socket, and only some connections get large reads.
 """
 
 import asyncio
@@ -14,11 +14,14 @@ from typing import Any
 import uvloop
 
 SMALL_READ_BYTES = 16 << 10
+MAX_LARGE_READERS = 128
+"""Of the process. Each takes up to 1 MiB until it ends."""
 SHUTDOWN_S = 5.0
 """How long a connection that is closed waits for the client's part of it."""
 
 _open: dict[int, "_SizedReads"] = {}
 """By the number of the socket, which is all that the transport above TLS shows of the one below."""
+_large: set["_SizedReads"] = set()
 
 
 class _SizedReads(asyncio.BufferedProtocol):
@@ -27,7 +30,9 @@ class _SizedReads(asyncio.BufferedProtocol):
     def __init__(self, tls: Any, number: int, on_handshake_bytes: Callable[[int], None]) -> None:
         self._tls, self._number = tls, number
         self.on_handshake_bytes: Callable[[int], None] | None = on_handshake_bytes
-        self.is_limited = False
+        self.is_limited = True
+        self.above: Any = None
+        """The transport above TLS."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         _open[self._number] = self
@@ -36,15 +41,20 @@ class _SizedReads(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         if _open.get(self._number) is self:
             del _open[self._number]
+        _large.discard(self)
+        self.above = None
         self._tls.connection_lost(exc)
 
     def get_buffer(self, sizehint: int) -> Any:
         room = self._tls.get_buffer(sizehint)
-        return room[:SMALL_READ_BYTES] if self.is_limited or self.on_handshake_bytes else room
+        return room if self in _large else room[:SMALL_READ_BYTES]
 
     def buffer_updated(self, nbytes: int) -> None:
         if self.on_handshake_bytes is not None:
             self.on_handshake_bytes(nbytes)
+        elif nbytes == SMALL_READ_BYTES and not self.is_limited and len(_large) < MAX_LARGE_READERS:
+            _large.add(self)
+            self.above.set_read_buffer_limits()
         self._tls.buffer_updated(nbytes)
 
     def eof_received(self) -> Any:
@@ -92,9 +102,13 @@ async def shake_hands(
 
 
 def limit_reads(transport: Any, *, is_limited: bool) -> None:
-    """Have a transport of `shake_hands` read in small pieces, and no more than one while it is paused; or as usual."""
+    """Have a transport of `shake_hands` read in small pieces, and no more than one while it is paused.
+
+    If it is not limited, it changes to large reads when it needs them and some are left.
+    """
     connection = transport.get_extra_info("socket")
     reads = None if connection is None else _open.get(connection.fileno())
     if reads is not None and not transport.is_closing():
-        reads.is_limited = is_limited
-        transport.set_read_buffer_limits(*((1, 0) if is_limited else ()))
+        reads.is_limited, reads.above = is_limited, transport
+        if reads not in _large:
+            transport.set_read_buffer_limits(1, 0)
