@@ -9,6 +9,7 @@ from typing import NamedTuple, cast
 import grpc
 
 from penstock.node.network.loop_grpc.channel import LoopChannel
+from penstock.node.network.loop_grpc.options import PENDING_CALLS
 from penstock.node.network.tls.credentials import channel_context
 from penstock.node.process.clock import loop_s
 from penstock.node.settings.config import Endpoint
@@ -58,7 +59,10 @@ It cannot be longer: TCP doubles its pauses, so after a silence a connection may
 MAX_STREAMS_BETWEEN_NODES = 1_000_000
 """Of one connection. It carries the calls of all clients of a node, three for each subscriber, and further ones would
 wait without a word. So this is more than a node has memory for: the limits are at the ports for clients."""
-AT_PEER_LISTENER: ChannelOptions = (*BETWEEN_NODES, ("grpc.max_concurrent_streams", MAX_STREAMS_BETWEEN_NODES))
+AT_PEER_LISTENER: ChannelOptions = (
+    *BETWEEN_NODES,
+    *((name, MAX_STREAMS_BETWEEN_NODES) for name in ("grpc.max_concurrent_streams", *PENDING_CALLS)),
+)
 """For the server that other nodes call."""
 
 OpenChannel = Callable[[Endpoint, grpc.ChannelCredentials | None], grpc.aio.Channel]

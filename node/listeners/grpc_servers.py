@@ -81,7 +81,7 @@ class GrpcServers:
         responses = limits.response_node_bytes + limits.subscribers * limits.consume_response_bytes
         memory = CallMemory(max(limits.produce_node_bytes, LEAST_REQUEST_BYTES), responses)
         is_open = not parts.access.authorizer.enforces
-        self.client.admit_by(Admission(parts.budget, lambda _: is_open, memory, MAX_CALLS + limits.subscribers))
+        self.client.admit_by(Admission(parts.budget, lambda _: is_open, memory, MAX_CALLS + 2 * limits.subscribers))
         own = NodeBudget()  # other nodes never wait behind clients
         self.peer.admit_by(Admission(own, partial(is_node, parts.config.peer_tls)))
 

@@ -144,7 +144,7 @@ class NodeLimits:
     """Most [open jobs](docs/operations/limits.md) in all queues that the node coordinates. Each takes 0.5 KB."""
     request_objects: int = MAX_REQUEST_OBJECTS
     """Most records, headers and other items in a gRPC request; what is inside a batch does not count. Each takes about
-    0.6 KB, and stops the event loop for 5 microseconds."""
+    0.6 KB, and stops the event loop for 6 microseconds."""
     response_node_bytes: int = 256 * 1024 * 1024
     """Responses that wait for gRPC clients to take them, besides `consume_response_bytes` for each of `subscribers`;
     above this, the calls that have waited longest end."""

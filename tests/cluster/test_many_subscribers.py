@@ -43,7 +43,7 @@ async def receive(stub: Any, stream: Any, value: bytes) -> bool:
 
 
 async def all_receive(streams: list[tuple[Any, Any]], value: bytes) -> None:
-    """No more than PER_CONNECTION read at a time, because grpcio's server refuses a burst of over 1,000 calls."""
+    """No more than PER_CONNECTION read at a time, so that this process takes little of the machine."""
     places, acknowledged = asyncio.Semaphore(PER_CONNECTION), list[bool]()
 
     async def one(stub: Any, stream: Any) -> None:

@@ -119,8 +119,9 @@ class FloodedNode:
     def flooded(self, most_mib: int = STRANGERS_MIB) -> Iterator[Toll]:
         """Enclose a flood, beside which a client writes one record after the other, and check what it has cost.
 
-        No write may fail, and none may wait for as long as a session lasts by default. The node's own session is
-        longer, since a busy machine can stall it.
+        No write may fail. Strangers may not make one wait for as long as a session lasts by default. Users may slow
+        it down more: a write takes more turns of the loop than a heartbeat. The node's own session is longer, since a
+        busy machine can stall it.
         """
         toll, is_over, failures = Toll(), threading.Event(), []
 
@@ -147,7 +148,7 @@ class FloodedNode:
         toll.grown_mib = self.mib("VmHWM") - before_mib
         print(toll)
         assert toll.grown_mib < most_mib
-        assert toll.longest_wait_s < SESSION_S
+        assert toll.longest_wait_s < (SESSION_S if most_mib <= STRANGERS_MIB else 3 * SESSION_S)
         assert not re.search(r"level=(ERROR|CRITICAL).*", self.cluster.log_path(1).read_text())
 
 

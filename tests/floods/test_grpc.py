@@ -20,7 +20,7 @@ from tests.nghttp2 import needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import RawClient, frame, message, reset
 
-USERS_MIB = 800
+USERS_MIB = 700
 """What docs/operations/sizing.md states for 500 connections with TLS."""
 PUBLISH = "/penstock.v1.ProducerService/Publish"
 REFLECT = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"

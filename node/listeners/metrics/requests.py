@@ -1,8 +1,7 @@
 """Counts the calls of gRPC clients and their errors. Streams count their batches' errors themselves."""
 
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 import grpc
@@ -43,31 +42,34 @@ class GrpcRequestCounter(grpc.aio.ServerInterceptor):
         return grpc.stream_stream_rpc_method_handler(self._call(handler.stream_stream, name), *codec)
 
     def _call(self, behavior: Any, name: str) -> Any:
+        counters, method = self._counters, (GRPC, name)
+
         async def call(request: Any, context: Any) -> Any:
-            with self._counted(name):
+            counters.requests[method] += 1
+            counters.running[method] += 1
+            try:
                 return await behavior(request, context)
+            except Exception as error:
+                self._count_error(name, error)
+                raise
+            finally:
+                counters.running[method] -= 1
 
         async def generate(request: Any, context: Any) -> AsyncIterator[Any]:
-            with self._counted(name):
+            counters.requests[method] += 1
+            counters.running[method] += 1
+            try:
                 async for response in behavior(request, context):
                     yield response
+            except Exception as error:
+                self._count_error(name, error)
+                raise
+            finally:
+                counters.running[method] -= 1
 
         return generate if inspect.isasyncgenfunction(behavior) else call
 
-    @contextmanager
-    def _counted(self, name: str) -> Iterator[None]:
-        counters, call = self._counters, (GRPC, name)
-        counters.requests[call] += 1
-        counters.running[call] += 1
-        try:
-            yield
-        except PenstockError as error:
-            counters.errors[GRPC, name, error.reason.name] += 1
-            raise
-        except grpc.aio.BaseError:  # the caller has disconnected
-            raise
-        except Exception:
-            counters.errors[GRPC, name, Reason.INTERNAL.name] += 1
-            raise
-        finally:
-            counters.running[call] -= 1
+    def _count_error(self, name: str, error: Exception) -> None:
+        if not isinstance(error, grpc.aio.BaseError):  # else the caller has disconnected
+            reason = error.reason if isinstance(error, PenstockError) else Reason.INTERNAL
+            self._counters.errors[GRPC, name, reason.name] += 1

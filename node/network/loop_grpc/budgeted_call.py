@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 import grpc
 
@@ -28,13 +28,17 @@ from penstock.protocol.reasons import Reason
 
 CALL_BYTES = 8 << 10
 """The memory of a call without its messages."""
+RESPONSE_COPIES = 3
+"""A handler that waits for its client has the message too, and what it has made that of."""
 OBJECT_BYTES = 640
-OBJECT_US = 5
+OBJECT_US = 6
 """The memory and the work for an object of a request: those of a record of Publish."""
 PARSED_OBJECT_BYTES = 160
 """The part of that memory which the parser takes."""
 FEW_OBJECTS = 128
 """A request with no more objects never waits for their memory."""
+MANY_OBJECTS = 2_000
+"""A request with more is heavy work."""
 MESSAGE_US = 10
 UNPACKED_BYTES_PER_US = 512
 MOST_EXPANSION = 1_032
@@ -67,25 +71,36 @@ class BudgetedConnection(Holder, Protocol):
 class BudgetedCall(ServedCall):
     """A call whose handler has a RequestParser as its deserializer, and reads its requests itself."""
 
-    is_with_handler = False
-    on_wait: Callable[[], None] | None = None
-    """Called each second while the next request waits for memory."""
-    _arrival: Arrival | None = None
-    _kept_bytes = 0
-    """Of the request that the handler has. They are a part of the held bytes."""
-    _pools: tuple[ReservationPool, ...] = ()
-    """Where the latest request has or wants reservations."""
-    _granted: "asyncio.Future[None] | None" = None
-    _is_counted = False
-    """Whether the memory may know of a window ahead, or of a response that waits."""
+    __slots__ = (
+        "_account",
+        "_arrival",
+        "_granted",
+        "_is_counted",
+        "_kept_bytes",
+        "_memory",
+        "_pools",
+        "holder",
+        "is_with_handler",
+        "on_wait",
+    )
 
     def __init__(
         self, limits: GrpcLimits, request: Request, caller: Caller, holder: BudgetedConnection, memory: CallMemory
     ) -> None:
-        super().__init__(limits, request, caller)
+        ServedCall.__init__(self, limits, request, caller)
         self.holder: Holder = holder
-        self._count_unauthenticated = holder.count_unauthenticated
         self._account, self._memory = holder.account, memory
+        self.is_with_handler = False
+        self.on_wait: Callable[[], None] | None = None
+        """Called each second while the next request waits for memory."""
+        self._arrival: Arrival | None = None
+        self._kept_bytes = 0
+        """Of the request that the handler has. They are a part of the held bytes."""
+        self._pools: tuple[ReservationPool, ...] = ()
+        """Where the latest request has or wants reservations."""
+        self._granted: asyncio.Future[None] | None = None
+        self._is_counted = False
+        """Whether the memory may know of a window ahead, or of a response that waits."""
 
     def authenticate(self) -> None:
         """The caller is known, and so its connection counts as authenticated."""
@@ -109,7 +124,9 @@ class BudgetedCall(ServedCall):
         objects = parser.count(data)
         if objects > FEW_OBJECTS:
             await self._reserve(self._memory.parsed, objects * OBJECT_BYTES)
-        if objects > FEW_OBJECTS or self._has_read:  # a small first request was paid for with its call
+        if objects > MANY_OBJECTS:
+            await self._memory.heavy.turn(objects * OBJECT_US)
+        elif objects > FEW_OBJECTS or self._has_read:  # a small first request was paid for with its call
             await self._account.turn(MESSAGE_US + objects * OBJECT_US)
         if self._has_ended:
             return await self._end_of_requests()
@@ -223,8 +240,8 @@ class BudgetedCall(ServedCall):
         if self._account.is_authenticated:
             self._memory.count_unsent(self, size + CALL_BYTES)
         else:
-            self._keep(size)
-            self._count_unauthenticated()
+            self._keep(RESPONSE_COPIES * size)
+            cast("BudgetedConnection", self.holder).count_unauthenticated()
 
     def on_sent(self) -> None:
         """See StreamListener."""
@@ -264,9 +281,10 @@ class BudgetedCall(ServedCall):
         self.fail(Code.RESOURCE_EXHAUSTED, error.message)
 
     def _drop_unread(self) -> None:
-        super()._drop_unread()
+        ServedCall._drop_unread(self)  # noqa: SLF001  `super()` takes as long as the method
         self._kept_bytes = 0
-        self._unwatch()
+        if self._arrival is not None:
+            self._unwatch()
         if self._pools:
             self.set_aside()
 
@@ -275,8 +293,9 @@ class BudgetedCall(ServedCall):
             self._drop_unread()
         if self._is_counted:
             self._memory.end_ahead(self)
+            self._memory.forget_unsent(self)
         self.on_wait = None
-        super()._detach()
+        ServedCall._detach(self)  # noqa: SLF001  as above
 
 
 def authenticate(context: object) -> None:

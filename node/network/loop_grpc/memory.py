@@ -16,6 +16,7 @@ import logging
 from dataclasses import dataclass
 from typing import Protocol
 
+from penstock.node.network.heavy_work import HeavyWork
 from penstock.node.process.clock import loop_s
 from penstock.node.process.log_output import RateLimitedLogger
 
@@ -35,6 +36,8 @@ LEAST_BYTES_PER_CHECK = 1_024
 SLOW_CHECKS = 30
 """A message ends when it is so many checks behind that pace."""
 UNAUTHENTICATED_SLOW_CHECKS = 5
+ENDED_PER_CHECK = 1_000
+"""More would stop the loop for long."""
 CONTENDED_CHECKS = 20
 CONTENDED_SLOW_CHECKS = 3
 """While others wait for its pool, a message is slow when it is so many checks behind the pace at which it would be
@@ -157,6 +160,7 @@ class CallMemory:
         self.unpacked, self.parsed = ReservationPool(request_bytes // 2), ReservationPool(request_bytes)
         self._pools = (self.ordinary, self.large, self.unpacked, self.parsed)
         self.complaints = RateLimitedLogger(_log)
+        self.heavy = HeavyWork()
         self.holders: set[Holder] = set()
         self.held_bytes = 0
         """Of all requests that are unread or with their handlers."""
@@ -261,11 +265,14 @@ class CallMemory:
                 call.refuse_overloaded("a request has arrived too slowly while others waited for memory")
 
     def _check_paces(self) -> None:
-        for call, arrival in list(self._arrivals.items()):
+        late = []
+        for call, arrival in self._arrivals.items():
             arrival.behind = max(0.0, arrival.behind + 1 - arrival.moved_bytes / LEAST_BYTES_PER_CHECK)
             arrival.missing_bytes, arrival.moved_bytes = arrival.missing_bytes - arrival.moved_bytes, 0
             if arrival.behind > arrival.patience:
-                call.refuse_overloaded("a request has arrived too slowly")
+                late.append(call)
+        for call in late[:ENDED_PER_CHECK]:
+            call.refuse_overloaded("a request has arrived too slowly")
 
     # ---- responses
 

@@ -32,6 +32,8 @@ ALWAYS = {
     "grpc.enable_http_proxy": 0,
 }
 """What cannot be otherwise here."""
+PENDING_CALLS = ("grpc.server.max_pending_requests", "grpc.server.max_pending_requests_hard_limit")
+"""Above so many calls that wait for the loop, grpcio cancels some, and then all. Here they wait unread instead."""
 HELD_MESSAGES = 4
 """A connection holds at most so many times the largest message, of what has arrived and is not read yet."""
 
@@ -55,7 +57,7 @@ def limits_of(options: ChannelOptions) -> GrpcLimits:
     given = DEFAULTS | dict(options)
     fixed = ALWAYS | {"grpc.max_metadata_size": given["grpc.absolute_max_metadata_size"]}
     for name, value in options:
-        if name not in DEFAULTS and fixed.get(name) != value:
+        if name not in DEFAULTS and name not in PENDING_CALLS and fixed.get(name) != value:
             raise ValueError(f"gRPC on the event loop does not have the option {name} = {value}")
     connection = ConnectionLimits(
         window_bytes=given["grpc.http2.lookahead_bytes"],

@@ -7,8 +7,8 @@ writes raise the error that they raise in grpc.aio. Loop thread only.
 import asyncio
 import inspect
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from typing import Any, NamedTuple, NoReturn
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, NamedTuple, NoReturn, Self
 
 import grpc
 from grpc._cython import cygrpc  # type: ignore[attr-defined]  # a compiled module without types
@@ -31,6 +31,8 @@ from penstock.node.network.loop_grpc.stream import MessageStream
 
 _log = logging.getLogger("penstock.node.network.grpc")
 
+_OK = Code.OK
+"""Looking up a member of an enum costs as much as a call."""
 FindHandler = Callable[[Any], Awaitable[Any]]
 """Returns the grpc.RpcMethodHandler for grpc.HandlerCallDetails, or None."""
 
@@ -45,6 +47,21 @@ class Caller(NamedTuple):
 class ServedCall(MessageStream):
     """One call, with what handlers use of grpc.aio.ServicerContext."""
 
+    __slots__ = (
+        "_caller",
+        "_code",
+        "_deadline_s",
+        "_details",
+        "_handler",
+        "_has_ended",
+        "_has_read",
+        "_has_responded",
+        "_request",
+        "_timer",
+        "_trailing",
+        "task",
+    )
+
     def __init__(self, limits: GrpcLimits, request: Request, caller: Caller) -> None:
         super().__init__(limits)
         self._request, self._caller, self._encoding = request, caller, request.encoding
@@ -54,7 +71,7 @@ class ServedCall(MessageStream):
         self._timer: asyncio.TimerHandle | None = None
         self._handler: Any = None
         self._has_read = self._has_responded = self._has_ended = False
-        self._code, self._details = Code.OK, ""
+        self._code, self._details = _OK, ""
         self._trailing = b""
 
     def open(self, connection: Http2Connection, number: int, timeout_s: float | None) -> None:
@@ -77,27 +94,36 @@ class ServedCall(MessageStream):
         """Whether the response has begun."""
         return self._has_responded
 
-    async def serve(self, find: FindHandler) -> None:
-        """Run the handler of the method, and end the call as it says."""
+    async def serve(self, find: FindHandler, known: dict[str, Any]) -> None:
+        """Run the handler of the method, and end the call as it says. `known` keeps the handlers that were found."""
         try:
-            self._handler = await find(self._request)
-            if self._handler is None:
+            handler = self._handler = known.get(self._request.method) or await self._find(find, known)
+            if handler is None:
                 self._finish(Code.UNIMPLEMENTED, "Method not found!")
             elif self._encoding not in ENCODINGS:
                 self._finish(Code.UNIMPLEMENTED, "this server does not have the compression in grpc-encoding")
+            elif handler.stream_unary is not None:
+                response = await handler.stream_unary(self, self)
+                self._finish(self._code, self._details, self._serialized(response) if self._code is _OK else None)
             else:
-                await self._run(self._handler)
+                await self._run(handler)
         except Exception as error:  # noqa: BLE001  the boundary. A node's interceptor logs the errors of handlers
             if not self._has_ended:
                 text = f"Unexpected {type(error)}: {error}"
                 _log.debug("a call of %s has failed", self._request.method, exc_info=error)
-                self._finish(Code.UNKNOWN if self._code is Code.OK else self._code, text)
+                self._finish(Code.UNKNOWN if self._code is _OK else self._code, text)
         finally:
             self.task = None
 
+    async def _find(self, find: FindHandler, known: dict[str, Any]) -> Any:
+        handler = await find(self._request)
+        if handler is not None:
+            known[self._request.method] = handler
+        return handler
+
     async def _run(self, handler: Any) -> None:
-        behavior = handler.unary_unary or handler.unary_stream or handler.stream_stream or handler.stream_unary
-        request = self._requests() if handler.request_streaming else await self.read()
+        behavior = handler.unary_unary or handler.unary_stream or handler.stream_stream
+        request = self if handler.request_streaming else await self.read()
         if request is grpc.aio.EOF:
             self._finish(Code.INTERNAL, "the call has no request")
             return
@@ -105,7 +131,7 @@ class ServedCall(MessageStream):
         del request  # it may be large, and the handler may be done with it long before its end
         if not handler.response_streaming:
             response = await work
-            self._finish(self._code, self._details, self._serialized(response) if self._code is Code.OK else None)
+            self._finish(self._code, self._details, self._serialized(response) if self._code is _OK else None)
             return
         if inspect.isasyncgen(work):
             await self._write_all(work)
@@ -120,9 +146,15 @@ class ServedCall(MessageStream):
         finally:
             await responses.aclose()
 
-    async def _requests(self) -> AsyncIterator[Any]:
-        while (request := await self.read()) is not grpc.aio.EOF:
-            yield request
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Any:
+        """Return the next request: the call is its handler's iterator of requests too."""
+        request = await self.read()
+        if request is grpc.aio.EOF:
+            raise StopAsyncIteration
+        return request
 
     def _serialized(self, response: Any) -> bytes:
         serialize = self._handler.response_serializer
@@ -215,7 +247,7 @@ class ServedCall(MessageStream):
                 self._respond(RESPONSE)
             if not self._submit(connection, response):
                 return
-        trailers = (OK if code is Code.OK and not details else status_block(code, details)) + self._trailing
+        trailers = (OK if code is _OK and not details else status_block(code, details)) + self._trailing
         if self._has_responded:
             connection.session.end(self._number, trailers)
         else:

@@ -7,7 +7,6 @@ import asyncio
 import contextvars
 import socket
 import ssl
-from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
@@ -95,6 +94,8 @@ class LoopServer(grpc.aio.Server):
         self.find: FindHandler = self._find
         for interceptor in reversed(interceptors):
             self.find = partial(interceptor.intercept_service, self.find)
+        self.found: dict[str, Any] = {}
+        """The handlers by method. So the interceptors must answer by the method alone."""
         self.is_serving = False
         self._services: list[grpc.GenericRpcHandler] = []
         self._tls: ServerTls | None = None
@@ -230,6 +231,26 @@ async def _wait(futures: Iterable["asyncio.Future[None]"], timeout_s: float) -> 
 class _ServerConnection(Http2Connection):
     """The connection of one client. It takes its frames in portions, as long as the loop's turn has room."""
 
+    __slots__ = (
+        "_arrived_bytes",
+        "_begun",
+        "_caller",
+        "_handler_count",
+        "_is_draining",
+        "_is_secure",
+        "_known",
+        "_last_calls",
+        "_last_stream",
+        "_memory",
+        "_new_streams",
+        "_server",
+        "_unread",
+        "account",
+        "asked_bytes",
+        "reserved_bytes",
+        "slow_until_s",
+    )
+
     def __init__(self, server: LoopServer, *, is_secure: bool = False) -> None:
         super().__init__(server.limits.connection, is_server=True)
         self._server, self._memory = server, server.admission.memory
@@ -239,10 +260,10 @@ class _ServerConnection(Http2Connection):
         self.reserved_bytes = self.asked_bytes = 0
         self.slow_until_s = 0.0
         self._known: dict[bytes, Request] = {}
-        self._last_stream = self._handler_count = self._arrived_bytes = self._unread_bytes = 0
+        self._last_stream = self._new_streams = self._handler_count = self._arrived_bytes = 0
         self._begun: list[ServedCall] = []
         """The calls of this portion of frames. They have no handlers yet."""
-        self._unread: deque[bytes | memoryview] = deque()
+        self._unread: bytes | memoryview = b""
         """What waits for a later turn."""
         self._is_draining = False
         self._last_calls: asyncio.TimerHandle | None = None
@@ -278,42 +299,41 @@ class _ServerConnection(Http2Connection):
         """Take frames, and stop reading if some are left."""
         if not self.is_open:
             return
-        self._unread.append(data)
-        self._unread_bytes += len(data)
-        if len(self._unread) == 1:
-            self._take_unread()
+        if self._unread:
+            self._unread = b"".join((self._unread, data))
+        else:
+            self._take(data)
         if not self.account.is_authenticated:
             self._arrived_bytes += len(data)
             self.count_unauthenticated()
         if self._unread and not self.transport.is_closing():
             self.transport.pause_reading()
 
-    def _take_unread(self) -> None:
-        account, unread = self.account, self._unread
-        while unread and account.may_work():
-            data = unread[0]
+    def _take(self, data: bytes | memoryview) -> None:
+        account = self.account
+        while data and account.may_work():
             most = FRAMES_AT_ONCE if account.is_authenticated else UNAUTHENTICATED_FRAMES_AT_ONCE
             taken, cost_us = self.take_frames(data, most)
-            account.spend(cost_us)
             if not self.is_open:
+                account.spend(cost_us)
                 return
-            self._unread_bytes -= taken
-            if taken == len(data):
-                unread.popleft()
-            else:
-                unread[0] = memoryview(data)[taken:]
+            data = b"" if taken == len(data) else memoryview(data)[taken:]
+            account.spend(cost_us + REQUEST_US * self._new_streams)
+            self._new_streams = 0
             if self._begun:
                 self._start_handlers()
         if self._memory is not None:
             self._memory.shed()
         self.answer()
-        if unread:
+        if data and self.is_open:
+            self._unread = data
             account.wait(self._go_on)
 
     def _go_on(self) -> None:
         if not self.is_open:
             return
-        self._take_unread()
+        data, self._unread = self._unread, b""
+        self._take(data)
         self.count_unauthenticated()
         if not self._unread and not self.transport.is_closing():
             self.transport.resume_reading()
@@ -324,8 +344,8 @@ class _ServerConnection(Http2Connection):
         """See BudgetedConnection."""
         if not self.account.is_authenticated and self.is_open:
             buffers = min(HEADER_EXPANSION * self._arrived_bytes, HEADER_BUFFER_BYTES)
-            buffers += self._unread_bytes
-            calls = CALL_BYTES * len(self.streams) + self.held_bytes
+            buffers += len(self._unread)
+            calls = 2 * CALL_BYTES * len(self.streams) + self.held_bytes
             self.account.hold(buffers + calls + self.transport.get_write_buffer_size())
 
     def pause_writing(self) -> None:
@@ -353,7 +373,7 @@ class _ServerConnection(Http2Connection):
         if number <= self._last_stream:  # trailers of a stream that this side has left
             return
         self._last_stream = number
-        self.account.spend(REQUEST_US)
+        self._new_streams += 1
         if self._handler_count + len(self._begun) >= HANDLERS_PER_STREAM * self.limits.streams:
             self.session.reset(number, ErrorCode.REFUSED_STREAM)
             return
@@ -402,7 +422,9 @@ class _ServerConnection(Http2Connection):
         server = self._server
         for call in self._begun:
             if not call.is_over:
-                call.task = task = self.loop.create_task(call.serve(server.find), context=server.context.copy())
+                call.task = task = self.loop.create_task(
+                    call.serve(server.find, server.found), context=server.context.copy()
+                )
                 self._handler_count += 1
                 server.handlers.add(task)
                 task.add_done_callback(self._on_handler_end)
@@ -451,7 +473,7 @@ class _ServerConnection(Http2Connection):
         del reason
         self._begun.clear()
         if self._unread:
-            self._unread.clear()
+            self._unread = b""
             if not self.transport.is_closing():
                 self.transport.resume_reading()
 

@@ -30,6 +30,22 @@ _decompressor = ThreadPoolExecutor(1, "grpc-decompress")
 class MessageStream(ABC):
     """A call's stream of HTTP/2."""
 
+    __slots__ = (
+        "__weakref__",
+        "_ahead",
+        "_connection",
+        "_encoding",
+        "_has_all",
+        "_held_bytes",
+        "_inbox",
+        "_limits",
+        "_number",
+        "_read_bytes",
+        "_reader",
+        "_sending",
+        "_written_bytes",
+    )
+
     def __init__(self, limits: GrpcLimits) -> None:
         self._limits = limits
         self._connection: Http2Connection | None = None
@@ -59,17 +75,22 @@ class MessageStream(ABC):
 
     def _detach(self) -> None:
         """Leave the connection, and wake who waits for it."""
-        self._hold(-self._held_bytes)
+        if self._held_bytes:
+            self._hold(-self._held_bytes)
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.streams.pop(self._number, None)
-        self.on_sent()
-        self._end_reading()
+        if self._sending is not None:
+            self.on_sent()
+        if not self._has_all:
+            self._end_reading()
 
     def _drop_unread(self) -> None:
-        self._inbox = Inbox(0)
+        if not self._inbox.is_empty:
+            self._inbox = Inbox(0)
         self._hold(-self._held_bytes)
-        self._end_reading()
+        if not self._has_all:
+            self._end_reading()
 
     # ---- reading
 

@@ -11,6 +11,7 @@ import grpc
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
+from penstock.node.network.loop_grpc.options import PENDING_CALLS
 from penstock.node.network.loop_grpc.server import LoopServer, ServerTls
 from penstock.node.network.proxy import GrpcProxy
 from penstock.node.network.tls.credentials import ClientListenerTls, InterNodeTls
@@ -43,7 +44,7 @@ KEEPALIVE_TIME_MS = 3_000
 KEEPALIVE_TIMEOUT_MS = 5_000
 """A client whose machine acknowledges or takes nothing of what is sent to it is dropped after this time."""
 MAX_STREAMS_PER_CONNECTION = 1_000
-MAX_CALLS = 20_000
+MAX_CALLS = 10_000
 """Of all clients together, without subscribers."""
 MAX_CONNECTIONS = 10_000
 """Of one port. Further ones are closed at once."""
@@ -92,7 +93,8 @@ class ListenError(Exception):
 
 def options_for_clients(limits: NodeLimits) -> ChannelOptions:
     """Return in what the server for clients differs: one connection may carry all subscribers, and a call for each."""
-    return (("grpc.max_concurrent_streams", max(MAX_STREAMS_PER_CONNECTION, 2 * limits.subscribers)),)
+    streams = max(MAX_STREAMS_PER_CONNECTION, 2 * limits.subscribers)
+    return ("grpc.max_concurrent_streams", streams), *zip(PENDING_CALLS, (streams, 3 * streams), strict=True)
 
 
 def outermost_and(interceptors: Sequence[grpc.aio.ServerInterceptor]) -> Sequence[grpc.aio.ServerInterceptor]:

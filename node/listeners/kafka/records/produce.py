@@ -33,8 +33,8 @@ from penstock.node.listeners.kafka.records.sequences import (
     epoch_stamper,
     refused_batches,
 )
-from penstock.node.listeners.kafka.shared_limits import LONG_US
 from penstock.node.listeners.kafka.topic_lookup import LeaderHint, code_for, endpoints, leader_after, topic_of
+from penstock.node.network.heavy_work import LONG_US
 from penstock.node.partitions import AppendRequest, AppendResult, Partition
 from penstock.node.partitions.batch_formats import takes_kafka_batches
 from penstock.node.process.clock import monotonic_ms, wall_ms
