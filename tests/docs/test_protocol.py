@@ -10,6 +10,7 @@ from typing import Any
 import google_crc32c
 import pytest
 
+from penstock.node.services.rpc.requests import WITH_LONG_LISTS, WITH_RECORDS
 from penstock.protocol import limits
 from penstock.protocol.batch import InvalidBatchError, header_of, parse, read, request_stamp
 from penstock.protocol.compression import COMPRESSIONS, decompress
@@ -53,6 +54,10 @@ def test_the_metadata_of_errors_is_what_the_code_gives() -> None:
         f"(`max_batch_bytes`) | {limits.DEFAULT_MAX_BATCH_BYTES >> 20} MiB |",
         f"| an uncompressed `RecordSet` | {limits.MAX_RECORDS_SIZE >> 20} MiB |",
         f"| the same in a compacted topic | {limits.MAX_COMPACTED_RECORDS_SIZE >> 20} MiB |",
+        f"(#large-requests) | {limits.MAX_PLAIN_REQUEST_BYTES >> 20} MiB |",
+        f"health or reflection | {limits.MAX_OPEN_REQUEST_BYTES >> 10} KiB |",
+        f"A batch counts as one | {limits.MAX_REQUEST_OBJECTS:,} |",
+        *(f"`{name}`" for name in sorted(WITH_LONG_LISTS | WITH_RECORDS)),
         f"| records in a batch | {limits.MAX_BATCH_RECORDS:,} |",
         f"| characters of a topic name | {limits.MAX_TOPIC_NAME} |",
         f"| partitions of a topic | {limits.MAX_PARTITIONS_PER_TOPIC:,} |",

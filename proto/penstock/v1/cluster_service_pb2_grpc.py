@@ -109,7 +109,8 @@ class ClusterServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def WatchMetadata(self, request, context):
-        """The same, at once and again after each change, as whole states: intermediate ones may be skipped.
+        """The same, at once and again after each change of more than the version, as whole states:
+        intermediate ones may be skipped.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

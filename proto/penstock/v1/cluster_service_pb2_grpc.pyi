@@ -36,7 +36,9 @@ class ClusterServiceStub:
     GetMetadata: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.GetMetadataRequest, _cluster_service_pb2.GetMetadataResponse]
     """Brokers and topics: what a client needs to find leaders."""
     WatchMetadata: _grpc.UnaryStreamMultiCallable[_cluster_service_pb2.WatchMetadataRequest, _cluster_service_pb2.WatchMetadataResponse]
-    """The same, at once and again after each change, as whole states: intermediate ones may be skipped."""
+    """The same, at once and again after each change of more than the version, as whole states:
+    intermediate ones may be skipped.
+    """
     ListBrokers: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.ListBrokersRequest, _cluster_service_pb2.ListBrokersResponse]
     GetHealth: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.GetHealthRequest, _cluster_service_pb2.GetHealthResponse]
     """Is every partition served and fully replicated?"""
@@ -73,7 +75,9 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     GetMetadata: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.GetMetadataRequest, _cluster_service_pb2.GetMetadataResponse]  # type: ignore[assignment]
     """Brokers and topics: what a client needs to find leaders."""
     WatchMetadata: _aio.UnaryStreamMultiCallable[_cluster_service_pb2.WatchMetadataRequest, _cluster_service_pb2.WatchMetadataResponse]  # type: ignore[assignment]
-    """The same, at once and again after each change, as whole states: intermediate ones may be skipped."""
+    """The same, at once and again after each change of more than the version, as whole states:
+    intermediate ones may be skipped.
+    """
     ListBrokers: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.ListBrokersRequest, _cluster_service_pb2.ListBrokersResponse]  # type: ignore[assignment]
     GetHealth: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.GetHealthRequest, _cluster_service_pb2.GetHealthResponse]  # type: ignore[assignment]
     """Is every partition served and fully replicated?"""
@@ -119,7 +123,9 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.WatchMetadataRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_service_pb2.WatchMetadataResponse], _abc.AsyncIterator[_cluster_service_pb2.WatchMetadataResponse]]:
-        """The same, at once and again after each change, as whole states: intermediate ones may be skipped."""
+        """The same, at once and again after each change of more than the version, as whole states:
+        intermediate ones may be skipped.
+        """
 
     @_abc_1.abstractmethod
     def ListBrokers(
