@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from penstock._system import peer_has_closed
-from penstock.node.network.tls.accepted import limit_reads, shake_hands
+from penstock.node.network.accepted_tls import limit_reads, shake_hands
 from penstock.node.process.clock import loop_s
 from penstock.node.process.log_output import RateLimitedLogger
 

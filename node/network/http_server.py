@@ -16,8 +16,8 @@ from weakref import WeakKeyDictionary
 
 import h11
 
+from penstock.node.network.accepted_tls import limit_reads
 from penstock.node.network.budget import REQUEST_US, ConnectionAccount, NodeBudget
-from penstock.node.network.tls.accepted import limit_reads
 from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.network.tls.port import ListeningPort, open_port
 from penstock.node.network.tls.subject import lacks_certificate, subject_of_connection

@@ -8,8 +8,8 @@ Objects cost more than their bytes, so a message may have only so many *items*: 
 each ITEM_TEXT_BYTES of a long string. They are counted before they are made.
 """
 
-import threading
 from collections.abc import Callable, Mapping, Sequence
+from contextvars import ContextVar
 from struct import Struct, error, pack, unpack_from
 from typing import Generic, NamedTuple, TypeVar
 
@@ -25,15 +25,8 @@ MAX_STRING_BYTES = 2**15 - 1
 """Of a compact string too, as in Kafka."""
 ITEM_TEXT_BYTES = 256
 _ANY_ITEMS = 1 << 29
-
-
-class _Allowance(threading.local):
-    """The items that the message which is being read may still have. An argument would slow down each reader."""
-
-    left = _ANY_ITEMS
-
-
-_allowance = _Allowance()
+_allowance: ContextVar[list[int] | None] = ContextVar("allowance", default=None)
+"""The items that the message which is being read may still have. An argument would slow down each reader."""
 
 
 class KafkaDecodeError(ValueError):
@@ -80,7 +73,8 @@ class MessageCodec(NamedTuple, Generic[Message]):
 
     def read_within(self, most_items: int, version: int, frame: memoryview, position: int) -> tuple[Message, int]:
         """Return what `read` does, and how many items it has. Raises KafkaDecodeError, TooManyItemsError."""
-        _allowance.left = most_items
+        left = [most_items]
+        former = _allowance.set(left)
         try:
             message, end = self.readers[version](frame, position)
         except TooManyItemsError:
@@ -88,19 +82,20 @@ class MessageCodec(NamedTuple, Generic[Message]):
         except (KafkaDecodeError, error, IndexError, UnicodeDecodeError) as problem:
             raise KafkaDecodeError(f"no {self.message.__name__} of version {version}: {problem}") from problem
         finally:
-            items, _allowance.left = most_items - _allowance.left, _ANY_ITEMS
+            _allowance.reset(former)
         if end > len(frame):
             raise KafkaDecodeError(f"{self.message.__name__} is cut off")
-        return message, items
+        return message, most_items - left[0]
 
 
 # Sizes and counts
 
 
 def _count_items(count: int) -> None:
-    left = _allowance.left = _allowance.left - count
-    if left < 0:
-        raise TooManyItemsError
+    if (left := _allowance.get()) is not None:
+        left[0] -= count
+        if left[0] < 0:
+            raise TooManyItemsError
 
 
 def get_varint(frame: memoryview, at: int) -> tuple[int, int]:
@@ -354,9 +349,7 @@ def get_items(frame: memoryview, at: int, size: int, read: Reader[Item]) -> tupl
     """Read the items of an array. Raises KafkaDecodeError for a null one."""
     if size < 0:
         raise KafkaDecodeError("null, where an array must be")
-    left = _allowance.left = _allowance.left - size  # `_count_items` without its call: each Produce comes here twice
-    if left < 0:
-        raise TooManyItemsError
+    _count_items(size)
     found: list[Item] = []
     append = found.append
     for _ in range(size):
