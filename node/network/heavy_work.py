@@ -10,6 +10,8 @@ from penstock.node.network.budget import TURN_US
 LONG_US = 100_000
 """A round that exceeds its time by more than this is followed by a rest as long as the excess."""
 CLOGGED_S = 0.05
+MAX_PASSED = 20
+"""After so many rounds that had no time left for new requests, these go first in one."""
 SLICE_ITEMS = 500
 """Of items that cost as much as a small request, a handler does so many in a round."""
 
@@ -17,18 +19,28 @@ Result = TypeVar("Result")
 
 
 class HeavyWork:
-    """The time of the loop for heavy requests, in rounds of TURN_US, and the line of those who wait for a round.
+    """The time of the loop for heavy requests, in rounds of TURN_US, and the lines of those who wait for a round.
 
     The node's budget learns what a request costs only when it has begun. In its line, a light request would wait for
     one heavy request of each connection that came earlier.
+
+    Work that has begun has a line of its own, which goes first and never waits for memory: only its end frees some.
     """
 
     def __init__(self, is_clogged: Callable[[], bool] = lambda: False) -> None:
-        """No round begins while `is_clogged` says that requests take too much memory."""
+        """No new request begins while `is_clogged` says that requests take too much memory."""
         self.left_us = TURN_US
         self._is_clogged = is_clogged
         self._line: deque[Callable[[], None]] = deque()
+        self._begun: deque[Callable[[], None]] = deque()
+        self._passed = 0
         self._is_due = False
+        self._look: asyncio.TimerHandle | None = None
+
+    @property
+    def has_room(self) -> bool:
+        """Whether a new request may be parsed now."""
+        return self.left_us > 0 and not self._is_clogged()
 
     def spend(self, cost_us: int) -> None:
         """Count work that has begun."""
@@ -38,8 +50,9 @@ class HeavyWork:
             loop.call_soon(loop.call_soon, self._renew)  # handlers run in the next turn
 
     def wait(self, resume: Callable[[], None]) -> None:
-        """Have `resume` called once, in a later round. Only who has found no time left may call this."""
+        """Have `resume` called once, when there is room for a new request. Only who has found none may call this."""
         self._line.append(resume)
+        self._look_later()
 
     async def turn(self, cost_us: int) -> None:
         """Wait until a round has time left, and count work that the caller then begins."""
@@ -53,7 +66,7 @@ class HeavyWork:
         if self.left_us > 0:
             grant()
         else:
-            self.wait(grant)
+            self._begun.append(grant)
         await granted
 
     async def pace(self, done: int) -> None:
@@ -76,11 +89,31 @@ class HeavyWork:
         return await asyncio.gather(*tasks)
 
     def _renew(self) -> None:
-        rest_s = max((-self.left_us - LONG_US) / 1e6, CLOGGED_S if self._is_clogged() else 0)
-        if rest_s > 0:
+        if (rest_s := (-self.left_us - LONG_US) / 1e6) > 0:
             self.left_us = 0
             asyncio.get_running_loop().call_later(rest_s, self._renew)
             return
         self._is_due, self.left_us = False, TURN_US
-        while self._line and self.left_us > 0:
+        self._passed += 1
+        if self._passed > MAX_PASSED:
+            self._admit()
+        while self._begun and self.left_us > 0:
+            self._begun.popleft()()
+        self._admit()
+
+    def _admit(self) -> None:
+        while self._line and self.has_room:
+            self._passed = 0
             self._line.popleft()()
+        if not self._line:
+            self._passed = 0
+        self._look_later()
+
+    def _look_later(self) -> None:
+        """Look again for a line that waits for memory, because no round may be due when some is freed."""
+        if self._line and self.left_us > 0 and self._look is None:
+            self._look = asyncio.get_running_loop().call_later(CLOGGED_S, self._look_again)
+
+    def _look_again(self) -> None:
+        self._look = None
+        self._admit()

@@ -394,7 +394,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._account.spend(REQUEST_US)
         if self.is_stranger:
             raise KafkaDecodeError(f"{api.name} has more than {LIGHT_ITEMS} items before a login")
-        if heavy.left_us <= 0:
+        if not heavy.has_room:
             heavy.wait(self._on_turn)
             return None
         try:
