@@ -381,7 +381,7 @@ EXPECTED_CODES: dict[str, ExpectedErrorCodes] = {
     ),
     "LeaveGroup": ExpectedErrorCodes(
         (_C.COORDINATOR_LOAD_IN_PROGRESS, _C.NOT_COORDINATOR),
-        (_C.UNKNOWN_MEMBER_ID, _C.FENCED_INSTANCE_ID, _C.GROUP_AUTHORIZATION_FAILED),
+        (_C.UNKNOWN_MEMBER_ID, _C.FENCED_INSTANCE_ID, _C.GROUP_AUTHORIZATION_FAILED, _C.INVALID_REQUEST),
     ),
     "ConsumerGroupHeartbeat": ExpectedErrorCodes(
         (

@@ -97,14 +97,14 @@ def test_keys_are_found_in_every_compression(compression: str) -> None:
     assert (caught.value.reason, caught.value.metadata) == (Reason.KEY_REQUIRED, {"topic": "t", "record": "200"})
 
 
-def test_records_that_are_not_what_the_batch_says_are_refused_where_they_are_read(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(validation, "MAX_COMPACTED_RECORDS_SIZE", 100_000)
+def test_records_that_are_not_what_the_batch_says_are_refused_where_they_are_read() -> None:
     two = build([NewRecord(b"k", b"v", NOW)] * 2)
     two.records = one().records * 2  # both at offset 0
     two.records_size = len(two.records)
-    for sent in (two, build([NewRecord(b"k", bytes(100_000), NOW)], record_pb2.COMPRESSION_ZSTD)):
+    for sent in (
+        two,
+        build([NewRecord(b"k", bytes(validation.MAX_COMPACTED_RECORDS_SIZE), NOW)], record_pb2.COMPRESSION_ZSTD),
+    ):
         admit_kafka(as_sent(sent), topic(TopicConfig()), NOW)
         with pytest.raises(PenstockError) as caught:
             admit_kafka(as_sent(sent), topic(COMPACT), NOW)
