@@ -78,8 +78,7 @@ class GrpcServers:
         parts, limits = self._parts, self._parts.config.limits
         if not (isinstance(self.client, LoopServer) and isinstance(self.peer, LoopServer)):
             return
-        responses = limits.response_node_bytes + limits.subscribers * limits.consume_response_bytes
-        memory = CallMemory(max(limits.produce_node_bytes, LEAST_REQUEST_BYTES), responses)
+        memory = CallMemory(max(limits.produce_node_bytes, LEAST_REQUEST_BYTES), limits.response_node_bytes)
         is_open = not parts.access.authorizer.enforces
         self.client.admit_by(Admission(parts.budget, lambda _: is_open, memory, MAX_CALLS + 2 * limits.subscribers))
         own = NodeBudget()  # other nodes never wait behind clients

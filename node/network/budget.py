@@ -15,7 +15,6 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, cast
 
-from penstock._system import peer_has_closed
 from penstock.node.network.accepted_tls import limit_reads, shake_hands
 from penstock.node.process.clock import loop_s
 from penstock.node.process.log_output import RateLimitedLogger
@@ -30,10 +29,10 @@ PLAIN_BYTES = 32 << 10
 TLS_BYTES = 192 << 10
 """What such a connection counts for besides what it holds. TLS uses half of that, but allocates 256 KiB more, which
 become resident as connections come and go."""
-YOUNG_S = 2.0
-MAX_YOUNG = 160
-"""A handshake waits while so many connections without a login are younger than YOUNG_S. So a crowd of clients that come
-at once do not end each other's connections."""
+YOUNG_S = 3.0
+YOUNG_BYTES = UNAUTHENTICATED_BYTES * 2 // 3
+"""A handshake waits while the connections without a login that are younger than YOUNG_S take so much. So a crowd of
+clients that come at once do not end each other's connections."""
 LOOK_AGAIN_S = 0.02
 BEGUN_PER_LOOK = 16
 TURN_US = 25_000
@@ -104,15 +103,7 @@ class NodeBudget:
 
         Raises OSError. The calling task is cancelled if the connection must make room.
         """
-        host = connection.getpeername()[0]
-        if self._room_for_young() <= 0:
-            if not self._handshakes:
-                asyncio.get_running_loop().call_later(LOOK_AGAIN_S, self._begin_newest)
-            self._handshakes.append((host, asyncio.get_running_loop().create_future()))
-            await self._handshakes[-1][1]
-            if peer_has_closed(connection):
-                raise ConnectionAbortedError("it has not waited for the handshake")
-        account, arrived = ConnectionAccount(self, None, host), 0
+        account, arrived = ConnectionAccount(self, None, connection.getpeername()[0]), 0
 
         def on_bytes(size: int) -> None:
             nonlocal arrived
@@ -125,9 +116,19 @@ class NodeBudget:
         finally:
             account.close()
 
+    def line_up(self, host: str) -> "asyncio.Future[None] | None":
+        """Return None if a handshake may begin now, or else what it must wait for."""
+        if self._room_for_young() > 0:
+            return None
+        if not self._handshakes:
+            asyncio.get_running_loop().call_later(LOOK_AGAIN_S, self._begin_newest)
+        self._handshakes.append((host, asyncio.get_running_loop().create_future()))
+        return self._handshakes[-1][1]
+
     def _room_for_young(self) -> int:
         born_s = loop_s() - YOUNG_S
-        return MAX_YOUNG - sum(account.since_s > born_s for account in self._unauthenticated)
+        young = sum(size for account, size in self._unauthenticated.items() if account.since_s > born_s)
+        return (YOUNG_BYTES - young) // TLS_BYTES
 
     def _begin_newest(self) -> None:
         """Addresses that hold the least go first. Of them the newest does, since the oldest may be about to give up."""

@@ -145,9 +145,9 @@ class NodeLimits:
     request_objects: int = MAX_REQUEST_OBJECTS
     """Most records, headers and other items in a gRPC request; what is inside a batch does not count. Each takes about
     0.6 KB, and stops the event loop for 6 microseconds."""
-    response_node_bytes: int = 256 * 1024 * 1024
-    """Responses that wait for gRPC clients to take them, besides `consume_response_bytes` for each of `subscribers`;
-    above this, the calls that have waited longest end."""
+    response_node_bytes: int = 320 * 1024 * 1024
+    """Memory for responses that wait for gRPC clients, except subscribers; each counts three times. Above this,
+    consumers wait for their turn, and clients that take nothing for 4 s lose their calls."""
 
 
 @dataclass(frozen=True, slots=True)

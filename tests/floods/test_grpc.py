@@ -14,7 +14,7 @@ import pytest
 
 from penstock.protocol.calls import from_call
 from penstock.protocol.reasons import Reason
-from penstock.v1 import producer_service_pb2
+from penstock.v1 import consumer_service_pb2, producer_service_pb2, topic_service_pb2, topic_service_pb2_grpc
 from tests.floods.flooded import CONNECTIONS, TOPIC, FloodedNode, flooded_node
 from tests.nghttp2 import needs_nghttp2
 from tests.node.network.loop_grpc import ends
@@ -59,30 +59,30 @@ def packed_records(count: int) -> bytes:
 
 
 def packed(headers: Headers) -> Iterator[bytes]:
-    yield begin(1, PUBLISH, headers | {"grpc-encoding": "gzip"}) + data(1, packed_records(31 << 20), ends_stream=True)
+    yield begin(3, PUBLISH, headers | {"grpc-encoding": "gzip"}) + data(3, packed_records(31 << 20), ends_stream=True)
 
 
 def many_records(headers: Headers) -> Iterator[bytes]:
-    yield begin(1, PUBLISH, headers | {"grpc-encoding": "gzip"}) + data(1, packed_records(249_000), ends_stream=True)
+    yield begin(3, PUBLISH, headers | {"grpc-encoding": "gzip"}) + data(3, packed_records(249_000), ends_stream=True)
 
 
 def half_sent(headers: Headers) -> Iterator[bytes]:
-    for stream, size in zip(range(1, 33, 2), [60 << 20, 1 << 20, 60_000, 8 << 20] * 4, strict=True):
+    for stream, size in zip(range(3, 35, 2), [60 << 20, 1 << 20, 60_000, 8 << 20] * 4, strict=True):
         yield begin(stream, PUBLISH, headers) + data(stream, struct.pack(">BI", 0, size) + bytes(59_000))
 
 
 def resets(headers: Headers) -> Iterator[bytes]:
-    yield b"".join(one + reset(stream) for stream, one in again(PUBLISH, headers, range(1, 24_000, 2)))
+    yield b"".join(one + reset(stream) for stream, one in again(PUBLISH, headers, range(3, 24_000, 2)))
 
 
 def idle_calls(headers: Headers) -> Iterator[bytes]:
-    yield b"".join(one for _, one in again(CHECK, headers, range(1, 2_000, 2)))
+    yield b"".join(one for _, one in again(CHECK, headers, range(3, 2_000, 2)))
 
 
 def long_headers(headers: Headers) -> Iterator[bytes]:
     """Each block has 1,500 fields, and the last one never ends."""
     block = ends.fields("", {":path": CHECK} | headers) + b"\x40\x01a\0" + b"\xbe" * 1_500
-    yield b"".join(frame(ends.HEADERS, block, ends.END_HEADERS, stream) for stream in range(1, 41, 2))
+    yield b"".join(frame(ends.HEADERS, block, ends.END_HEADERS, stream) for stream in range(3, 41, 2))
     yield frame(ends.HEADERS, ends.fields("", {"x-a": "a" * 60_000}), 0, 41)
 
 
@@ -90,7 +90,14 @@ def unread_responses(headers: Headers) -> Iterator[bytes]:
     symbol = b"penstock.v1.QueueService"
     request = message(b"\x22%c%b" % (len(symbol), symbol))
     yield frame(ends.SETTINGS, b"\0\4\0\0\0\0")
-    yield b"".join(one + data(stream, request * 10) for stream, one in again(REFLECT, headers, range(1, 200, 2)))
+    yield b"".join(one + data(stream, request * 10) for stream, one in again(REFLECT, headers, range(3, 200, 2)))
+
+
+def unread_refusals(headers: Headers) -> Iterator[bytes]:
+    batches = [{"batch_number": number, "topic_id": b"none"} for number in range(1_000)]
+    request = message(producer_service_pb2.ProduceRequest(acks=3, batches=batches).SerializeToString())
+    yield frame(ends.SETTINGS, b"\0\4\0\0\0\0") + begin(3, PUBLISH.replace("Publish", "Produce"), headers)
+    yield data(3, request * 5)
 
 
 def other_frames(_: Headers) -> Iterator[bytes]:
@@ -100,7 +107,9 @@ def other_frames(_: Headers) -> Iterator[bytes]:
 FLOODS = (packed, half_sent, resets, idle_calls, long_headers, unread_responses, other_frames)
 
 
-async def flood(port: int, context: ssl.SSLContext, pieces: list[bytes], is_over: Callable[[], bool]) -> None:
+async def flood(
+    port: int, context: ssl.SSLContext, pieces: list[bytes], is_over: Callable[[], bool], login: bytes
+) -> None:
     """Connect all, let all send at once, and stay until the node has worked through it or `is_over`."""
     at_once = asyncio.Semaphore(16)
 
@@ -108,7 +117,7 @@ async def flood(port: int, context: ssl.SSLContext, pieces: list[bytes], is_over
         with contextlib.suppress(OSError):
             async with at_once:
                 client = RawClient(*await asyncio.open_connection("127.0.0.1", port, ssl=context))
-            client.writer.write(ends.PREFACE + frame(ends.SETTINGS) + frame(ends.SETTINGS, flags=ends.ACK))
+            client.writer.write(ends.PREFACE + frame(ends.SETTINGS) + frame(ends.SETTINGS, flags=ends.ACK) + login)
             return client
         return None
 
@@ -131,7 +140,15 @@ async def flood(port: int, context: ssl.SSLContext, pieces: list[bytes], is_over
         await asyncio.gather(*sending)
 
 
-def run(node: FloodedNode, port: int, context: ssl.SSLContext, pieces: Iterable[bytes], toll, work_s: float) -> None:
+def run(  # noqa: PLR0917
+    node: FloodedNode,
+    port: int,
+    context: ssl.SSLContext,
+    pieces: Iterable[bytes],
+    toll,
+    work_s: float,
+    login: bytes = b"",
+) -> None:
     """Flood until the node has nothing left to do, or has worked on it for so long."""
     seen = {"began_s": None, "writes": 0, "loop_s": 0.0}
 
@@ -145,7 +162,7 @@ def run(node: FloodedNode, port: int, context: ssl.SSLContext, pieces: Iterable[
         seen.update(writes=toll.writes, loop_s=now_s)
         return is_calm
 
-    asyncio.run(flood(port, context, list(pieces), is_over))
+    asyncio.run(flood(port, context, list(pieces), is_over, login))
 
 
 @needs_nghttp2
@@ -156,11 +173,33 @@ def test_callers_without_a_token(node: FloodedNode, worst: Flood) -> None:
 
 
 @needs_nghttp2
-@pytest.mark.parametrize("worst", [*FLOODS, many_records])
+@pytest.mark.parametrize("worst", [*FLOODS, many_records, unread_refusals])
 def test_callers_with_a_token(node: FloodedNode, worst: Flood) -> None:
-    pieces = worst({"authorization": f"Bearer {node.token}"})
+    token = {"authorization": f"Bearer {node.token}"}
+    pieces, login = worst(token), begin(1, CHECK, token) + data(1, message(b""), ends_stream=True)
     with node.flooded(USERS_MIB) as toll:
-        run(node, node.ports.client_port, node.context("h2"), pieces, toll, 4)
+        run(node, node.ports.client_port, node.context("h2"), pieces, toll, 4, login)
+
+
+@needs_nghttp2
+def test_consumers_that_take_nothing(node: FloodedNode) -> None:
+    for _ in range(8):
+        node.write(bytes(900_000))
+    token = {"authorization": f"Bearer {node.token}"}
+    with node.channel() as channel:
+        describe = topic_service_pb2_grpc.TopicServiceStub(channel).DescribeTopic
+        topic = describe(topic_service_pb2.DescribeTopicRequest(name=TOPIC), metadata=tuple(token.items())).topic
+    requests = [
+        {"start": {"isolation": 1}},
+        {"assign": {"positions": [{"assignment_id": 1, "topic_id": topic.topic_id}]}},
+        {"credit": {"records": 1 << 30, "bytes": 1 << 30}},
+    ]
+    sent = b"".join(message(consumer_service_pb2.ConsumeRequest(**one).SerializeToString()) for one in requests)
+    consume = begin(3, "/penstock.v1.ConsumerService/Consume", token) + data(3, sent)
+    login = begin(1, CHECK, token) + data(1, message(b""), ends_stream=True)
+    with node.flooded(USERS_MIB) as toll:
+        run(node, node.ports.client_port, node.context("h2"), [consume], toll, 4, login)
+    assert toll.grown_mib > 100  # so the node has begun to answer them
 
 
 @needs_nghttp2
@@ -190,4 +229,5 @@ def test_a_request_is_neither_unpacked_before_its_caller_is_known_nor_parsed_if_
             assert refusal(PUBLISH, empty_records(31 << 20), token) is Reason.REQUEST_TOO_LARGE
             assert refusal(CHECK, bytes(5_000)) is Reason.REQUEST_TOO_LARGE
             assert refusal("/penstock.v1.TopicService/ListTopics", bytes(5 << 20), token) is Reason.REQUEST_TOO_LARGE
+            assert refusal(CHECK, b"\x7b\x7c" * 2_000) is Reason.REQUEST_TOO_LARGE
             assert refusal(PUBLISH, b"\xff", token) is Reason.INVALID_ARGUMENT

@@ -19,6 +19,7 @@ from penstock.node.guard.quotas.rules import PRODUCED, REQUESTS
 from penstock.node.guard.quotas.throttling import PATIENCE_S, THROTTLE_KEY, in_line, pause_of
 from penstock.node.guard.quotas.usage import GRPC, caller_of
 from penstock.node.network.addresses import host_of
+from penstock.node.network.loop_grpc.budgeted_call import set_aside
 from penstock.v1.producer_service_pb2 import PublishRequest
 from penstock.v1.queue_service_pb2 import SettleRequest, TakeRequest
 
@@ -93,4 +94,5 @@ async def _wait(meter: QuotaMeter, context: Context, published: int) -> None:
     with in_line(meter, published) if published else nullcontext():
         if pause_s:
             context.set_trailing_metadata(((THROTTLE_KEY, str(round(1000 * pause_s))),))
+            set_aside(context)
             await asyncio.sleep(pause_s)

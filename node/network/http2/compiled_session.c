@@ -457,8 +457,11 @@ static PyObject *watch_unsent(Session *self, PyObject *number)
     long stream = PyLong_AsLong(number);
     Outgoing *outgoing = PyErr_Occurred() ? NULL : outgoing_of(self, (int32_t)stream);
     if (outgoing == NULL)
-        return PyErr_Occurred() ? NULL : PyBool_FromLong(0);
-    return PyBool_FromLong(outgoing->is_watched = outgoing->parts[1] != NULL);
+        return PyErr_Occurred() ? NULL : PyLong_FromLong(0);
+    if (!(outgoing->is_watched = outgoing->parts[1] != NULL))
+        return PyLong_FromLong(0);
+    Py_ssize_t head = outgoing->parts[0] == NULL ? 0 : PyBytes_Size(outgoing->parts[0]);
+    return PyLong_FromSsize_t(head + PyBytes_Size(outgoing->parts[1]) - outgoing->at);
 }
 
 static PyObject *window(Session *self, PyObject *number)

@@ -34,8 +34,8 @@ class Session:
     def end(self, stream: int, trailers: bytes = ..., /) -> None:
         """End the stream after its data."""
 
-    def watch_unsent(self, stream: int, /) -> bool:
-        """Return whether data of the stream waits. If so, the event SENT comes when none does."""
+    def watch_unsent(self, stream: int, /) -> int:
+        """Return how many bytes of the stream wait. If some do, the event SENT comes when none do."""
 
     def window(self, stream: int, /) -> int:
         """Return how many bytes the peer may still send on the stream. -1: it is closed."""

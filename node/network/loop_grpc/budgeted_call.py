@@ -10,6 +10,7 @@ from penstock.node.network.budget import ConnectionAccount
 from penstock.node.network.http2.connection import Http2Connection
 from penstock.node.network.loop_grpc.headers import DETAILS_KEY, Code, Request
 from penstock.node.network.loop_grpc.memory import (
+    CHECK_S,
     FIRST_WINDOW_BYTES,
     LARGE_BYTES,
     SLOW_CHECKS,
@@ -79,6 +80,7 @@ class BudgetedCall(ServedCall):
         "_kept_bytes",
         "_memory",
         "_pools",
+        "counts_responses",
         "holder",
         "is_with_handler",
         "on_wait",
@@ -90,7 +92,7 @@ class BudgetedCall(ServedCall):
         ServedCall.__init__(self, limits, request, caller)
         self.holder: Holder = holder
         self._account, self._memory = holder.account, memory
-        self.is_with_handler = False
+        self.is_with_handler, self.counts_responses = False, True
         self.on_wait: Callable[[], None] | None = None
         """Called each second while the next request waits for memory."""
         self._arrival: Arrival | None = None
@@ -117,7 +119,7 @@ class BudgetedCall(ServedCall):
         parser: RequestParser = self._handler.request_deserializer
         self._inbox.max_bytes = parser.max_bytes
         if self.is_with_handler:
-            self._release()
+            self.release()
         data = await self._receive()
         if data is None:
             return await self._end_of_requests()
@@ -134,7 +136,8 @@ class BudgetedCall(ServedCall):
         self._has_read = self.is_with_handler = True
         return parser.parse(data)
 
-    def _release(self) -> None:
+    def release(self) -> None:
+        """Stop counting the request that the handler had."""
         self._hold(-self._kept_bytes)
         self._kept_bytes, self.is_with_handler = 0, False
         if self._pools:
@@ -150,8 +153,11 @@ class BudgetedCall(ServedCall):
 
     def tell_waiting(self) -> None:
         """See Call."""
+        left_s = self.time_remaining()
         if self.on_wait is not None:
             self.on_wait()
+        elif left_s is not None and left_s < 1.5 * CHECK_S and not self._has_read:  # later its outcome would be unknown
+            self.refuse_overloaded("this node has had no memory for the request until shortly before its deadline")
 
     async def _reserve(self, pool: ReservationPool, size: int) -> None:
         if self._has_ended:
@@ -235,10 +241,33 @@ class BudgetedCall(ServedCall):
 
     # ---- a response
 
+    def reserve_response(self, size: int) -> "asyncio.Future[None] | None":
+        """Reserve for a response of about this size. Return None if that is done, or else what to wait for."""
+        self._is_counted = True
+        granted = self._memory.responses.reserve(self, RESPONSE_COPIES * size)
+        if granted is not None:
+            self._memory.check_soon()
+        return granted
+
+    def release_response(self) -> None:
+        """The response has left, or there is none."""
+        self._memory.responses.release(self)
+
+    @property
+    def unsent_bytes(self) -> int:
+        """See Call."""
+        return 0 if self._connection is None else self._connection.session.watch_unsent(self._number)
+
+    def _respond(self, block: bytes) -> None:
+        if self._pools and self.is_with_handler:  # a stream of responses may last for days
+            self.set_aside()
+        ServedCall._respond(self, block)  # noqa: SLF001  as below
+
     def _on_unsent(self, size: int) -> None:
         self._is_counted = True
         if self._account.is_authenticated:
-            self._memory.count_unsent(self, size + CALL_BYTES)
+            if self.counts_responses:
+                self._memory.count_unsent(self, RESPONSE_COPIES * size + CALL_BYTES)
         else:
             self._keep(RESPONSE_COPIES * size)
             cast("BudgetedConnection", self.holder).count_unauthenticated()
@@ -246,14 +275,16 @@ class BudgetedCall(ServedCall):
     def on_sent(self) -> None:
         """See StreamListener."""
         if self._is_counted:
-            self._memory.forget_unsent(self)
+            self.release_response()
         super().on_sent()
 
     # ---- the end
 
     @property
     def unreserved_bytes(self) -> int:
-        """What the call holds without a reservation."""
+        """What the call holds without a reservation. 0 for a unary call that its handler has: it is never shed."""
+        if self._has_read and not (self._has_responded or self._handler.request_deserializer.is_stream):
+            return 0
         return max(0, self._held_bytes - sum(pool.reservations.get(self, 0) for pool in self._pools))
 
     @property
@@ -293,18 +324,23 @@ class BudgetedCall(ServedCall):
             self._drop_unread()
         if self._is_counted:
             self._memory.end_ahead(self)
-            self._memory.forget_unsent(self)
+            self.release_response()
         self.on_wait = None
         ServedCall._detach(self)  # noqa: SLF001  as above
 
 
+def budgeted(context: object) -> BudgetedCall | None:
+    """Return the call whose context this is. None: it has no budget, as with grpcio or at the port for nodes."""
+    return context if type(context) is BudgetedCall else None
+
+
 def authenticate(context: object) -> None:
-    """Note that the caller of a call is known. With grpcio, nothing depends on that."""
-    if isinstance(context, BudgetedCall):
-        context.authenticate()
+    """Note that the caller of a call is known."""
+    if (call := budgeted(context)) is not None:
+        call.authenticate()
 
 
-def while_waiting(context: object, tell: Callable[[], None]) -> None:
-    """Have `tell` called each second while the next request of a call waits for memory. With grpcio none does."""
-    if isinstance(context, BudgetedCall):
-        context.on_wait = tell
+def set_aside(context: object) -> None:
+    """Let others have the reservations of a request that waits for its own client's quota."""
+    if (call := budgeted(context)) is not None:
+        call.set_aside()

@@ -6,13 +6,16 @@ A client may send the first window of each call unasked. All further window is a
 - A stream may send ahead of its reader as long as the node has room.
 
 Unpacking and parsing take reservations too. A call takes the three kinds in that order, so no two calls wait for each
-other. What cannot be prevented is counted, and above its sum calls are ended. Loop thread only.
+other. A response of records takes one before it is read from the log. What cannot be prevented is counted, and above
+its sum calls are ended. Loop thread only.
 """
 
 import asyncio
 import heapq
 import itertools
 import logging
+from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -44,6 +47,8 @@ CONTENDED_SLOW_CHECKS = 3
 whole in CONTENDED_CHECKS."""
 SLOW_S = 60.0
 """A connection whose message had to make way counts as slow for so long."""
+STALLED_CHECKS = 4
+"""In a full pool, a response of which its connection has taken nothing for so long ends its call."""
 SITTING_CHECKS = 2
 """A handler that keeps others waiting for so long has its request counted without reservations, if there is room."""
 LAST_SITTING_CHECKS = 30
@@ -61,7 +66,7 @@ class Holder(Protocol):
     slow_until_s: float
 
     def shed(self) -> None:
-        """End calls that hold half of its unreserved bytes."""
+        """End calls that hold half of its unreserved bytes, as far as their clients can tell what has happened."""
 
 
 class Call(Protocol):
@@ -72,6 +77,10 @@ class Call(Protocol):
     @property
     def is_with_handler(self) -> bool:
         """Whether the handler has the latest request."""
+
+    @property
+    def unsent_bytes(self) -> int:
+        """What the client has yet to take of a response."""
 
     def tell_waiting(self) -> None:
         """The call still waits for a reservation."""
@@ -93,8 +102,9 @@ class ReservationPool:
     Its line is fair to connections: the one that has asked for the least goes first. Slow ones go last.
     """
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, *, is_for_requests: bool = True) -> None:
         self.limit = limit
+        self._is_for_requests = is_for_requests
         self.used = 0
         self.reservations: dict[Call, int] = {}
         self._line: list[tuple[bool, int, int, int, Call, asyncio.Future[None]]] = []
@@ -127,7 +137,8 @@ class ReservationPool:
         if size:
             self.reservations[call] = size
         self.used += added
-        call.holder.reserved_bytes += added
+        if self._is_for_requests:
+            call.holder.reserved_bytes += added
 
     def waiting(self) -> list[Call]:
         """Forget the calls that have given up, and return the others."""
@@ -149,6 +160,8 @@ class Arrival:
     behind: float = 0.0
     """In checks. They are counted, and not timed, so that a stall of the node is not held against its clients."""
     behind_contended: float = 0.0
+    connection_behind: float = 0.0
+    """By all messages of its connection: a client's library may finish one before it goes on with another."""
 
 
 class CallMemory:
@@ -164,18 +177,20 @@ class CallMemory:
         self.holders: set[Holder] = set()
         self.held_bytes = 0
         """Of all requests that are unread or with their handlers."""
-        self._most_unreserved_bytes = 2 * request_bytes
+        self._most_unreserved_bytes = 4 * request_bytes
         self._most_ahead_bytes = request_bytes * 3 // 4
         self._ahead: dict[Call, tuple[int, float]] = {}
         """The windows ahead and when each was granted, the oldest first."""
         self._ahead_bytes = 0
         self._arrivals: dict[Call, Arrival] = {}
+        self._finished_bytes = Counter[Holder]()
+        """What has arrived since the last check of messages that are whole by now."""
         self._sitting: dict[Call, int] = {}
         """For how many checks each handler has kept others waiting."""
         self._check_timer: asyncio.TimerHandle | None = None
-        self._most_unsent_bytes = response_bytes
-        self._unsent: dict[Call, int] = {}
-        self._unsent_bytes = 0
+        self.responses = ReservationPool(response_bytes, is_for_requests=False)
+        self._unsent: dict[Holder, tuple[frozenset[tuple[Call, int]], int]] = {}
+        """What each connection had yet to take at the last check, and for how many checks it has taken nothing."""
 
     # ---- what clients send unasked
 
@@ -185,12 +200,18 @@ class CallMemory:
         return self.held_bytes - sum([pool.used for pool in self._pools])
 
     def shed(self) -> None:
-        """End calls of the connections that hold the most, until the unreserved bytes are within their sum."""
-        while self.held_bytes > self._most_unreserved_bytes and self.unreserved_bytes > self._most_unreserved_bytes:
-            before = self.held_bytes
-            max(self.holders, key=lambda holder: holder.held_bytes - holder.reserved_bytes).shed()
-            if self.held_bytes >= before:
-                return
+        """End calls of the connections that hold the most, until the unreserved bytes are within their sum.
+
+        A connection loses none while it holds less than half of an equal share.
+        """
+        most = self._most_unreserved_bytes
+        if self.held_bytes <= most or self.unreserved_bytes <= most:
+            return
+        least = most // (2 * len(self.holders))
+        large = [holder for holder in self.holders if holder.held_bytes - holder.reserved_bytes > least]
+        for holder in sorted(large, key=lambda holder: holder.reserved_bytes - holder.held_bytes):
+            if self.unreserved_bytes > most:
+                holder.shed()
 
     def grant_ahead(self, call: Call, most: int) -> int:
         """Return how much a stream may send ahead from now on: its share of the room, up to `most`."""
@@ -222,14 +243,18 @@ class CallMemory:
 
     def unwatch(self, call: Call) -> None:
         """The message is whole, or waits for the node."""
-        self._arrivals.pop(call, None)
+        arrival = self._arrivals.pop(call, None)
+        if arrival is not None:
+            self._finished_bytes[call.holder] += arrival.moved_bytes
 
     def check(self) -> None:
         """Hold each message against its pace, and take reservations from those who keep others waiting."""
         self._check_timer = None
         waiting = {pool: calls for pool in self._pools if (calls := pool.waiting())}
-        if waiting or self._arrivals:
+        is_full = self.responses.used >= self.responses.limit
+        if waiting or self._arrivals or is_full:
             self.check_soon()
+        self._end_stalled(self.responses.reservations if is_full else {})
         for calls in waiting.values():
             for call in calls:
                 call.tell_waiting()
@@ -265,11 +290,18 @@ class CallMemory:
                 call.refuse_overloaded("a request has arrived too slowly while others waited for memory")
 
     def _check_paces(self) -> None:
-        late = []
+        late, moved = [], Counter[Holder]()
         for call, arrival in self._arrivals.items():
+            moved[call.holder] += arrival.moved_bytes
+        for holder in moved:
+            moved[holder] += self._finished_bytes[holder]
+        self._finished_bytes.clear()
+        for call, arrival in self._arrivals.items():
+            done = moved[call.holder] / LEAST_BYTES_PER_CHECK
+            arrival.connection_behind = max(0.0, arrival.connection_behind + 1 - done)
             arrival.behind = max(0.0, arrival.behind + 1 - arrival.moved_bytes / LEAST_BYTES_PER_CHECK)
             arrival.missing_bytes, arrival.moved_bytes = arrival.missing_bytes - arrival.moved_bytes, 0
-            if arrival.behind > arrival.patience:
+            if arrival.connection_behind > arrival.patience:
                 late.append(call)
         for call in late[:ENDED_PER_CHECK]:
             call.refuse_overloaded("a request has arrived too slowly")
@@ -277,13 +309,27 @@ class CallMemory:
     # ---- responses
 
     def count_unsent(self, call: Call, size: int) -> None:
-        """Count a response that waits for its client. Above the sum, the calls that have waited longest end."""
-        self._unsent[call] = size
-        self._unsent_bytes += size
-        while self._unsent_bytes > self._most_unsent_bytes and (oldest := next(iter(self._unsent))) is not call:
-            self.forget_unsent(oldest)
-            oldest.refuse_overloaded("too many responses wait for their clients")
+        """Count a response that waits for its client, in place of its reservation. Far above the sum, its call ends."""
+        pool = self.responses
+        others = pool.used - pool.reservations.get(call, 0)
+        is_too_much = others > 0 and size > pool.reservations.get(call, 0) and others + size > pool.limit * 3 // 2
+        pool.reservations.setdefault(call, 0)
+        pool.release(call, size)
+        if is_too_much:
+            call.refuse_overloaded("too many responses wait for their clients")
+        elif pool.used >= pool.limit:
+            self.check_soon()
 
-    def forget_unsent(self, call: Call) -> None:
-        """The response has left, or never will."""
-        self._unsent_bytes -= self._unsent.pop(call, 0)
+    def _end_stalled(self, calls: Iterable[Call]) -> None:
+        unsent: dict[Holder, set[tuple[Call, int]]] = {}
+        for call in calls:
+            if size := call.unsent_bytes:
+                unsent.setdefault(call.holder, set()).add((call, size))
+        former, self._unsent = self._unsent, {}
+        for holder, now in unsent.items():
+            before, checks = former.get(holder, (frozenset(), 0))
+            self._unsent[holder] = frozenset(now), checks + 1 if before <= now else 1
+            if self._unsent[holder][1] >= STALLED_CHECKS:
+                holder.slow_until_s = loop_s() + SLOW_S
+                for call, _ in now & before:
+                    call.refuse_overloaded("a response has not been taken while the node had no room for more")

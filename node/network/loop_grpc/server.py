@@ -105,7 +105,7 @@ class LoopServer(grpc.aio.Server):
         self._stopped = asyncio.Event()
 
     def admit_by(self, admission: Admission) -> None:
-        """Limit the connections together. Called before `start`."""
+        """Limit the connections together. Called before `listen`."""
         self.admission = admission
         if admission.memory is not None:
             connection = self.limits.connection._replace(window_bytes=FIRST_WINDOW_BYTES)
@@ -135,7 +135,7 @@ class LoopServer(grpc.aio.Server):
         if tls is None:
             self._sockets += listening_sockets(address)
         else:
-            self._acceptors.append(ConnectionAcceptor(address, self._begin))
+            self._acceptors.append(ConnectionAcceptor(address, self._begin, self.admission.budget))
 
     def add_insecure_port(self, address: str) -> int:
         """Take a port without TLS, and return its number. 0 in the address: any. Raises OSError."""

@@ -84,12 +84,14 @@ Serve = Callable[[socket.socket, DetectedProtocol], Awaitable[None]]
 class ConnectionAcceptor:
     """An acceptor that peeks at the first bytes of each connection before it hands it on. Loop thread only."""
 
-    def __init__(self, endpoint: Endpoint, serve: Serve) -> None:
+    def __init__(self, endpoint: Endpoint, serve: Serve, budget: NodeBudget | None = None) -> None:
         """Take the port. Clients can connect, but are served from `start` on. Raises OSError.
 
         `serve` takes a connection of which nothing was read, and returns when it has begun. It may raise OSError.
+        Those with TLS wait until `budget` has room for their handshakes.
         """
-        self._serve = serve
+        self._serve, self._budget = serve, budget
+        self._in_line: set[asyncio.Task[None]] = set()  # of the budget
         self._sockets = listening_sockets(endpoint)
         self._accepting: list[asyncio.Task[None]] = []
         self._beginning: dict[asyncio.Task[None], float] = {}  # and since when
@@ -138,7 +140,9 @@ class ConnectionAcceptor:
     async def _make_room(self) -> None:
         """Wait until another connection may begin. Who waits for its turn is not closed for it."""
         while len(self._beginning) >= MAX_BEGINNING:
-            oldest = next((task for task in self._beginning if task not in self._waiting), None)
+            oldest = next(
+                (task for task in self._beginning if task not in self._waiting and task not in self._in_line), None
+            )
             left_s = LEAST_OPENING_S
             if oldest is not None and (left_s := left_s + self._beginning[oldest] - loop_s()) <= 0:
                 oldest.cancel()
@@ -161,6 +165,8 @@ class ConnectionAcceptor:
                     opening = await _opening(connection)
                 if opening is not None:
                     await self._wait_for_turn(connection)
+                    if opening is not DetectedProtocol.PLAIN and not peer_has_closed(connection):
+                        await self._wait_for_room(host)
                     if opening is not DetectedProtocol.PLAIN and peer_has_closed(connection):
                         raise ConnectionAbortedError("it has not waited for the handshake")
                     await self._serve(connection, opening)
@@ -180,6 +186,19 @@ class ConnectionAcceptor:
             await turn
         finally:
             self._waiting.pop(task, None)
+        del self._beginning[task]  # the wait was not the client's fault
+        self._beginning[task] = loop_s()
+
+    async def _wait_for_room(self, host: str) -> None:
+        room = None if self._budget is None else self._budget.line_up(host)
+        if room is None:
+            return
+        task = cast("asyncio.Task[None]", asyncio.current_task())
+        self._in_line.add(task)
+        try:
+            await room
+        finally:
+            self._in_line.discard(task)
         del self._beginning[task]  # the wait was not the client's fault
         self._beginning[task] = loop_s()
 
@@ -282,6 +301,6 @@ async def open_port(
         else:
             await handshakes.begin_tls(connection, new_protocol(), tls.context(), HANDSHAKE_S)
 
-    acceptor = ConnectionAcceptor(endpoint, serve)
+    acceptor = ConnectionAcceptor(endpoint, serve, handshakes)
     acceptor.start()
     return acceptor

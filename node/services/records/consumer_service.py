@@ -15,6 +15,7 @@ from penstock.node.guard.quotas.interceptor import connected
 from penstock.node.guard.quotas.meter import UNLIMITED, QuotaManager, QuotaMeter, timed
 from penstock.node.guard.quotas.rules import CONSUMED, REQUESTS
 from penstock.node.guard.quotas.throttling import paid
+from penstock.node.network.loop_grpc.budgeted_call import budgeted
 from penstock.node.partitions import Partition, PartitionReadRequest
 from penstock.node.partitions.batch_formats import BatchConversionCache
 from penstock.node.process.counters import GRPC
@@ -98,6 +99,8 @@ def throttle_part(pause_ms: int) -> bytes:
 
 MAX_CREDIT = 2**62
 MAX_ASSIGNMENTS = 10_000
+MAX_REFUSED_PARTS = 1_000
+"""A stream is not read while more parts of refusals wait for its client."""
 MAX_READ_BYTES = 1024 * 1024
 """Read from one partition at a time.
 
@@ -142,7 +145,7 @@ class ConsumeStreamHandler:
         converted: BatchConversionCache,
         meter: QuotaMeter,
     ) -> None:
-        self._context = context
+        self._context, self._call = context, budgeted(context)
         self._converted = converted
         self._meter = meter
         self._takes_kafka_batches = False
@@ -158,7 +161,7 @@ class ConsumeStreamHandler:
         self._refused: list[bytes] = []  # parts of the next response
         self._records = 0  # credit
         self._bytes = 0  # credit
-        self._changed = asyncio.Event()
+        self._changed, self._has_taken = asyncio.Event(), asyncio.Event()
         self._is_writing = self._is_over = False
 
     async def run(self) -> None:
@@ -175,6 +178,8 @@ class ConsumeStreamHandler:
         finally:
             for task in (sender, receiver):
                 task.cancel()
+            if self._call is not None and not self._call.unsent_bytes:
+                self._call.release_response()  # the sender may have got its turn after the call had ended
             await asyncio.gather(sender, receiver, return_exceptions=True)
             for assignment_id in list(self._assignments):
                 self._end(assignment_id)
@@ -187,7 +192,11 @@ class ConsumeStreamHandler:
         while (request := await self._context.read()) is not grpc.aio.EOF:
             self._meter.count_request()
             self._perform(request)
+            del request  # an idle stream would keep it
             self._changed.set()
+            while len(self._refused) > MAX_REFUSED_PARTS:
+                self._has_taken.clear()
+                await self._has_taken.wait()
 
     def _start(self, request: pb.ConsumeRequest) -> None:
         if request.WhichOneof("request") != "start":
@@ -291,11 +300,19 @@ class ConsumeStreamHandler:
         self._is_writing = True
         await self._context.write(response)
         self._is_writing = False
+        if self._call is not None:
+            self._call.release_response()
 
     async def _next(self) -> bytes | None:
-        if self._meter.is_noted:
-            return await timed(self._gather(), self._meter.charge_time)
-        return await self._gather()
+        """Gather a response, as soon as the node has the memory for it."""
+        call = self._call if self._ready and self._records > 0 and self._bytes > 0 else None
+        if call is not None and (granted := call.reserve_response(min(self._response_bytes, self._bytes))):
+            await granted
+        gathering = self._gather()
+        response = await (timed(gathering, self._meter.charge_time) if self._meter.is_noted else gathering)
+        if call is not None and response is None:
+            call.release_response()
+        return response
 
     async def _write_and_pause(self, response: bytes) -> None:
         """Send nothing more as long as the client is above a limit, and tell it so."""
@@ -307,6 +324,8 @@ class ConsumeStreamHandler:
     async def _gather(self) -> bytes | None:
         """Return the next serialized response; None if there is nothing to send or no credit."""
         parts, self._refused = self._refused, []
+        if parts:
+            self._has_taken.set()
         room = self._meter.at_once(CONSUMED, self._response_bytes)
         while room > 0 and self._records > 0 and self._bytes > 0 and self._ready:
             assignment_id, _ = self._ready.popitem(last=False)

@@ -26,7 +26,7 @@ from penstock.node.guard.quotas.meter import UNLIMITED, QuotaManager, QuotaMeter
 from penstock.node.guard.quotas.rules import PRODUCED
 from penstock.node.guard.quotas.throttling import paid, turn_to_write
 from penstock.node.network.in_flight_limit import LITTLE_BYTES, InFlightLimit
-from penstock.node.network.loop_grpc.budgeted_call import while_waiting
+from penstock.node.network.loop_grpc.budgeted_call import budgeted, set_aside
 from penstock.node.partitions import AppendRequest, AppendResult, Done
 from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.counters import GRPC
@@ -115,6 +115,9 @@ def write_response(results: Iterable[Result], pause_ms: int, quota: str, queue_m
 
 SERVICE = "penstock.v1.ProducerService"
 RESULTS_PER_RESPONSE = 10_000
+MAX_RESULTS = 2_000
+MAX_REFUSALS = 200
+"""A stream is not read while more results than this wait for its client. An error takes ten times the memory."""
 ALIVE_S = 1.0
 """While a request waits for room, a response this often tells the client that the node is not dead, and how long the
 queue is. A request that is expected to wait longer than this gets the first one at once."""
@@ -191,7 +194,7 @@ class ProduceStreamHandler:
         limits: NodeLimits,
         meter: QuotaMeter,
     ) -> None:
-        self._context = context
+        self._context, self._call = context, budgeted(context)
         self._locator = locator
         self._schemas = locator.schemas
         self._permissions = PERMISSIONS.get()
@@ -202,7 +205,8 @@ class ProduceStreamHandler:
         self._of_node = unanswered
         self._unanswered_bytes = 0
         self._has_room = Wakeup()
-        """Set when they fall from above the stream's limit."""
+        """Set when they fall from above the stream's limit, and when results are sent."""
+        self._refusals = 0  # among the results
         self._reserved = 0
         """Counted for the node: of the present request's batches, those that are not begun."""
         self._is_little = False
@@ -220,7 +224,8 @@ class ProduceStreamHandler:
     async def run(self) -> None:
         """Read and append until the client half-closes the stream, then answer the remaining batches."""
         writer = asyncio.create_task(self._write())
-        while_waiting(self._context, self._tell_queue_time)
+        if self._call is not None:
+            self._call.on_wait = self._tell_queue_time
         try:
             await self._read()
             self._ended = True
@@ -243,9 +248,11 @@ class ProduceStreamHandler:
                 self._lease.told["last_batch"] = str(request.batches[-1].batch_number)
             await self._take(request)
             del request  # an idle stream would keep it
+            if self._call is not None:
+                self._call.release()
             if self._meter.is_noted:
                 await self._note(perf_counter() - began_s)
-            while self._unanswered_bytes > self._limits.produce_stream_bytes:
+            while self._unanswered_bytes > self._limits.produce_stream_bytes or len(self._results) > MAX_RESULTS:
                 await self._has_room.wait()
 
     async def _reserve(self, request: ProduceStreamRequest) -> None:
@@ -271,6 +278,7 @@ class ProduceStreamHandler:
         await paid(self._meter, PRODUCED, self._tell)
 
     def _tell(self, pause_s: float, quota: str) -> None:
+        set_aside(self._context)
         self._pause_ms, self._quota = ceil(1000 * min(pause_s, LONGEST_PAUSE_S)), quota
         self._changed.set()
 
@@ -283,6 +291,8 @@ class ProduceStreamHandler:
         except PenstockError as error:
             shared = error.with_traceback(None)  # which would be a cycle with this frame, and keep the request
         for item in request.batches:
+            while self._refusals > MAX_REFUSALS:
+                await self._has_room.wait()
             size = len(item.batch)
             self._in_flight += 1
             self._reserved -= size
@@ -354,6 +364,7 @@ class ProduceStreamHandler:
         self._of_node.remove(size, is_little=is_little)
         if isinstance(outcome, PenstockError):
             self._locator.counters.errors[GRPC, "Produce", outcome.reason.name] += 1
+            self._refusals += answered
         if answered:
             self._results.append((batch_number, outcome))
         if not self._changed.is_set:
@@ -367,4 +378,9 @@ class ProduceStreamHandler:
                 sending, pause_ms, queue_ms = self._results[:RESULTS_PER_RESPONSE], self._pause_ms, self._queue_ms
                 del self._results[:RESULTS_PER_RESPONSE]
                 self._pause_ms = self._queue_ms = 0
-                await self._context.write(write_response(sending, pause_ms, self._quota, queue_ms))
+                if self._refusals or len(sending) >= MAX_RESULTS:
+                    self._refusals = sum(isinstance(outcome, PenstockError) for _, outcome in self._results)
+                    self._has_room.set()
+                response = write_response(sending, pause_ms, self._quota, queue_ms)
+                del sending
+                await self._context.write(response)

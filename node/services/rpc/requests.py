@@ -15,6 +15,7 @@ from google.protobuf.message import DecodeError
 from penstock.internal.v1 import data_pb2 as twins
 from penstock.node.guard.access.call_rules import RULES
 from penstock.node.network.handlers import changed
+from penstock.node.network.loop_grpc.budgeted_call import FEW_OBJECTS
 from penstock.node.services.rpc.interceptors import Continuation
 from penstock.node.services.rpc.status import Context
 from penstock.protocol.errors import PenstockError
@@ -46,7 +47,9 @@ class LimitedParser:
 
     def __init__(self, method: str, parse: Callable[[bytes], Any], most_objects: int, *, is_stream: bool) -> None:
         self.max_bytes, self.is_stream = max_request_bytes(method), is_stream
-        self._parse, self._most_objects = parse, most_objects
+        self._parse = parse
+        self._most_objects = FEW_OBJECTS if self.max_bytes == MAX_OPEN_REQUEST_BYTES else most_objects
+        """So a stranger's request never takes a reservation of the users."""
         described = Default().FindMethodByName(method[1:].replace("/", "."))
         request = described.input_type
         if described.name in WITH_RECORDS:  # batches stay bytes
@@ -76,6 +79,8 @@ class LimitedParser:
             return self._parse(data)
         except DecodeError as error:
             raise self._error(Reason.INVALID_ARGUMENT, f"the request is not valid: {error}") from None
+        except PenstockError as error:
+            raise self._error(error.reason, error.message) from None
 
     def _error(self, reason: Reason, text: str) -> PenstockError:
         """On a stream, earlier requests may have had their effects."""

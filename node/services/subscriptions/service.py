@@ -23,6 +23,7 @@ from penstock.node.guard.access.authorizer import PERMISSIONS, CallerPermissions
 from penstock.node.guard.quotas.interceptor import client_id_of, connected
 from penstock.node.guard.quotas.meter import QuotaManager, QuotaMeter
 from penstock.node.guard.quotas.rules import CONSUMED, REQUESTS
+from penstock.node.network.loop_grpc.budgeted_call import budgeted
 from penstock.node.process.clock import loop_s
 from penstock.node.process.scheduling import take_turn
 from penstock.node.requests.locator import PartitionLocator
@@ -110,6 +111,8 @@ class SubscriptionService:
         _check_permissions(permissions, options)
         self._locator.check_serving()
         self._check_room()
+        if (call := budgeted(context)) is not None:
+            call.counts_responses = False  # `subscribers` bounds them, and their records may be acknowledged already
         name = secrets.token_hex(8)
         try:
             async with asyncio.timeout(None) as limit:

@@ -4,7 +4,6 @@ import asyncio
 import gc
 import weakref
 from functools import partial
-from unittest.mock import Mock
 
 import pytest
 
@@ -99,27 +98,15 @@ async def test_strangers_take_nothing_of_the_turn_of_users() -> None:
     assert stranger.may_work()
 
 
-async def test_a_handshake_waits_while_many_are_young_and_another_address_goes_first(
-    clock: list[float], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    begun: asyncio.Queue[str] = asyncio.Queue()
-
-    async def shake_hands(connection: Mock, *_: object) -> None:
-        begun.put_nowait(connection.getpeername()[0])
-        await asyncio.Future()
-
-    monkeypatch.setattr(module, "shake_hands", shake_hands)
-    monkeypatch.setattr(module, "peer_has_closed", lambda _: False)
+async def test_a_handshake_waits_while_many_are_young_and_another_address_goes_first(clock: list[float]) -> None:
     budget = NodeBudget()
-    crowd = [Connection(budget) for _ in range(module.MAX_YOUNG)]
-    sockets = [Mock(getpeername=Mock(return_value=(host, 1))) for host in "aba"]
-    tasks = [asyncio.create_task(budget.begin_tls(one, Mock(), Mock(), 1)) for one in sockets]
-    await asyncio.sleep(0)
-    assert begun.empty()
-    crowd[0].account.authenticated()
-    assert (await begun.get(), begun.empty()) == ("b", True)
+    assert budget.line_up("a") is None
+    young = Connection(budget)
+    young.account.hold(module.YOUNG_BYTES - PLAIN_BYTES)
+    first, other, last = (budget.line_up(host) for host in "aba")
+    young.account.hold(module.YOUNG_BYTES - PLAIN_BYTES - module.TLS_BYTES)
+    await other
+    assert (first.done(), last.done()) == (False, False)
     clock[0] += module.YOUNG_S
-    assert [await begun.get() for _ in range(2)] == ["a", "a"]
-    assert not any(one.is_aborted for one in crowd)
-    for task in tasks:
-        task.cancel()
+    await asyncio.gather(first, last)
+    assert not young.is_aborted

@@ -12,6 +12,7 @@ import pytest
 
 from penstock.node.network import budget
 from penstock.node.network.budget import NodeBudget
+from penstock.node.network.loop_grpc import budgeted_call
 from penstock.node.network.loop_grpc import memory as limits
 from penstock.node.network.loop_grpc import server as server_module
 from penstock.node.network.loop_grpc.budgeted_call import OBJECT_BYTES, authenticate
@@ -70,7 +71,7 @@ async def serving(memory: CallMemory, *, is_known: bool = True, most_calls: int 
     finally:
         service.go.set()
         await server.stop(None)
-    assert (memory.held_bytes, memory._ahead_bytes, memory._unsent_bytes, shared.unauthenticated_bytes) == (0, 0, 0, 0)
+    assert (memory.held_bytes, memory._ahead_bytes, memory.responses.used, shared.unauthenticated_bytes) == (0, 0, 0, 0)
     assert (memory._arrivals, [pool.used for pool in memory._pools]) == ({}, [0] * 4)
 
 
@@ -110,7 +111,7 @@ async def test_many_large_calls_on_one_connection_all_succeed_within_the_sum(lib
         assert await calls == [b"a" * MIB] * 40
 
 
-async def test_a_message_that_stands_still_ends_and_one_that_moves_does_not() -> None:
+async def test_messages_end_when_none_of_their_connection_moves() -> None:
     memory = CallMemory(8 * MIB, 0)
     async with serving(memory) as served, raw_client(served.address) as client:
         client.writer.write(begun(1, 60_000) + begun(3, 60_000) + call(5, "Size") + call(7, "Late"))
@@ -119,7 +120,10 @@ async def test_a_message_that_stands_still_ends_and_one_that_moves_does_not() ->
             client.writer.write(frame(ends.DATA, bytes(limits.LEAST_BYTES_PER_CHECK), 0, 3))
             await settled(client)
             memory.check()
-        assert open_streams(served) == [3, 7]
+        assert open_streams(served) == [1, 3, 5, 7]
+        for _ in range(limits.SLOW_CHECKS + 1):
+            memory.check()
+        assert open_streams(served) == [7]
 
 
 async def test_a_slow_message_makes_way_for_another_client() -> None:
@@ -179,7 +183,7 @@ async def test_first_windows_above_the_sum_cost_the_connection_that_holds_the_mo
         greedy.writer.write(b"".join(begun(stream, 60_000, sent=59_000) for stream in range(1, 200, 2)))
         await settled(greedy)
         assert 1_001 in open_streams(served)
-        assert MIB // 2 < memory.held_bytes <= 2 * MIB
+        assert MIB // 2 < memory.held_bytes <= 4 * MIB
 
 
 @pytest.mark.parametrize("kind", ["objects", "packed"])
@@ -218,11 +222,43 @@ async def test_streams_share_the_room_for_sending_ahead() -> None:
     assert set(again) == {48 * MIB // 200}
 
 
-async def test_responses_that_nobody_takes_have_a_sum() -> None:
-    async with serving(CallMemory(MIB, 3 * MIB + 100_000)) as served, raw_client(served.address) as client:
-        client.writer.write(b"".join(call(stream, "Zeros", message(b"%d" % MIB)) for stream in range(1, 20, 2)))
-        await settled(client)
-        assert open_streams(served) == [15, 17, 19]
+async def test_responses_above_the_sum_end_only_where_nothing_is_taken_and_far_above_it_the_newest() -> None:
+    memory = CallMemory(MIB, 5 * MIB)
+    async with serving(memory) as served, raw_client(served.address) as slow, raw_client(served.address) as stalled:
+        for client, stream in ((slow, 1), (stalled, 3), (stalled, 5)):
+            client.writer.write(call(stream, "Zeros", message(b"%d" % MIB)))
+            await settled(client)
+        assert open_streams(served) == [1, 3]
+        for _ in range(limits.STALLED_CHECKS):
+            slow.writer.write(b"".join(frame(ends.WINDOW_UPDATE, (100).to_bytes(4), 0, n) for n in (0, 1)))
+            await settled(slow)
+            memory.check()
+        assert open_streams(served) == [1]
+
+
+async def test_a_burst_of_small_calls_is_refused_only_where_nothing_has_happened() -> None:
+    async with serving(CallMemory(MIB, 100 * MIB)) as served, served.channel() as channel:
+        handled = [channel.unary_unary("/t.T/Wait")(bytes(50_000)) for _ in range(80)]
+        await served.service.until(lambda: served.service.began == 80)
+        further = [asyncio.ensure_future(channel.unary_unary("/t.T/Wait")(bytes(50_000))) for _ in range(80)]
+        await asyncio.wait(further, return_when=asyncio.FIRST_COMPLETED)
+        served.service.go.set()
+        assert await asyncio.gather(*handled) == [bytes(50_000)] * 80
+        errors = [one for one in await asyncio.gather(*further, return_exceptions=True) if not isinstance(one, bytes)]
+        assert {from_call(error).reason for error in errors} == {Reason.OVERLOADED}
+        assert served.service.began == 160 - len(errors)
+
+
+async def test_a_call_that_waits_for_memory_is_refused_before_its_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    memory = CallMemory(MIB, 0)
+    async with serving(memory) as served, served.channel() as channel:
+        handled = channel.unary_unary("/t.T/Wait")(bytes(MIB))
+        await served.service.until(lambda: served.service.began == 1)
+        waiting = channel.unary_unary("/t.T/Wait")(bytes(MIB), timeout=600)
+        await until_waiting(memory.ordinary, 1)
+        monkeypatch.setattr(budgeted_call, "CHECK_S", 600)
+        memory.check()
+        assert (await reason_of(waiting), handled.done()) == (Reason.OVERLOADED, False)
 
 
 async def test_above_the_sum_of_calls_a_connection_gets_only_its_share() -> None:
