@@ -126,6 +126,10 @@ class ConnectionState:
     """Set by a handler that waits and could answer at once: called when another request waits behind it."""
     is_held: bool = False
     """Set by a handler during which nothing else may begin, not even what runs side by side."""
+    may_wait: bool = True
+    """Whether the long poll that runs has room to wait for as long as its client wishes."""
+    rest_s: float = 0.0
+    """Set by a handler that answers early: for so long after its response, the connection is not read."""
     queued: int = 0
     """Requests that have not begun."""
     state: HandlerState = field(default_factory=HandlerState)

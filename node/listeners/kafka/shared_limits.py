@@ -27,6 +27,12 @@ MAX_RESPONSES_BYTES = 160 << 20
 """Above this, the clients that have taken nothing for the longest time lose their connections."""
 MAX_SESSION_PARTITIONS = 200_000
 """In all fetch sessions. Further clients fetch without a session."""
+MAX_POLLS_BYTES = 64 << 20
+"""Of all long polls. A Fetch that does not fit in is answered without waiting."""
+LARGE_POLLS_BYTES = 48 << 20
+"""Large polls fill the sum only so far, so that small ones still have room."""
+REST_S = 1.0
+"""After such an answer, the connection rests for the time that the Fetch would have waited, but at most for this."""
 
 
 class Holdings:
@@ -51,6 +57,8 @@ class SharedLimits:
         self.heavy = HeavyWork(is_clogged)
         self.responses = Holdings()
         """Bytes of responses that are being gathered, or that their clients have not taken."""
+        self.polls = Holdings()
+        """The memory of long polls that have begun, by their connection. It is not in the pool for requests."""
         self.sessions = Holdings()
         """Partitions of fetch sessions, by the id of their connection."""
         self.unpacking = asyncio.Lock()

@@ -41,6 +41,7 @@ from penstock.node.listeners.kafka.shared_limits import (
     LIGHT_ITEMS,
     LITTLE_RESPONSE_BYTES,
     MAX_SESSION_PARTITIONS,
+    REST_S,
     SHORT_RESPONSE_BYTES,
 )
 from penstock.node.listeners.kafka.throttling import charge_fetched, fetch_bytes
@@ -102,7 +103,11 @@ class _DelayedFetch:
         await self._read(list(self._wanted))
         if self._is_enough() or deadline <= loop_s():
             return
-        connection, ends = self._context.connection, self._watch()
+        connection = self._context.connection
+        if not connection.may_wait:
+            connection.rest_s = 0.0 if connection.queued else min(deadline - loop_s(), REST_S)
+            return
+        ends = self._watch()
         connection.on_next = self._changed.set
         try:
             await self._read([place for place in self._wanted if not self.found[place].records])

@@ -42,7 +42,14 @@ from penstock.node.listeners.kafka.server.backpressure import (
 )
 from penstock.node.listeners.kafka.server.counting import KafkaRequestCounter
 from penstock.node.listeners.kafka.server.versions import API_VERSIONS, APIS
-from penstock.node.listeners.kafka.shared_limits import ITEM_US, LIGHT_ITEMS, MAX_RESPONSES_BYTES, SharedLimits
+from penstock.node.listeners.kafka.shared_limits import (
+    ITEM_US,
+    LARGE_POLLS_BYTES,
+    LIGHT_ITEMS,
+    MAX_POLLS_BYTES,
+    MAX_RESPONSES_BYTES,
+    SharedLimits,
+)
 from penstock.node.listeners.kafka.wire import Buffer, KafkaDecodeError, TooManyItemsError
 from penstock.node.network.budget import REQUEST_US, ConnectionAccount, NodeBudget
 from penstock.node.network.tls.subject import subject_of_connection
@@ -84,10 +91,12 @@ STRANGER_BYTES = 2 * frames.MAX_LOGIN_BYTES
 """All that a client may send until it has logged in. This also bounds its responses."""
 STRANGER_COPIES = 4
 """SCRAM keeps so many copies of what it is sent."""
-LONG_POLLS = frozenset({1, 11, 14, 78})
-"""Fetch, JoinGroup, SyncGroup and ShareFetch, which wait for as long as their clients wish."""
+FETCHES = frozenset({1, 78})
+"""Fetch and ShareFetch, which can be answered early."""
+LONG_POLLS = FETCHES | {11, 14}
+"""These, JoinGroup and SyncGroup wait for as long as their clients wish."""
 LONG_POLL_BYTES = 128 << 10
-"""Above this size, they may not wait for long in a full node."""
+"""Above this size, one is large. A connection that waits may not keep so much of a full node's pool for long."""
 
 
 class KafkaListenerState:
@@ -134,7 +143,7 @@ class QueuedRequest(NamedTuple):
     sent_s: float = 0.0
     """The earliest time at which the client may have sent it, by the loop's clock."""
     weight: int = ITEM_BYTES
-    """The memory that it counts for: its size and its objects."""
+    """The memory that it counts for in the pool: its size and its objects. 0: it counts among the long polls."""
 
 
 class _PendingResponse:
@@ -187,7 +196,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Whether the client must log in before it may do anything else. Then it counts in the budget, not the pool."""
         self._stranger_bytes = self._stranger_requests = 0
         self._account: ConnectionAccount
-        self._pause: asyncio.TimerHandle | None = None  # while its address has opened too many connections
+        self._pause: asyncio.TimerHandle | None = None  # its address has opened too many connections, or it rests
         self._transport: asyncio.Transport
         self._low_watermark: ReceiveLowWatermark
         self.info: ConnectionState
@@ -459,7 +468,19 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 break
         self.info.queued = len(waiting)
 
+    def _as_long_poll(self, request: QueuedRequest) -> QueuedRequest:
+        """Move a request from the pool, where its wait would hold up producers, to the long polls if it fits in."""
+        polls, weight = self.info.limits.polls, request.weight
+        self.info.may_wait = polls.used + weight <= (LARGE_POLLS_BYTES if weight > LONG_POLL_BYTES else MAX_POLLS_BYTES)
+        if not self.info.may_wait:
+            return request
+        polls.hold(self, weight)
+        self._count(-weight)
+        return request._replace(weight=0)
+
     def _begin(self, request: QueuedRequest) -> None:
+        if request.api.key in LONG_POLLS:
+            request = self._as_long_poll(request)
         pending = _PendingResponse(request, is_little=self._admission.begin())
         is_noted = self._throttle.begin()
         self._running.append(pending)
@@ -499,6 +520,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         except Exception:  # noqa: BLE001  the boundary
             self._fail(request)
             return
+        if self.info.rest_s > 0:
+            self._pause, self.info.rest_s = self._loop.call_later(self.info.rest_s, self._resume), 0.0
+            self.check_room()
         self._deliver()
         if self._bytes or not self._may_read or self._is_lost:  # else nothing waits for this answer
             self._proceed()
@@ -522,7 +546,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         while running and running[0].buffers is not None:
             done = running.popleft()
             self._unsent += done.buffers or ()
-            self._count(-done.request.weight)
+            if done.request.weight:
+                self._count(-done.request.weight)
+            else:
+                self.info.limits.polls.hold(self, 0)
         # The next request must begin only if the client takes a large response.
         if not self._bytes or sum(map(len, self._unsent)) > MAX_UNSENT_BYTES:
             self._send()
@@ -644,8 +671,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if not self._may_write and self._bytes > LITTLE_SHARE * self._shared.memory.limit:
             return now_s - self._blocked_s
         first = self._running[0].request if self._running else None
-        if first is not None and first.api.key in LONG_POLLS and self._bytes > LONG_POLL_BYTES:
-            return now_s - self.used_s
+        if first is not None and first.api.key in LONG_POLLS:
+            freed_soon = first.weight if first.api.key in FETCHES else 0
+            if self._bytes - freed_soon > LONG_POLL_BYTES:
+                return now_s - self.used_s
         return self._silent_s(now_s) if self._held and self._may_read else 0.0
 
     def _silent_s(self, now_s: float) -> float:
@@ -740,6 +769,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._shared.memory.leave(self)
         self._shared.services.quotas.connected.discard(self)
         self._shared.limits.sessions.hold(self.info.id, 0)
+        self._shared.limits.polls.hold(self, 0)
         self._account.close()
         self._count(-self._bytes, -self._held)
         self._held = 0

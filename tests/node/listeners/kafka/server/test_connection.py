@@ -85,6 +85,7 @@ async def server(monkeypatch) -> AsyncIterator[Server]:
         open_one.abort()
     await until(lambda: not found.shared.connections)
     assert (found.shared.memory.used, found.shared.memory.arriving, found.shared.limits.responses.used) == (0, 0, 0)
+    assert not found.shared.limits.polls.used
     await until(lambda: found.shared.services.in_flight.used == 0)
 
 

@@ -9,6 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from penstock.node.listeners.kafka.api import DisconnectError, EncodedResponse
+from penstock.node.listeners.kafka.messages.fetch import PartitionData
+from penstock.node.listeners.kafka.records import fetch
 from penstock.node.listeners.kafka.server import connection, frames, listener
 from penstock.node.listeners.kafka.server.backpressure import STALLED_S
 from penstock.node.listeners.kafka.server.connection import ARRIVAL_S, BASE_ITEMS, STRANGER_REQUESTS
@@ -187,3 +189,45 @@ async def test_when_memory_for_responses_is_short_only_who_takes_nothing_is_drop
         silent.served._unread = 0  # what the sockets' buffers have taken meanwhile is no progress
         listener.close_unread(shared, now_s + 100 * STALLED_S)
         assert (silent.served._is_aborted, slow.served._is_aborted) == (True, False)
+
+
+@pytest.fixture
+def empty(server: Server, monkeypatch) -> Server:
+    """No partition has a record, or will get one."""
+
+    async def read_nothing(_, place, __) -> PartitionData:
+        return PartitionData(place.partition)
+
+    monkeypatch.setattr(fetch._DelayedFetch, "_read_one", read_nothing)
+    monkeypatch.setattr(fetch._DelayedFetch, "_watch", lambda _: [])
+    monkeypatch.setattr(fetch, "endpoints", lambda *_: [])
+    server.shared.services.image = None
+    return server
+
+
+def long_poll(partitions: int) -> bytes:
+    topics = [("t", bytes(16), [(index, -1, 0, -1, -1, 1, bytes(16), -1) for index in range(partitions)])]
+    return written("Fetch", 11, max_wait_ms=60_000, min_bytes=1, topics=topics)
+
+
+async def test_a_fetch_that_waits_takes_no_memory_of_producers_and_keeps_its_connection(empty):
+    empty.shared.memory.limit = 1000
+    async with sent(empty, long_poll(1000)) as client:
+        await until(lambda: client.served.info.on_next)
+        assert empty.shared.memory.used == 0
+        assert client.served.stalled_s(client.served.used_s + 2 * STALLED_S) == 0
+        client.writer.write(VERSIONS)
+        await until(lambda: not empty.shared.limits.polls.used)
+
+
+async def test_a_fetch_without_room_to_wait_is_answered_and_its_connection_rests(empty, monkeypatch):
+    monkeypatch.setattr(connection, "LARGE_POLLS_BYTES", 0)
+    monkeypatch.setattr(fetch, "REST_S", 600.0)
+    async with sent(empty, long_poll(1000)) as wide, sent(empty, long_poll(1)) as narrow:
+        await wide.reader.readexactly(int.from_bytes(await wide.reader.readexactly(4), "big"))
+        await until(lambda: narrow.served.info.on_next)
+        assert (wide.served._may_read, empty.shared.memory.used) == (False, 0)
+        wide.writer.write(VERSIONS)
+        wide.served._pause.cancel()
+        wide.served._resume()
+        assert await wide.reader.readexactly(4)
