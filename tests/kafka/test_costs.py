@@ -2,7 +2,7 @@
 
 import contextlib
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 from confluent_kafka.admin import AdminClient
@@ -62,6 +62,36 @@ def test_an_error_does_not_repeat_a_long_name_for_each_partition(client):
 )
 def test_what_is_named_often_is_described_once(client, api, asked, item, answered):
     assert len(getattr(client.call(api, **{asked: [item] * 3}), answered)) == 1
+
+
+def offsets_asked(client: RawClient, version: int, fields: Callable[[str], dict]):
+    """Ask for one group after the other, until this node is the coordinator of one."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while True:
+        name = f"g{time.monotonic_ns()}"
+        client.call("FindCoordinator", 1, key=name)
+        found = client.call("OffsetFetch", version, **fields(name))
+        group = found.groups[0] if found.groups else found
+        if not group.error_code:
+            return [(topic.name, [one.partition_index for one in topic.partitions]) for topic in group.topics]
+        assert time.monotonic() < deadline
+
+
+def test_offsets_are_answered_once_for_each_partition_of_all_entries(client):
+    topics = [("a", [0, 0]), ("b", [0]), ("a", [1, 0])]
+    once = [("a", [0, 1]), ("b", [0])]
+    assert offsets_asked(client, 5, lambda group: {"group_id": group, "topics": topics}) == once
+    entries = [[(name, NO_ID, indexes)] for name, indexes in topics]
+    assert offsets_asked(client, 8, lambda group: {"groups": [(group, None, -1, one) for one in entries]}) == once
+
+
+def test_settings_are_answered_for_the_keys_of_all_entries(client):
+    def described(*keys: list[str] | None) -> set[str]:
+        (result,) = client.call("DescribeConfigs", resources=[(2, TOPIC, one) for one in keys]).results
+        return {one.name for one in result.configs}
+
+    assert described(["retention.ms"], ["cleanup.policy"]) == {"retention.ms", "cleanup.policy"}
+    assert described(None, ["cleanup.policy"]) == described(None)
 
 
 def test_fetch_sessions_have_a_sum(kafka, client):

@@ -119,7 +119,7 @@ def _listener(protocol: str, endpoint: Endpoint | None) -> str:
 async def describe_configs(request: DescribeConfigsRequest, context: RequestContext) -> DescribeConfigsResponse:
     """Return settings of topics, of share groups, or of this node."""
     results = []
-    for asked in {(one.resource_type, one.resource_name): one for one in request.resources}.values():
+    for asked in _resources_once(request.resources):
         try:
             found = _settings_of(asked, context)
         except PenstockError as error:
@@ -136,6 +136,17 @@ async def describe_configs(request: DescribeConfigsRequest, context: RequestCont
         ]
         results.append(DescribeConfigsResult(ErrorCode.NONE, None, asked.resource_type, asked.resource_name, configs))
     return DescribeConfigsResponse(0, results)
+
+
+def _resources_once(resources: Iterable[DescribeConfigsResource]) -> list[DescribeConfigsResource]:
+    """Merge the entries of each resource. One without keys asks for all settings."""
+    keys: dict[tuple[int, str], list[Sequence[str]]] = {}
+    for one in resources:
+        keys.setdefault((one.resource_type, one.resource_name), []).append(one.configuration_keys or ())
+    return [
+        DescribeConfigsResource(kind, name, [key for named in lists for key in named] if all(lists) else None)
+        for (kind, name), lists in keys.items()
+    ]
 
 
 def _settings_of(asked: DescribeConfigsResource, context: RequestContext) -> list[ConfigEntry]:

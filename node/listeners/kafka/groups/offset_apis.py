@@ -1,6 +1,6 @@
 """The committed offsets of groups: OffsetCommit, OffsetDelete and OffsetFetch. gRPC clients use the same ones."""
 
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Iterable, Mapping, Sequence, Set
 
 from penstock.node.coordinators.group.coordinator import GroupCoordinator
 from penstock.node.coordinators.group.membership.join_request import subscription_of
@@ -259,16 +259,34 @@ Offsets = Mapping[GroupPartition, pb.CommittedOffset]
 async def offset_fetch(request: OffsetFetchRequest, context: RequestContext) -> OffsetFetchResponse:
     """Return committed offsets. With `require_stable`, none that a commit in flight or a transaction may change."""
     if context.version >= GROUPS_SINCE:
-        once = {group.group_id: group for group in request.groups}.values()
+        once = _groups_once(request.groups)
         groups = [await _fetch(group, context, stable=request.require_stable) for group in once]
         return OffsetFetchResponse(groups=groups)
     topics = None
     if request.topics is not None:
-        topics = [
-            OffsetFetchRequestTopics(topic.name, partition_indexes=topic.partition_indexes) for topic in request.topics
-        ]
+        topics = _topics_once(OffsetFetchRequestTopics(name, partition_indexes=named) for name, named in request.topics)
     asked = OffsetFetchRequestGroup(request.group_id, topics=topics)
     return _as_one(await _fetch(asked, context, stable=request.require_stable), topics or (), context.version)
+
+
+def _groups_once(groups: Iterable[OffsetFetchRequestGroup]) -> list[OffsetFetchRequestGroup]:
+    """Merge the entries of each group. If one of them asks for all topics, the merged one does."""
+    entries: dict[str, list[OffsetFetchRequestGroup]] = {}
+    for group in groups:
+        entries.setdefault(group.group_id, []).append(group)
+    merged = []
+    for same in entries.values():
+        named = (topic for one in same for topic in one.topics or ())
+        merged.append(same[0]._replace(topics=None if any(one.topics is None for one in same) else _topics_once(named)))
+    return merged
+
+
+def _topics_once(topics: Iterable[OffsetFetchRequestTopics]) -> list[OffsetFetchRequestTopics]:
+    """Name each topic and partition once, because the answer for a partition can be a thousand times as large."""
+    indexes: dict[tuple[str, bytes], dict[int, None]] = {}
+    for topic in topics:
+        indexes.setdefault((topic.name, topic.topic_id), {}).update(dict.fromkeys(topic.partition_indexes))
+    return [OffsetFetchRequestTopics(name, topic_id, list(named)) for (name, topic_id), named in indexes.items()]
 
 
 def _as_one(
