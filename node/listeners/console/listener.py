@@ -78,9 +78,13 @@ def _preloads(folder: Path) -> bytes:
 _log = logging.getLogger("penstock.node.listeners.console.connection")
 
 CALLS = "/api/"
-LARGE_CALLS = frozenset({"Publish", "ReadRecords", "MeasureTopics"})
-"""Only these may have a large body: a record, the spans of all partitions of a topic, or the names of many topics."""
-MAX_VALUES = 50_000
+LARGE_CALLS = dict.fromkeys(("Publish", "ReadRecords", "MeasureTopics"), MAX_BODY_BYTES) | {"PurgeQueue": 4 << 20}
+"""Only these may have a large body, of so many bytes.
+
+It has a record, the spans of all partitions of a topic, the names of many topics, or an offset for each partition of a
+queue with the name of its topic.
+"""
+MAX_VALUES = 60_000
 MAX_SMALL_VALUES = 1_000
 MAX_OPEN_VALUES = 10
 """Objects, lists, texts and numbers in the JSON of a large call, of another, and of one that needs no login."""
@@ -212,7 +216,7 @@ class ConsoleConnection(HttpBodyConnection):
         """Read the body of a call, and count its values: parsing takes time and memory for each."""
         is_large = name in LARGE_CALLS
         work_bytes = READING_BYTES if name in READING_CALLS else 0
-        data = await self._body(headers, MAX_BODY_BYTES if is_large else SMALL_BODY_BYTES, work_bytes)
+        data = await self._body(headers, LARGE_CALLS.get(name, SMALL_BODY_BYTES), work_bytes)
         most = MAX_VALUES if is_large else MAX_OPEN_VALUES if RULES[name].for_everybody else MAX_SMALL_VALUES
         outline = outline_of(data, 2 * most)
         if outline is None or sum(map(outline.count, b",[{")) > most:

@@ -23,6 +23,7 @@ from penstock.node.schemas.rest.listener import SchemaRegistryListener
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.bearer import MAX_TOKEN
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_QUEUE_PARTITIONS, MAX_TOPIC_NAME
 from penstock.protocol.reasons import Reason
 from tests.node.network.http_wire import Wire
 from tests.node.schemas.schema_node import SchemaNode
@@ -143,6 +144,12 @@ async def test_values_are_counted_before_they_are_parsed(ports: Ports) -> None:
     assert not ports.gateway.calls
     spans = [{"partition": number, "start": "0", "end": "1"} for number in range(10_000)]
     assert await status(ports.call("ReadRecords", json.dumps({"topic": "a", "spans": spans}).encode())) == 200
+
+
+async def test_the_largest_queue_can_be_purged(ports: Ports) -> None:
+    one = {"topic": "t" * MAX_TOPIC_NAME, "partition": 9999, "offset": str(2**63 - 1), "topic_id": "A" * 22 + "=="}
+    body = json.dumps({"queue": "q", "below": [one] * MAX_QUEUE_PARTITIONS, "validate_only": True}).encode()
+    assert await status(ports.call("PurgeQueue", body)) == 200
 
 
 async def test_another_encoding_hides_no_values(ports: Ports) -> None:
