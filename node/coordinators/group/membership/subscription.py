@@ -4,6 +4,7 @@ A subscription names topics, or has a pattern that must match the whole name, or
 linear time whatever clients send. Internal topics are never selected.
 """
 
+import math
 import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
@@ -19,13 +20,21 @@ from penstock.raft.metadata.image import TopicInfo
 
 PATTERN_BYTES = 128 << 10
 """Memory limit of a compiled pattern. It limits time too: compiling can take the square of the size."""
+WIDE_PATTERN_BYTES = 512 << 10
+MAX_WIDE_COPIES = 10_000
+"""A pattern may be that wide if the product of its counts of repetition is at most this.
+
+It is then large because of its Unicode classes, which compile fast. Long runs of repetitions take the time.
+"""
 STORED_PATTERN_BYTES = 2 << 20
-"""The same for a pattern in the metadata. Earlier versions accepted 1 MiB, and RE2's tables of Unicode grow."""
+"""The limit for a pattern in the metadata. Earlier versions accepted 1 MiB, and RE2's tables of Unicode grow."""
 MAX_UNICODE_CLASSES = 16
 """Each takes several KiB, which RE2 does not count where it leaves the class out of the program."""
 COMPILED_PATTERNS = 256
 MATCHED_PATTERNS = 256
 """For so many patterns, a catalog remembers what they select."""
+_COUNTS = re.compile(r"(\d+),?\}", re.ASCII)
+"""The highest count of each repetition, and whatever else looks like one."""
 _LITERALS = re.compile(r"(?:[\w-]|\\[^\w\s])(?![*?{]|(?:\+\??)?(?:\(\?[\w-]*\)|\\Q))|", re.ASCII)
 """A character that stands for itself and is there at least once, or else an empty text. A `*` behind flags or an
 empty quotation repeats what is before them."""
@@ -178,7 +187,8 @@ def compiled(pattern: str) -> Any:
     classes = pattern.lower().count(r"\p")
     if classes > MAX_UNICODE_CLASSES:
         raise _invalid(f"the pattern has {classes} Unicode classes, the limit is {MAX_UNICODE_CLASSES}")
-    return _compile(pattern, PATTERN_BYTES)
+    copies = math.prod(max(1, int(count)) for count in _COUNTS.findall(pattern))
+    return _compile(pattern, WIDE_PATTERN_BYTES if classes and copies <= MAX_WIDE_COPIES else PATTERN_BYTES)
 
 
 def _compiled_as_stored(pattern: str) -> Any:
@@ -197,6 +207,9 @@ def _compile(pattern: str, max_bytes: int) -> Any:
     except re2.error as error:
         detail = error.args[0] if error.args else ""
         why = detail.decode(errors="replace") if isinstance(detail, bytes) else str(detail)
+        if why.startswith("pattern too large"):
+            text = f"the pattern {pattern!r} is too large: the limit for its program is {max_bytes >> 10} KiB"
+            raise _invalid(f"{text}. Use + or * in place of counted repetitions") from None
         raise _invalid(f"the pattern {pattern!r} is not a valid RE2 expression: {why}") from None
 
 

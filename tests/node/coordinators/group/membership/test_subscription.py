@@ -66,7 +66,9 @@ def test_names_are_kept_in_order_and_once() -> None:
         # RE2 does not support this, to stay linear
         ([], r"(a)\1", "not a valid RE2 expression: invalid escape sequence"),
         ([], "(((a{100}){100}){100})", "not a valid RE2 expression"),
-        ([], "a{0,1000}" * 40, "pattern too large"),  # it would take seconds to compile
+        ([], "a{0,1000}" * 40, "too large: .* 128 KiB"),  # it would take seconds to compile
+        ([], r"\pL" + "a{0,1000}" * 12, "too large: .* 128 KiB"),
+        ([], r"\pL{1,40}", "too large: .* 512 KiB"),
         ([], "(?:" + r"\pL\PL" * 9 + "){0}", "18 Unicode classes"),
     ],
 )
@@ -81,11 +83,16 @@ def test_the_limits_leave_room_for_all_names(pattern: str, catalog: Subscribable
     assert check_subscription([], pattern).selected(catalog) >= ids("orders", "clicks")
 
 
-@pytest.mark.parametrize("pattern", [r"\pL{1,20}", r"\pL?" * 20])
+@pytest.mark.parametrize("pattern", [r"\pL{1,40}", r"\pL?" * 20])
 def test_a_stored_pattern_beyond_the_limits_still_selects(pattern: str, catalog: SubscribableTopics) -> None:
     with pytest.raises(PenstockError):
         check_subscription([], pattern)
     assert MemberSubscription(pattern=pattern).selected(catalog) == ids("orders", "clicks")
+
+
+@pytest.mark.parametrize("pattern", [r"\p{L}{2,8}-.*", r"[\p{L}\p{N}._-]{1,20}"])
+def test_unicode_classes_may_be_repeated(pattern: str) -> None:
+    assert compiled(pattern).fullmatch("orders-1")
 
 
 def test_a_pattern_outside_a_subscription_has_the_same_limit() -> None:
