@@ -756,7 +756,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.abort()
 
     def _pass_on(self) -> None:
-        if self.info.on_close or self._running or self._waiting or self._is_lost:
+        if self.info.on_close or self._running or self._waiting or self._is_lost or self in self._shared.blocked:
             self.refuse("it continued with gRPC")
             return
         self._is_open = False

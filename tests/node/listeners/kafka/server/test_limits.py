@@ -231,3 +231,11 @@ async def test_a_fetch_without_room_to_wait_is_answered_and_its_connection_rests
         wide.served._pause.cancel()
         wide.served._resume()
         assert await wide.reader.readexactly(4)
+
+
+async def test_a_connection_with_unread_responses_is_not_passed_on_and_stops_counting(talkative):
+    async with sent(talkative, request(12, "a")) as client:
+        await until(lambda: talkative.shared.blocked)
+        client.writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+        await has_ended(client)
+    assert (talkative.shared.blocked, talkative.passed_on) == ({}, [])
