@@ -31,8 +31,6 @@ MAX_POLLS_BYTES = 64 << 20
 """Of all long polls. A Fetch that does not fit in is answered without waiting."""
 LARGE_POLLS_BYTES = 48 << 20
 """Large polls fill the sum only so far, so that small ones still have room."""
-REST_S = 1.0
-"""After such an answer, the connection rests for the time that the Fetch would have waited, but at most for this."""
 
 
 class Holdings:

@@ -41,7 +41,6 @@ from penstock.node.listeners.kafka.shared_limits import (
     LIGHT_ITEMS,
     LITTLE_RESPONSE_BYTES,
     MAX_SESSION_PARTITIONS,
-    REST_S,
     SHORT_RESPONSE_BYTES,
 )
 from penstock.node.listeners.kafka.throttling import charge_fetched, fetch_bytes
@@ -64,6 +63,10 @@ MAX_READ_BYTES = 1 << 20
 MAX_WAIT_MS = 60_000
 LOOK_S = 1.0
 """How often a request that waits with records looks whether others need their memory."""
+REST_S = 0.5
+PARTITION_REST_S = 0.005
+MAX_REST_S = 5.0
+"""After a request without room to wait, the connection rests: longer for each partition, since each costs time."""
 ISOLATIONS = {0: common.ISOLATION_READ_UNCOMMITTED, 1: common.ISOLATION_READ_COMMITTED}
 _SESSION = StateKey[FetchSession]()
 
@@ -105,7 +108,8 @@ class _DelayedFetch:
             return
         connection = self._context.connection
         if not connection.may_wait:
-            connection.rest_s = 0.0 if connection.queued else min(deadline - loop_s(), REST_S)
+            rest_s = min(REST_S + PARTITION_REST_S * len(self._wanted), MAX_REST_S, deadline - loop_s())
+            connection.rest_s = 0.0 if connection.queued else rest_s
             return
         ends = self._watch()
         connection.on_next = self._changed.set

@@ -9,7 +9,6 @@ from penstock.node.listeners.kafka.api import KafkaApi, RequestContext
 from penstock.node.listeners.kafka.errors import ErrorCode, code_of
 from penstock.node.listeners.kafka.messages import share_acknowledge as acknowledging
 from penstock.node.listeners.kafka.messages import share_fetch as fetching
-from penstock.node.listeners.kafka.shared_limits import REST_S
 from penstock.node.listeners.kafka.shares.acknowledgements import NO_REFUSAL, AcknowledgedRange
 from penstock.node.listeners.kafka.shares.batches import acquired_ranges, record_batches
 from penstock.node.listeners.kafka.shares.exchange import PAUSE_S, Demand, ShareExchange, ShareRequest
@@ -32,6 +31,8 @@ _OPENS_ANEW = frozenset({ErrorCode.SHARE_SESSION_NOT_FOUND, ErrorCode.INVALID_SH
 _NO_LEADER = LeaderHint(-1, -1)
 
 Data = TypeVar("Data")
+SHORT_WAIT_S = 1.0
+"""The longest wait of a request that has found no room among the long polls."""
 
 
 async def share_fetch(request: fetching.ShareFetchRequest, context: RequestContext) -> fetching.ShareFetchResponse:
@@ -81,7 +82,7 @@ def _whole_refusal(error: SessionError | PenstockError) -> tuple[ErrorCode, str]
 
 def _demand(request: fetching.ShareFetchRequest, context: RequestContext) -> Demand:
     in_turn = request.share_acquire_mode == RECORD_LIMIT or context.connection.software.startswith(_ASKS_IN_TURN)
-    most_s = MAX_TAKE_WAIT_MS / 1000 if context.connection.may_wait else REST_S
+    most_s = MAX_TAKE_WAIT_MS / 1000 if context.connection.may_wait else SHORT_WAIT_S
     return Demand(
         0 if request.is_renew_ack else max(0, min(request.max_records, MAX_TAKEN_JOBS)),
         max(1, min(request.max_bytes, ANSWER_BYTES)),

@@ -223,6 +223,7 @@ async def test_a_fetch_that_waits_takes_no_memory_of_producers_and_keeps_its_con
 async def test_a_fetch_without_room_to_wait_is_answered_and_its_connection_rests(empty, monkeypatch):
     monkeypatch.setattr(connection, "LARGE_POLLS_BYTES", 0)
     monkeypatch.setattr(fetch, "REST_S", 600.0)
+    monkeypatch.setattr(fetch, "MAX_REST_S", 600.0)
     async with sent(empty, long_poll(1000)) as wide, sent(empty, long_poll(1)) as narrow:
         await wide.reader.readexactly(int.from_bytes(await wide.reader.readexactly(4), "big"))
         await until(lambda: narrow.served.info.on_next)
