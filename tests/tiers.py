@@ -218,12 +218,13 @@ FIRST = (
     "chaos/test_mutants.py",
     "cluster/test_compaction.py",
     "cluster/test_documented_commands.py",
+    "floods/test_grpc.py",
     "simulation/test_runner.py",
     "storage/test_copying.py",
     "storage/test_damage.py",
 )
 """Files that take longest. They begin first, so that no process of a run is left alone with one at the end."""
-SECOND = ("benchmarks/", "chaos/", "client/cli/", "cluster/", "console/", "deploy/", "kafka/", "released/")
+SECOND = ("benchmarks/", "chaos/", "client/cli/", "cluster/", "console/", "deploy/", "floods/", "kafka/", "released/")
 """Folders whose files take longer than others: they start nodes and programs."""
 
 PROOFS = tuple(entry for entries in PARTS.values() for entry in entries)
