@@ -29,6 +29,8 @@ from penstock.protocol.reasons import Reason
 
 CALL_BYTES = 8 << 10
 """The memory of a call without its messages."""
+SHED_BYTES = 16 << 10
+"""A stream that holds no more is not ended for the sum of requests."""
 RESPONSE_COPIES = 3
 """A handler that waits for its client has the message too, and what it has made that of."""
 OBJECT_BYTES = 640
@@ -282,10 +284,15 @@ class BudgetedCall(ServedCall):
 
     @property
     def unreserved_bytes(self) -> int:
-        """What the call holds without a reservation. 0 for a unary call that its handler has: it is never shed."""
-        if self._has_read and not (self._has_responded or self._handler.request_deserializer.is_stream):
-            return 0
-        return max(0, self._held_bytes - sum(pool.reservations.get(self, 0) for pool in self._pools))
+        """What the call holds without a reservation, if it may be shed for that.
+
+        Of the calls that their handlers have, only streams that hold much may, and no subscriber's.
+        """
+        size = self._held_bytes - sum(pool.reservations.get(self, 0) for pool in self._pools)
+        if not self._has_read:
+            return max(0, size)
+        is_open_ended = self._handler.request_deserializer.is_stream or (self._has_responded and self.counts_responses)
+        return size if is_open_ended and size > SHED_BYTES else 0
 
     @property
     def has_read(self) -> bool:

@@ -433,7 +433,7 @@ class _ServerConnection(Http2Connection):
     def shed(self) -> None:
         """See Holder. Calls that have had no effect go first, and of them the newest."""
         calls = [stream for stream in reversed(self.streams.values()) if isinstance(stream, BudgetedCall)]
-        left = (self.held_bytes - self.reserved_bytes) // 2
+        left = sum(call.unreserved_bytes for call in calls) // 2
         for call in sorted(calls, key=lambda call: call.has_read):
             if left > 0 and (size := call.unreserved_bytes):
                 left -= size

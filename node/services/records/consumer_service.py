@@ -99,6 +99,7 @@ def throttle_part(pause_ms: int) -> bytes:
 
 MAX_CREDIT = 2**62
 MAX_ASSIGNMENTS = 10_000
+SMALL_RESPONSE_BYTES = 64 * 1024
 MAX_REFUSED_PARTS = 1_000
 """A stream is not read while more parts of refusals wait for its client."""
 MAX_READ_BYTES = 1024 * 1024
@@ -163,6 +164,7 @@ class ConsumeStreamHandler:
         self._bytes = 0  # credit
         self._changed, self._has_taken = asyncio.Event(), asyncio.Event()
         self._is_writing = self._is_over = False
+        self._last_bytes = MAX_MESSAGE_BYTES  # of the last response; the first one may have any size
 
     async def run(self) -> None:
         """Serve until the client half-closes the stream or disconnects."""
@@ -297,15 +299,16 @@ class ConsumeStreamHandler:
                     return
 
     async def _write(self, response: bytes) -> None:
-        self._is_writing = True
+        self._is_writing, self._last_bytes = True, len(response)
         await self._context.write(response)
         self._is_writing = False
         if self._call is not None:
             self._call.release_response()
 
     async def _next(self) -> bytes | None:
-        """Gather a response, as soon as the node has the memory for it."""
-        call = self._call if self._ready and self._records > 0 and self._bytes > 0 else None
+        """Gather a response, as soon as the node has the memory for it. After a small one, the stream does not wait."""
+        may_be_large = self._last_bytes > SMALL_RESPONSE_BYTES and self._ready and self._records > 0 and self._bytes > 0
+        call = self._call if may_be_large else None
         if call is not None and (granted := call.reserve_response(min(self._response_bytes, self._bytes))):
             await granted
         gathering = self._gather()

@@ -291,8 +291,8 @@ class ProduceStreamHandler:
         except PenstockError as error:
             shared = error.with_traceback(None)  # which would be a cycle with this frame, and keep the request
         for item in request.batches:
-            while self._refusals > MAX_REFUSALS:
-                await self._has_room.wait()
+            if self._refusals > MAX_REFUSALS:
+                await self._wait_for_client()
             size = len(item.batch)
             self._in_flight += 1
             self._reserved -= size
@@ -307,6 +307,15 @@ class ProduceStreamHandler:
                 await self._append_later(partial(self._append, shared, item, done), error.header, item, done)
             except PenstockError as error:
                 done(self._locator.explain(error, item.topic_id, item.partition))
+
+    async def _wait_for_client(self) -> None:
+        """Wait until the client takes its refusals. Meanwhile others have the room of the batches that are left."""
+        reserved, self._reserved = self._reserved, 0
+        self._of_node.release(reserved, is_little=self._is_little)
+        while self._refusals > MAX_REFUSALS:
+            await self._has_room.wait()
+        self._of_node.add(reserved, is_little=self._is_little)
+        self._reserved = reserved
 
     async def _append_later(
         self, append: Callable[[], None], header: BatchHeader, item: ProduceRequestBatch, done: Done

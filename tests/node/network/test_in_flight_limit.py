@@ -1,6 +1,7 @@
 """How much clients may have unanswered before a node reads no more."""
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 
@@ -247,3 +248,22 @@ async def test_a_kafka_connection_gives_back_each_request_as_what_it_was_counted
     assert (unanswered.used, unanswered._large_bytes) == (900, 300)
     turns.close()
     assert (unanswered.used, unanswered._large_bytes) == (0, 0)
+
+
+async def test_a_stream_whose_client_takes_no_refusals_stops_and_holds_no_room() -> None:
+    unanswered, requests, responses = InFlightLimit(64 * MIB), asyncio.Queue(), asyncio.Queue(1)
+    errors: Counter[object] = Counter()
+    locator = SimpleNamespace(schemas=None, explain=lambda error, *_: error, counters=SimpleNamespace(errors=errors))
+    context = SimpleNamespace(read=requests.get, write=responses.put)
+    stream = ProduceStreamHandler(context, locator, unanswered, NodeLimits(), UNLIMITED.meter("", ""))
+    batches = [ProduceRequestBatch(number, b"", 0, None, None, bytes(1_000)) for number in range(5_000)]
+    requests.put_nowait(ProduceStreamRequest(99, None, batches, names_partitions=False))
+    task = asyncio.create_task(stream.run())
+    await settle()
+    assert 0 < errors.total() <= 3 * (producer_service.MAX_REFUSALS + 1)
+    assert unanswered.used == 0
+    numbers: list[int] = []
+    while len(numbers) < len(batches):
+        numbers += [result.batch_number for result in pb.ProduceResponse.FromString(await responses.get()).results]
+    assert (numbers, unanswered.used) == (list(range(5_000)), 0)
+    task.cancel()

@@ -238,15 +238,21 @@ async def test_responses_above_the_sum_end_only_where_nothing_is_taken_and_far_a
 
 async def test_a_burst_of_small_calls_is_refused_only_where_nothing_has_happened() -> None:
     async with serving(CallMemory(MIB, 100 * MIB)) as served, served.channel() as channel:
+        stream = channel.stream_stream("/t.T/Late")()
+        await served.service.until(lambda: served.service.began == 1)
+        await stream.write(b"little")
+        assert await served.service.context.read() == b"little"
         handled = [channel.unary_unary("/t.T/Wait")(bytes(50_000)) for _ in range(80)]
-        await served.service.until(lambda: served.service.began == 80)
+        await served.service.until(lambda: served.service.began == 81)
         further = [asyncio.ensure_future(channel.unary_unary("/t.T/Wait")(bytes(50_000))) for _ in range(80)]
         await asyncio.wait(further, return_when=asyncio.FIRST_COMPLETED)
         served.service.go.set()
         assert await asyncio.gather(*handled) == [bytes(50_000)] * 80
         errors = [one for one in await asyncio.gather(*further, return_exceptions=True) if not isinstance(one, bytes)]
         assert {from_call(error).reason for error in errors} == {Reason.OVERLOADED}
-        assert served.service.began == 160 - len(errors)
+        assert served.service.began == 161 - len(errors)
+        await stream.done_writing()
+        assert await stream.read() == b"0"
 
 
 async def test_a_call_that_waits_for_memory_is_refused_before_its_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
