@@ -87,6 +87,8 @@ class NodeBudget:
 
     def __init__(self) -> None:
         self.turn = _TurnBudget(TURN_US)
+        self.small_turn = _TurnBudget(TURN_US)
+        """For small reads of users, which would otherwise wait for one large read of each other connection."""
         self.unauthenticated_turn = _TurnBudget(UNAUTHENTICATED_TURN_US)
         self.unauthenticated_bytes = 0
         self._unauthenticated: dict[ConnectionAccount, int] = {}
@@ -229,6 +231,12 @@ class ConnectionAccount:
             limit_reads(self._transport, is_limited=is_limited)
 
     # ---- work
+
+    def for_small_reads(self) -> "ConnectionAccount":
+        """Return a second account of a user's connection, for the work of its small reads."""
+        account = ConnectionAccount(self._budget, None, self.host)
+        account._turn = self._budget.small_turn
+        return account
 
     def may_work(self) -> bool:
         """Return whether this turn has room for more. If not, stop reading and call `wait`."""

@@ -47,6 +47,8 @@ FIELD_BYTES = 160
 FRAMES_AT_ONCE = 64
 UNAUTHENTICATED_FRAMES_AT_ONCE = 8
 """After so many frames a connection asks the budget again."""
+SMALL_READ_BYTES = 1_024
+"""A user's reads of up to this size have a line of their own."""
 HEADER_BUFFER_BYTES = 192 << 10
 HEADER_EXPANSION = 32
 """The buffers for a header block grow up to this size, by at most this multiple of what has arrived."""
@@ -244,6 +246,7 @@ class _ServerConnection(Http2Connection):
         "_memory",
         "_new_streams",
         "_server",
+        "_small_account",
         "_unread",
         "account",
         "asked_bytes",
@@ -273,6 +276,7 @@ class _ServerConnection(Http2Connection):
         server, admission = self._server, self._server.admission
         self._caller = caller_of(transport, is_secure=self._is_secure)
         self.account = ConnectionAccount(admission.budget, transport)
+        self._small_account = self.account.for_small_reads()
         if not server.is_serving or len(server.connections) >= server.limits.connections:
             transport.close()
             return
@@ -310,7 +314,8 @@ class _ServerConnection(Http2Connection):
             self.transport.pause_reading()
 
     def _take(self, data: bytes | memoryview) -> None:
-        account = self.account
+        is_small = len(data) <= SMALL_READ_BYTES and self.account.is_authenticated
+        account = self._small_account if is_small else self.account
         while data and account.may_work():
             most = FRAMES_AT_ONCE if account.is_authenticated else UNAUTHENTICATED_FRAMES_AT_ONCE
             taken, cost_us = self.take_frames(data, most)
