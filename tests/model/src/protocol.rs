@@ -431,8 +431,8 @@ impl Step<'_> {
         when(self.s.meta.epoch < self.rules.bounds.epochs + 2)?;
         let live = !self.s.meta.fenced & 7;
         let in_sync = self.s.meta.isr & live;
-        let elr_leads = (in_sync == 0 || self.off(ElrFirst)) && !self.off(ElrNeverLeads);
-        let eligible = if elr_leads { self.s.meta.elr & live } else { 0 };
+        // Rule 70: a member of the ELR may also replace a live leader.
+        let eligible = if self.off(ElrNeverLeads) { 0 } else { self.s.meta.elr & live };
         if to == NOBODY {
             when(in_sync | eligible == 0)?;
             if self.s.meta.leader != NOBODY {
@@ -449,7 +449,7 @@ impl Step<'_> {
                 self.s.meta.isr = bit(node);
                 self.s.meta.elr &= !bit(node);
             } else {
-                self.set_isr(self.s.meta.isr & live | bit(node));
+                self.set_isr(bit(node));
             }
         }
         let meta = &mut self.s.meta;

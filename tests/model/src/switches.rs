@@ -41,7 +41,6 @@ switches! {
     ElrEnteredLate "9-late" "only an ISR that was below the minimum before puts those whom it loses into the ELR"
     RestartLosesPlaces "9-restart" "a registration costs the places in ISR and ELR"
     OthersForgotten "9-others" "an election from the ELR forgets the other members"
-    ElrFirst "9-any" "a member of the ELR is elected although the ISR has a live one"
     LastStays "9-last" "the last member stays in the ISR when it is fenced"
     FencedJoins "9-fenced" "fenced nodes may join the ISR"
     AcksLogEnd "10-follower" "a follower acknowledges what is not durable"
