@@ -14,6 +14,7 @@ compare where others would use `min` and `max`, and rely on what `_review` has d
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from penstock.node.cluster.relapses import Relapses
 from penstock.node.partitions.replication.epochs import LeaderEpochEnd, LogBounds, agrees, divergence
 from penstock.node.partitions.replication.events import (
     NO_EPOCH,
@@ -38,13 +39,17 @@ from penstock.node.partitions.replication.events import (
 from penstock.protocol.tuples import new
 
 NO_SESSION = ReplicaSessionKey(-1, -1, -1)
+FORGIVEN_LAGS = 10
+"""A follower that has been in sync for so many times `lag_max_ms` has no relapses any more."""
+LONGEST_TRIAL_LAGS = 8
 
 
 @dataclass(slots=True)
 class FollowerProgress:
     """A leader's knowledge of one follower during one leadership.
 
-    All fields except the lag window belong to one session, and are reset when the next one opens (rule 11).
+    All fields except the lag window and the relapses belong to one session, and are reset when the next one opens
+    (rule 11).
     """
 
     window_ms: int
@@ -65,6 +70,14 @@ class FollowerProgress:
     """The announced log start to which the follower has agreed (rule 22)."""
     unreachable: bool = False
     """The follower's address refuses connections."""
+    is_late: bool = False
+    """The lag window had run out at the last tick."""
+    relapses: Relapses | None = None
+    """None until it first joins the ISR in this leadership."""
+    steady_ms: int | None = None
+    """While it is on trial: since when it has kept up in this session."""
+    is_on_trial: bool = False
+    """It has left the ISR again and again, and has not kept up for long enough since (rule 72)."""
 
     def open(self, session: ReplicaSessionKey) -> None:
         """Begin a session and forget what the previous one reported."""
@@ -74,6 +87,21 @@ class FollowerProgress:
         self.next_offset = 0
         self.log_start_offset = self.accepted_start = -1
         self.unreachable = False
+        self.begin_trial()
+
+    def begin_trial(self) -> None:
+        """Let a follower that has relapsed more than once prove itself from now on."""
+        self.is_on_trial = self.relapses is not None and self.relapses.count > 1
+        self.steady_ms = None
+
+    def judge(self, now_ms: int, lag_max_ms: int) -> None:
+        """End the trial if the follower has kept up for long enough: twice as long after each relapse."""
+        if self.is_late or not self.aligned or self.relapses is None:
+            self.steady_ms = None
+        elif self.steady_ms is None:
+            self.steady_ms = now_ms
+        elif now_ms - self.steady_ms >= lag_max_ms * min(1 << (self.relapses.count - 2), LONGEST_TRIAL_LAGS):
+            self.is_on_trial = False
 
     def align(self, fetch_offset: int) -> None:
         """The logs agree: send from here on."""
@@ -97,8 +125,8 @@ class FollowerProgress:
         if self.aligned and self.acked >= self.window_end:
             self.window_end = log_end
             self.window_ms = now_ms
-            return False
-        return now_ms - self.window_ms >= lag_max_ms
+        self.is_late = now_ms - self.window_ms >= lag_max_ms
+        return self.is_late
 
 
 class LogStartTracker:
@@ -499,14 +527,25 @@ class LeaderCore:
             raise InvariantViolationError("the leader received metadata of another leader epoch")
         if view.partition_epoch < self._view.partition_epoch:
             return []
-        self._view = view
+        former, self._view = self._view, view
         pending = self._change.pending
         if pending is not None and view.partition_epoch > pending.partition_epoch:
             self._change.pending = None  # rule 5: the metadata shows a higher partition_epoch, so the change is decided
         self._lost &= view.isr
         refusals = self._meet_replicas(now_ms)
+        self._count_relapses(former.isr, now_ms)
         self._review()
         return refusals + self.advance_watermark() + self._settle_start() + (self._shrink(set()) or self._expand())
+
+    def _count_relapses(self, former_isr: frozenset[int], now_ms: int) -> None:
+        for node in (former_isr ^ self._view.isr) & self._progress.keys():
+            progress = self._progress[node]
+            if node in self._view.isr:
+                progress.relapses = progress.relapses or Relapses(FORGIVEN_LAGS * self._lag_max_ms)
+                progress.relapses.on_back(now_ms)
+            elif progress.relapses is not None:
+                progress.relapses.on_failed(now_ms)
+                progress.begin_trial()
 
     def _meet_replicas(self, now_ms: int) -> Outputs:
         """Track the current replicas, and refuse nodes that are no longer replicas.
@@ -549,6 +588,8 @@ class LeaderCore:
         for node, progress in self._progress.items():
             if progress.lags(now_ms, end, self._lag_max_ms) and node in self._view.isr:
                 lagging.add(node)
+            if progress.is_on_trial:
+                progress.judge(now_ms, self._lag_max_ms)
         if not lagging and self._is_complete():
             return []
         starts = self._remind() + self._take_over_start() + self._settle_start()
@@ -603,8 +644,12 @@ class LeaderCore:
         """Whether a replica may join the ISR.
 
         It must have reached the start of this epoch and the high watermark (rule 6), and have moved its log start
-        (rule 22).
+        (rule 22). It must not be one that would leave again: it lags, or it is on trial and not needed (rule 72).
         """
+        if (progress.is_late and progress.acked < progress.window_end) or (
+            progress.is_on_trial and not self._is_frozen
+        ):
+            return False
         needed = max(self.start_offset, self._log.high_watermark)
         if not progress.aligned or progress.unreachable or progress.log_start_offset < self._start.trimmed:
             return False

@@ -1,0 +1,23 @@
+"""Counts how often a node has failed soon after it was let back in, so that it waits longer each time. Pure."""
+
+
+class Relapses:
+    """The relapses of one node. Times are monotonic ms."""
+
+    __slots__ = ("_back_ms", "_forgiven_ms", "count")
+
+    def __init__(self, forgiven_ms: int) -> None:
+        """`forgiven_ms`: a node that has worked for so long begins anew."""
+        self.count = 0
+        self._forgiven_ms = forgiven_ms
+        self._back_ms: int | None = None
+
+    def on_back(self, now_ms: int) -> None:
+        """The node was let back in."""
+        self._back_ms = now_ms
+
+    def on_failed(self, now_ms: int) -> None:
+        """The node has failed. That counts once for each return."""
+        if self._back_ms is not None:
+            self.count = self.count + 1 if now_ms - self._back_ms < self._forgiven_ms else 0
+            self._back_ms = None
