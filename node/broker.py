@@ -17,6 +17,8 @@ from penstock import __version__
 from penstock.internal.v1 import metadata_pb2
 from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.cluster.controller import Controller, ControllerClient
+from penstock.node.cluster.links.shell import LinkProber
+from penstock.node.cluster.links.table import LinkTable
 from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
 from penstock.node.cluster.peers import FOR_RECORDS, PeerChannelPool, PeerEndpoint, lost_nodes
 from penstock.node.cluster.producer_ids import ProducerIdManager
@@ -73,6 +75,8 @@ HEARTBEAT_MAX_S = 0.25
 """Of consensus. A new entry does not wait for a heartbeat, and heartbeats are most of what an idle node does."""
 HEARTBEATS = 3.1
 """So many fit into the shortest time after which a voter starts an election. Consensus wants more than three."""
+HUNG_SESSIONS = 2
+"""A node gives way to others when one write to its disk has lasted for so many session timeouts."""
 
 
 class BrokerStartError(Exception):
@@ -233,7 +237,9 @@ class Broker:
     def _compose(self, stack: contextlib.AsyncExitStack) -> None:
         config, limits, platform = self.config, self.config.limits, self._platform
         self._peers, writing, reading = (self._new_channels(stack, options) for options in ((), FOR_RECORDS, ()))
+        self._links = LinkProber(LinkTable(config.node_id, limits.session_timeout_ms, monotonic_ms()), self._peers.dial)
         self._controller = Controller(self._raft, self._view, limits, self._refuses, platform.secret_rng)
+        self._controller.links = self._links.table
         self._client = self._new_controller_client(self._peers)
         # The session and changes of the ISR have connections that no client's call uses, as consensus and replication.
         self._own_client = self._new_controller_client(self._new_channels(stack, ()))
@@ -410,6 +416,7 @@ class Broker:
             access=self._access,
             quotas=self._quotas,
             channel_to=self._peers.to,
+            links=self._links,
             health=self._health,
             node_health=self._node_health,
             store_usage=self._store_usage,
@@ -477,6 +484,7 @@ class Broker:
         stack.push_async_callback(self._controller.stop)
         await self._session.start()
         stack.push_async_callback(self._session.stop)
+        stack.push_async_callback(self._links.close)
         self._spawn(self._tick())
         self._spawn(self._expire())
         self._spawn(self._compactor.run())
@@ -535,10 +543,20 @@ class Broker:
             "watch the queues": self._queues.coordinators.tick,
             "watch the store's room": lambda _: self._check_store(),
             "look for lost nodes": lambda _: self._raft.look_for(lost_nodes(self._view.image)),
+            "watch the links": self._watch_links,
             "watch the clock": lambda now_ms: self.clock_trust.observe(machine_ms(), now_ms),
             "watch the node's health": self._node_health.tick,
         }
         await PeriodicTaskRunner(steps).run(TICK_MS, monotonic_ms)
+
+    def _watch_links(self, now_ms: int) -> None:
+        image, table = self._view.image, self._links.table
+        table.metadata_version = image.version
+        self._session.hear_version(table.confirmed_version())
+        waiting_s = self._writer.slow_commits().waiting_s
+        is_hung = 1000 * waiting_s >= HUNG_SESSIONS * self.config.limits.session_timeout_ms
+        unfit = f"its disk has not finished a write for {waiting_s:.0f} s" if is_hung else self._session.lag
+        self._links.tick((image.nodes or self.config.voters).keys() - {self.config.node_id}, unfit, now_ms)
 
     def _reset_reported_state(self) -> None:
         """Report a full store again at once, because each registration resets the store's state in the metadata."""

@@ -8,7 +8,7 @@ from functools import partial
 
 import grpc
 
-from penstock.internal.v1 import applied_pb2_grpc, controller_pb2_grpc, forward_pb2_grpc, raft_pb2_grpc
+from penstock.internal.v1 import applied_pb2_grpc, controller_pb2_grpc, forward_pb2_grpc, links_pb2_grpc, raft_pb2_grpc
 from penstock.node.cluster.controller import controller_service
 from penstock.node.cluster.metadata_propagation import AppliedMetadataVersionService
 from penstock.node.cluster.metadata_restore import MetadataRestorer
@@ -90,6 +90,7 @@ class GrpcServers:
         controller_pb2_grpc.add_ControllerServiceServicer_to_server(controller_service(parts.controller), peer)
         forward_pb2_grpc.add_ForwardServiceServicer_to_server(LeaderForwardService(parts.publisher, parts.reads), peer)
         parts.node_health.add_services(peer)
+        links_pb2_grpc.add_LinkServiceServicer_to_server(parts.links, peer)
         applied_pb2_grpc.add_AppliedServiceServicer_to_server(
             AppliedMetadataVersionService(parts.view, parts.locator.leads), peer
         )

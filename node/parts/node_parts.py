@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 import grpc
 
 from penstock.node.cluster.controller import Controller, ControllerClient
+from penstock.node.cluster.links.shell import LinkProber
 from penstock.node.cluster.producer_ids import ProducerIdManager
 from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.network.budget import NodeBudget
@@ -60,6 +61,7 @@ class BrokerComponents:
     quotas: QuotaManager
     channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]]
     """Opens a node's peer listener."""
+    links: LinkProber
     health: GrpcHealthStatus
     """gRPC's own service."""
     node_health: HealthSubsystem

@@ -6,12 +6,18 @@ an expected one, and is valid only for that image. Whatever happens to it, the n
 Without unclean elections, safety does not depend on this module.
 """
 
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import TypeVar
 
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.cluster.controller.election import ELECTIONS_PER_COMMAND, PendingElectionTracker
+from penstock.node.cluster.controller.election import (
+    ELECTIONS_PER_COMMAND,
+    NO_SUSPECTS,
+    PendingElectionTracker,
+    Suspects,
+)
 from penstock.node.cluster.controller.heartbeats import ClusterWallTime, HeartbeatReports, NodeSession, NodeSessionTable
 from penstock.node.cluster.controller.reassignments import COMPLETIONS_PER_COMMAND, ReassignmentTracker
 from penstock.node.cluster.controller.registrations import FormerIncarnationIds
@@ -22,6 +28,8 @@ from penstock.raft.metadata.image import MetadataImage, NodeInfo
 
 PROBE_PAUSE_MS = 100
 """Time between two probes of a silent node's address."""
+STALL_SESSIONS = 3
+"""A leader has so many session timeouts to gather the minimum of in-sync replicas."""
 
 
 Item = TypeVar("Item")
@@ -57,7 +65,11 @@ class ControllerCore:
         self._cluster_id = cluster_id
         self._cluster_uuid = cluster_uuid
         self._sessions = NodeSessionTable(timing.session_timeout_ms, timing.heartbeat_interval_ms)
-        self._leaders = PendingElectionTracker(timing.preferred_leader_delay_ms)
+        self._leaders = PendingElectionTracker(
+            timing.preferred_leader_delay_ms, STALL_SESSIONS * timing.session_timeout_ms
+        )
+        self.suspects = NO_SUSPECTS
+        """The shell keeps them current."""
         self._reassignments = ReassignmentTracker()
         self._reports = HeartbeatReports()
         self.former_starts = FormerIncarnationIds()
@@ -78,7 +90,7 @@ class ControllerCore:
             )
             return ControllerDecision([pb.MetadataCommand(genesis=genesis)])
         self._follow_nodes(image, now_ms)
-        self._leaders.update(image, now_ms)
+        self._leaders.update(image, now_ms, self.suspects)
         self._reassignments.update(image)
         fences = [self._fence(node) for node in self._overdue(image, now_ms)]
         if fences:  # elections wait for the image that has them: a node may register just before it is fenced
@@ -119,7 +131,7 @@ class ControllerCore:
         answer.wall_time_ms, answer.clocks_disagree, answer.median_high_ms = self.cluster_time(image, now_ms)
         if request.draining:
             self._stopping[node.node_id] = node.node_epoch
-            self._leaders.update(image, now_ms)
+            self._leaders.update(image, now_ms, self.suspects)
             answer.leaderships = self._leaders.movable_from(node.node_id) if node.draining else 1
         return answer
 
@@ -225,6 +237,12 @@ class ControllerCore:
             and self._sessions.is_late(node_id, now_ms)
         ]
         return [node_id for node_id in probes if self.start_probe(node_id)]
+
+
+def successors(node_id: int, voters: Collection[int], suspects: Suspects) -> list[int]:
+    """Return the voters that would be better controllers than this node, the best first (rule 70)."""
+    better = [voter for voter in voters if suspects.get(voter, 0) < suspects.get(node_id, 0)]
+    return sorted(better, key=lambda voter: (suspects.get(voter, 0), voter))
 
 
 def _elect(elections: list[pb.Election]) -> list[pb.MetadataCommand]:

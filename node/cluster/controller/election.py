@@ -8,19 +8,29 @@ The first match in this order leads; within each group, the first in the list of
 4. if the topic allows unclean elections: any live replica that was not just added by a reassignment. It may lack
 acknowledged records.
 
-In each group, nodes with a full store come last. If the new leader has room, nodes with a full store are left out of
-the ISR, since they would only block appends.
+In each group, nodes with a full store come last, and before them the suspects of `links.table`. If the new leader has
+room, nodes with a full store are left out of the ISR, since they would only block appends.
+
+A live leader is replaced if it cannot lead (rule 70): it is a suspect, or its partition stays below the minimum though
+enough replicas live.
 """
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from itertools import zip_longest
+from types import MappingProxyType
 
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.node.cluster.relapses import Relapses
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 from penstock.raft.metadata.isr import is_full, is_live
 from penstock.v1 import common_pb2 as common
+
+Suspects = Mapping[int, int]
+"""See `LinkTable.suspects`."""
+NO_SUSPECTS: Suspects = MappingProxyType({})
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +43,12 @@ class LeaderChoice:
 
 
 def choose_leader(
-    info: PartitionInfo, nodes: Mapping[int, NodeInfo], *, unclean_allowed: bool = False, avoid: Collection[int] = ()
+    info: PartitionInfo,
+    nodes: Mapping[int, NodeInfo],
+    *,
+    unclean_allowed: bool = False,
+    avoid: Collection[int] = (),
+    suspects: Suspects = NO_SUSPECTS,
 ) -> LeaderChoice | None:
     """Return the next leader, or None if no replica can lead. Nodes in `avoid` lead only if no other can."""
     live = [node_id for node_id in info.replicas if is_live(nodes, node_id)]
@@ -41,12 +56,12 @@ def choose_leader(
     if in_sync:
         leaving = info.removing
         cost = {
-            node_id: (is_full(nodes, node_id), node_id in avoid, nodes[node_id].draining, node_id in leaving)
-            for node_id in in_sync
+            node: (is_full(nodes, node), node in avoid, nodes[node].draining, suspects.get(node, 0), node in leaving)
+            for node in in_sync
         }
         leader = min(in_sync, key=cost.__getitem__)
         return LeaderChoice(leader, initial_isr(leader, in_sync, nodes))
-    live.sort(key=lambda node_id: is_full(nodes, node_id))
+    live.sort(key=lambda node_id: (is_full(nodes, node_id), suspects.get(node_id, 0)))
     for node_id in live:
         if node_id in info.elr:
             return LeaderChoice(node_id, (node_id,))
@@ -67,16 +82,19 @@ def needs_leader(info: PartitionInfo, nodes: Mapping[int, NodeInfo]) -> bool:
     return info.leader == NO_LEADER or not is_live(nodes, info.leader)
 
 
-def better_leader(info: PartitionInfo, nodes: Mapping[int, NodeInfo]) -> int | None:
+def better_leader(info: PartitionInfo, nodes: Mapping[int, NodeInfo], suspects: Suspects = NO_SUSPECTS) -> int | None:
     """Return another in-sync replica that should replace a live leader, or None.
 
-    That is the preferred replica (the first) if it is in sync. If the leader is about to stop or its store is full, any
-    other replica will do. A node with a full store replaces only a leader that stops.
+    That is the preferred replica (the first) if it is in sync and no suspect. If the leader is about to stop or its
+    store is full, any other replica will do, and for a suspect any lesser one. A node with a full store replaces only a
+    leader that stops.
     """
     leaving = info.removing
     fit = [
         node_id
-        for node_id in sorted(info.replicas, key=lambda node_id: (is_full(nodes, node_id), node_id in leaving))
+        for node_id in sorted(
+            info.replicas, key=lambda node_id: (is_full(nodes, node_id), suspects.get(node_id, 0), node_id in leaving)
+        )
         if node_id in info.isr and is_live(nodes, node_id) and not nodes[node_id].draining
     ]
     if not fit or info.leader in fit[:1] or info.leader == NO_LEADER:
@@ -84,8 +102,20 @@ def better_leader(info: PartitionInfo, nodes: Mapping[int, NodeInfo]) -> int | N
     leader_stops = info.leader in nodes and nodes[info.leader].draining
     if is_full(nodes, fit[0]) and not leader_stops:
         return None
-    gives_way = leader_stops or is_full(nodes, info.leader)
-    return fit[0] if gives_way or fit[0] == info.replicas[0] else None
+    gives_way = leader_stops or is_full(nodes, info.leader) or suspects.get(info.leader, 0) > suspects.get(fit[0], 0)
+    return fit[0] if gives_way or (fit[0] == info.replicas[0] and fit[0] not in suspects) else None
+
+
+def rescuer(info: PartitionInfo, minimum: int, nodes: Mapping[int, NodeInfo], suspects: Suspects) -> int | None:
+    """Return a member of the ELR that might gather the minimum of in-sync replicas, which the live leader lacks."""
+    able = [node for node in info.replicas if is_live(nodes, node) and not is_full(nodes, node)]
+    limit = suspects.get(info.leader, 0)
+    eligible = [
+        node for node in able if node in info.elr and not nodes[node].draining and suspects.get(node, 0) <= limit
+    ]
+    if not eligible or info.copies(able) < minimum:
+        return None
+    return min(eligible, key=lambda node: suspects.get(node, 0))
 
 
 # ---- Finds the partitions that need another leader, and creates their elections.
@@ -101,31 +131,49 @@ PREFERRED_AT_ONCE = 50
 PREFERRED_PAUSE_MS = 1_000
 """Between two such steps."""
 
+STALL_MS = 9_000
+"""So long a partition may stay below its minimum before another eligible replica tries to lead it, by default."""
+MOST_DOUBLINGS = 6
+"""Of that time, and of the delay after which a preferred leader leads again."""
+FORGIVEN_DELAYS = 30
+"""A node that has led for so many of these delays has no relapses any more."""
+
 Key = tuple[bytes, int]
 
 
 class PendingElectionTracker:
-    """The pending elections, based on the image last given to `update`."""
+    """The pending elections, based on the image and the suspects last given to `update`."""
 
-    def __init__(self, preferred_leader_delay_ms: int) -> None:
+    def __init__(self, preferred_leader_delay_ms: int, stall_ms: int = STALL_MS) -> None:
         self._preferred_leader_delay_ms = preferred_leader_delay_ms
+        self._stall_ms = stall_ms
         self._image = MetadataImage()
+        self._suspects = NO_SUSPECTS
         self._leaderless: set[Key] = set()
-        self._movable: dict[Key, int] = {}
-        """Partitions with a live leader and a better one in sync, and since when."""
+        self._movable: dict[Key, tuple[int, int]] = {}
+        """Partitions with a live leader and a better one in sync: since when, and which one."""
+        self._stalled: dict[Key, tuple[int, int, int]] = {}
+        """Partitions that have a `rescuer`: since when, in which leader epoch, and which one."""
+        self._rescues: dict[Key, int] = {}
+        """How many leaders a partition has had in vain since it last had its minimum."""
+        self._relapses: defaultdict[int, Relapses] = defaultdict(
+            lambda: Relapses(FORGIVEN_DELAYS * preferred_leader_delay_ms)
+        )
+        """Of each node: how often it has failed soon after it got its leaderships back."""
         self._giving_way: set[int] = set()
         """Nodes that should not lead: they are about to stop, or their store is full."""
         self._fit: set[int] = set()
         """The live nodes that need not give way."""
-        self._standings: set[tuple[int, bool, bool, bool]] = set()
+        self._standings: set[tuple[int, bool, bool, bool, int]] = set()
         """Each node with all that `needs_leader` and `better_leader` read of it."""
         self._returned_ms = -PREFERRED_PAUSE_MS
         """When leaderships went back to preferred leaders last."""
 
-    def update(self, image: MetadataImage, now_ms: int) -> None:
+    def update(self, image: MetadataImage, now_ms: int, suspects: Suspects = NO_SUSPECTS) -> None:
         """Use a newer image."""
         old, self._image = self._image, image
-        changed = self._follow_nodes(image.nodes) if image.nodes is not old.nodes else set()
+        is_alike, self._suspects = image.nodes is old.nodes and suspects == self._suspects, suspects
+        changed = set() if is_alike else self._follow_nodes(old.nodes, image.nodes, now_ms)
         if image.topics is old.topics and not changed:
             return
         for topic_id in old.topics.keys() - image.topics.keys():
@@ -141,35 +189,45 @@ class PendingElectionTracker:
         """Return how long nothing is due, unless the image changes. None: for ever."""
         if self._leaderless:
             return 0
-        if not self._movable:
-            return None
-        if any(self._gives_way(key) for key in self._movable):
-            return 0
-        return max(0, min(self._movable.values()) + self._preferred_leader_delay_ms - now_ms)
+        due = [*map(self._move_due_ms, self._movable), *map(self._rescue_due_ms, self._stalled)]
+        return max(0, min(due) - now_ms) if due else None
 
     def movable_from(self, node_id: int) -> int:
         """Return how many partitions the node leads that another in-sync replica should lead."""
         return sum(self._info(key).leader == node_id for key in self._movable)
 
     def due(self, now_ms: int) -> list[pb.Election]:
-        """Return the elections to hold now. Partitions without a possible leader are left out."""
+        """Return the elections to hold now, at most one for a partition. Those that nobody can lead are left out."""
+        rescued = {key for key in self._stalled if self._rescue_due_ms(key) <= now_ms}
+        moves = sorted(key for key in self._movable if self._gives_way(key)) + self._returning(now_ms)
         elections = [self._elect(key) for key in sorted(self._leaderless)]
-        elections += [self._move(key) for key in sorted(key for key in self._movable if self._gives_way(key))]
-        elections += [self._move(key) for key in self._returning(now_ms)]
+        elections += [self._rescue(key, now_ms) for key in sorted(rescued)]
+        elections += [self._move(key) for key in moves if key not in rescued]
         return [election for election in elections if election is not None]
 
-    def _follow_nodes(self, nodes: Mapping[int, NodeInfo]) -> set[int]:
+    def _follow_nodes(self, old: Mapping[int, NodeInfo], nodes: Mapping[int, NodeInfo], now_ms: int) -> set[int]:
         """Return the nodes whose change may matter to elections."""
-        former = self._standings
-        self._standings = {(node, info.fenced, info.draining, is_full(nodes, node)) for node, info in nodes.items()}
+        former, suspects = self._standings, self._suspects
+        self._standings = {
+            (node, info.fenced, info.draining, is_full(nodes, node), suspects.get(node, 0))
+            for node, info in nodes.items()
+        }
         self._giving_way = {node for node, info in nodes.items() if info.draining or is_full(nodes, node)}
-        self._fit = {node for node in nodes if is_live(nodes, node)} - self._giving_way
+        was_fit, self._fit = self._fit, {node for node in nodes if is_live(nodes, node)} - self._giving_way
+        self._fit -= suspects.keys()
+        for node in was_fit & nodes.keys():
+            if nodes[node].draining:  # an operator is at work
+                self._relapses.pop(node, None)
+            elif node not in self._fit or nodes[node].node_epoch != old[node].node_epoch:
+                self._relapses[node].on_failed(now_ms)
         return {standing[0] for standing in former ^ self._standings}
 
     def _forget(self, topic: TopicInfo) -> None:
         for info in topic.partitions:
-            self._leaderless.discard((topic.topic_id, info.partition))
-            self._movable.pop((topic.topic_id, info.partition), None)
+            key = (topic.topic_id, info.partition)
+            self._leaderless.discard(key)
+            for pending in (self._movable, self._stalled, self._rescues):
+                pending.pop(key, None)
 
     def _look_at(self, key: Key, info: PartitionInfo, now_ms: int) -> None:
         # A new controller looks at all partitions, and nearly all have a fit leader that is also the preferred one.
@@ -178,39 +236,70 @@ class PendingElectionTracker:
             self._leaderless.add(key)
         else:
             self._leaderless.discard(key)
-        if not is_settled and better_leader(info, self._image.nodes) is not None:
-            self._movable.setdefault(key, now_ms)
+        if not is_settled and (better := better_leader(info, self._image.nodes, self._suspects)) is not None:
+            since_ms, former = self._movable.get(key, (now_ms, better))
+            self._movable[key] = (since_ms if former == better else now_ms, better)
         else:
             self._movable.pop(key, None)
+        if info.elr or self._stalled or self._rescues:
+            self._look_for_stall(key, info, now_ms)
+
+    def _look_for_stall(self, key: Key, info: PartitionInfo, now_ms: int) -> None:
+        """Only a partition that is below its minimum has an ELR."""
+        since_ms, epoch, _ = self._stalled.pop(key, (now_ms, info.leader_epoch, 0))
+        minimum = self._image.topics[key[0]].config.min_insync_replicas
+        if not info.elr:
+            self._rescues.pop(key, None)
+        elif key not in self._leaderless and (node := rescuer(info, minimum, self._image.nodes, self._suspects)):
+            self._stalled[key] = (since_ms if epoch == info.leader_epoch else now_ms, info.leader_epoch, node)
 
     def _info(self, key: Key) -> PartitionInfo:
         return self._image.topics[key[0]].partitions[key[1]]
 
+    def _is_outranked(self, key: Key, by: int) -> bool:
+        return self._suspects.get(self._info(key).leader, 0) > self._suspects.get(by, 0)
+
     def _gives_way(self, key: Key) -> bool:
         """Return whether the leader should be replaced at once."""
-        return self._info(key).leader in self._giving_way
+        return self._info(key).leader in self._giving_way or self._is_outranked(key, self._movable[key][1])
+
+    def _move_due_ms(self, key: Key) -> int:
+        since_ms, node = self._movable[key]
+        delay_ms = self._preferred_leader_delay_ms << min(self._relapses[node].count, MOST_DOUBLINGS)
+        return since_ms if self._gives_way(key) else since_ms + delay_ms
+
+    def _rescue_due_ms(self, key: Key) -> int:
+        since_ms, _, node = self._stalled[key]
+        delay_ms = self._stall_ms << min(self._rescues.get(key, 0), MOST_DOUBLINGS)
+        return since_ms if self._is_outranked(key, node) else since_ms + delay_ms
 
     def _returning(self, now_ms: int) -> list[Key]:
         """Return partitions that go back to their preferred leader now: a few at a time."""
         if self._returned_ms < now_ms < self._returned_ms + PREFERRED_PAUSE_MS:
             return []
-        latest = now_ms - self._preferred_leader_delay_ms
-        due = sorted(key for key, since in self._movable.items() if since <= latest and not self._gives_way(key))
-        if due:
+        due = sorted(key for key in self._movable if self._move_due_ms(key) <= now_ms and not self._gives_way(key))
+        for key in due[:PREFERRED_AT_ONCE]:
             self._returned_ms = now_ms
+            self._relapses[self._movable[key][1]].on_back(now_ms)
         return due[:PREFERRED_AT_ONCE]
 
     def _elect(self, key: Key) -> pb.Election | None:
         topic, info, nodes = self._image.topics[key[0]], self._info(key), self._image.nodes
-        choice = choose_leader(info, nodes, unclean_allowed=topic.config.unclean_leader_election)
+        is_unclean = topic.config.unclean_leader_election
+        choice = choose_leader(info, nodes, unclean_allowed=is_unclean, suspects=self._suspects)
         return None if choice is None else election(key[0], info, choice, nodes)
 
-    def _move(self, key: Key) -> pb.Election | None:
-        info, nodes = self._info(key), self._image.nodes
-        leader = better_leader(info, nodes)
-        if leader is None:
-            return None
+    def _move(self, key: Key) -> pb.Election:
+        info, nodes, leader = self._info(key), self._image.nodes, self._movable[key][1]
         return election(key[0], info, LeaderChoice(leader, initial_isr(leader, info.isr, nodes)), nodes)
+
+    def _rescue(self, key: Key, now_ms: int) -> pb.Election:
+        """The former members of the ISR enter the ELR, as if they had been fenced (rule 9)."""
+        info, leader = self._info(key), self._stalled[key][2]
+        if not self._is_outranked(key, leader):
+            self._rescues[key] = self._rescues.get(key, 0) + 1
+            self._relapses[info.leader].on_failed(now_ms)
+        return election(key[0], info, LeaderChoice(leader, (leader,)), self._image.nodes)
 
 
 def election(topic_id: bytes, info: PartitionInfo, choice: LeaderChoice, nodes: Mapping[int, NodeInfo]) -> pb.Election:

@@ -16,7 +16,7 @@ from typing import Protocol, TypeVar
 
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import metadata_pb2 as metadata
-from penstock.node.cluster.controller.core import ControllerCore, ControllerTimeouts
+from penstock.node.cluster.controller.core import ControllerCore, ControllerTimeouts, successors
 from penstock.node.cluster.controller.election import preferred_election, resignation
 from penstock.node.cluster.controller.event_log import event_lines
 from penstock.node.cluster.controller.placement import count_replicas
@@ -39,6 +39,7 @@ from penstock.node.cluster.controller.topics import (
     plan_internal,
 )
 from penstock.node.cluster.controller.voter_reconciler import RaftMembershipClient, VoterReconciler
+from penstock.node.cluster.links.table import LinkTable
 from penstock.node.network.api_messages import topic_message
 from penstock.node.process.clock import monotonic_ms, wait_with_timeout
 from penstock.node.settings.config import NodeLimits
@@ -81,6 +82,7 @@ PROOF_S = 0.2
 COMMAND_TIMEOUT_S = 5.0
 """For the controller's own commands and barriers."""
 VOTERS_INTERVAL_S = 1.0
+LINKS_INTERVAL_S = 0.5
 FAULT_PAUSE_S = 1.0
 """Wait after an internal error of the controller."""
 MAX_CHANGES = 10_000
@@ -232,6 +234,8 @@ class Controller:
             limits.session_timeout_ms, limits.heartbeat_interval_ms, limits.preferred_leader_delay_ms
         )
         self._refuses = refuses
+        self.links: LinkTable | None = None
+        """Who reaches whom. To be set before `start`."""
         self._voters = VoterReconciler(raft, view, lambda command: self.submit(command, COMMAND_TIMEOUT_S))
         self._term: ControllerTerm | None = None
         self._unsubscribe: Callable[[], None] = lambda: None
@@ -347,6 +351,8 @@ class Controller:
         )
         term.spawn(term.tick())
         term.spawn(self._keep_voters(term))
+        if self.links is not None:
+            term.spawn(self._follow_links(term, core, self.links))
         while term is self._term:
             try:
                 await self._decide_once(term, core)
@@ -419,6 +425,29 @@ class Controller:
             if term.core is not None:
                 term.core.on_probed(node_id, self.clock(), refused=refused)
                 term.wake.set()
+
+    async def _follow_links(self, term: ControllerTerm, core: ControllerCore, links: LinkTable) -> None:
+        """Tell the core who the suspects are, and hand over if this node is one: it would fence the good nodes."""
+        pause_ms, due_ms = self.limits.session_timeout_ms, 0
+        while True:
+            suspects, now_ms = links.suspects(self.clock()), self.clock()
+            if suspects != core.suspects:
+                _log.info("nodes that should not lead, for broken links or disks: %s", sorted(suspects) or "none")
+                core.suspects = suspects
+                term.wake.set()
+            if links.node_id in suspects and now_ms >= due_ms:
+                due_ms, pause_ms = now_ms + pause_ms, 2 * pause_ms
+                await self._hand_over(
+                    successors(links.node_id, self.raft.voters.keys() & links.running(now_ms), suspects)
+                )
+            await asyncio.sleep(LINKS_INTERVAL_S)
+
+    async def _hand_over(self, voters: list[int]) -> None:
+        for voter in voters:
+            with contextlib.suppress(SubmitRefused):
+                await self.raft.transfer_leadership(voter)
+                _log.warning("asked node %d to be the controller, since it is in a better state than this one", voter)
+                return
 
     async def _keep_voters(self, term: ControllerTerm) -> None:
         while term is self._term:

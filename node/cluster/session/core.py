@@ -10,6 +10,9 @@ fenced, and the controller was heard within the session timeout. Times are monot
 
 After its start it also waits until it has heard the cluster's time, because its own clock may be behind, and others
 would delete early what it stamps (rule 30). It asks often meanwhile, and not for long: the others may all be down.
+
+A node whose metadata stays behind what others have applied would send clients to former leaders. It asks nothing until
+it has caught up, so its session ends (rule 71).
 """
 
 from dataclasses import dataclass
@@ -21,6 +24,8 @@ REFUSED_RETRY_MS = 1_000
 """Wait after an attempt that the controller refused."""
 TIME_WAIT_MS = 3_000
 """How long a node that has started waits for the cluster's time, at most."""
+BEHIND_SESSIONS = 2
+"""A node has so many session timeouts to apply a version of the metadata of which it has heard."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +85,9 @@ class BrokerLifecycleCore:
         self._in_view: RegistrationInMetadata | None = None
         self._time_due_ms: int | None = None
         """While this node waits for the cluster's time: when it gives up."""
+        self._version = 0
+        self._awaited: tuple[int, int] | None = None
+        """A version of the metadata that others have applied and this node has not, and when it heard of that."""
 
     # ---- questions
 
@@ -103,10 +111,18 @@ class BrokerLifecycleCore:
         """Return whether this node may lead, follow and answer (rule 26)."""
         return self._may_serve() and self._is_heard(now_ms)
 
+    def lag(self, now_ms: int) -> str:
+        """Say how this node's metadata stays behind, or nothing."""
+        if self._awaited is None or now_ms - self._awaited[1] < BEHIND_SESSIONS * self._session_timeout_ms:
+            return ""
+        return f"its metadata stays at version {self._version}, while others have {self._awaited[0]} or more"
+
     def trouble(self, now_ms: int) -> str:
         """Say why this node does not serve, or nothing if that is as it should be: it starts or stops."""
         if self.left or self.draining or self._heard_ms is None:
             return ""
+        if self._is_held(now_ms):
+            return self.lag(now_ms)
         if self._in_view == (self.node_epoch, True):
             return "the controller has replaced it, because it was silent or its address refused connections"
         if self._is_heard(now_ms):
@@ -116,7 +132,7 @@ class BrokerLifecycleCore:
     def next_wake_ms(self, now_ms: int) -> int | None:
         """Return when `tick` must be called next or serving ends; None: not before the next event."""
         times = []
-        if not self.is_waiting and not self.left:
+        if not self.is_waiting and not self.left and not self._is_held(now_ms):
             times.append(self._due_ms or 0)
         if self._heard_ms is not None and self.is_serving(now_ms):
             times.append(self._heard_ms + self._session_timeout_ms)
@@ -131,6 +147,10 @@ class BrokerLifecycleCore:
             and self._in_view == (self.node_epoch, False)
         )
 
+    def _is_held(self, now_ms: int) -> bool:
+        """A node with a new disk goes on asking: as a voter, it may get the metadata only while it is registered."""
+        return self._in_view is not None and bool(self.lag(now_ms))
+
     def _is_heard(self, now_ms: int) -> bool:
         return self._heard_ms is not None and now_ms < self._heard_ms + self._session_timeout_ms
 
@@ -139,6 +159,8 @@ class BrokerLifecycleCore:
     def tick(self, now_ms: int) -> list[Output]:
         """Time passed."""
         if self.left or self.is_waiting or (self._due_ms is not None and now_ms < self._due_ms):
+            return []
+        if self._is_held(now_ms):
             return []
         self._sent_ms = now_ms
         if self.node_epoch is None or self._must_register:
@@ -190,6 +212,17 @@ class BrokerLifecycleCore:
         self._latest_node_epoch = max(self._latest_node_epoch, in_view.node_epoch)
         if in_view == (self.node_epoch, True):
             self._register_again(now_ms)
+
+    def on_version(self, version: int, now_ms: int) -> None:
+        """Other nodes have applied this version of the metadata."""
+        if version > self._version and self._awaited is None:
+            self._awaited = (version, now_ms)
+
+    def on_applied(self, version: int) -> None:
+        """This node has applied this version."""
+        self._version = version
+        if self._awaited is not None and version >= self._awaited[0]:
+            self._awaited = None
 
     def correct(self, now_ms: int) -> None:
         """The metadata lacks something that this node's registration says, and would take it now: register again."""

@@ -171,6 +171,15 @@ class BrokerLifecycleManager:
         """Why this node does not serve, or nothing if that is as it should be."""
         return self._core.trouble(self._clock())
 
+    @property
+    def lag(self) -> str:
+        """How this node's metadata stays behind, or nothing."""
+        return self._core.lag(self._clock())
+
+    def hear_version(self, version: int) -> None:
+        """Other nodes have applied this version of the metadata."""
+        self._core.on_version(version, self._clock())
+
     async def start(self) -> None:
         """Begin to register."""
         self._unsubscribe = self._view.subscribe(self._on_view)
@@ -272,6 +281,7 @@ class BrokerLifecycleManager:
             self._core.on_overtaken(response.present_node_epoch, self._clock())
             return
         self._hear_time(response, sent_ms, image)  # before this node serves, and so before it stamps anything
+        self.hear_version(response.node_epoch)
         places = "" if response.kept_places else " as a new store, without in-sync replicas"
         _log.info("registered with node_epoch %d%s", response.node_epoch, places)
         for output in self._core.on_registered(response.node_epoch, self._clock(), clocks_pending=not self._has_time):
@@ -289,6 +299,7 @@ class BrokerLifecycleManager:
         sent_ms, image = self._clock(), self._view.image
         response = await self._controller.heartbeat(request, self._core.heartbeat_timeout_ms / 1000)
         self._hear_time(response, sent_ms, image)
+        self.hear_version(response.metadata_version)
         known = response.status == controller.HEARTBEAT_STATUS_OK
         if not known:
             _log.warning("the controller no longer knows this node's registration: registering again")
@@ -316,6 +327,7 @@ class BrokerLifecycleManager:
 
     def _on_view(self, _: MetadataImage, image: MetadataImage) -> None:
         node = image.nodes.get(self._node_id)
+        self._core.on_applied(image.version)
         self._core.on_view(
             None if node is None else RegistrationInMetadata(node.node_epoch, node.fenced), self._clock()
         )

@@ -19,12 +19,18 @@ class PlainTracker(PendingElectionTracker):
     """Looks at every partition of every image."""
 
     def update(self, image: MetadataImage, now_ms: int) -> None:
-        self._image, nodes = image, image.nodes
+        old, self._image, nodes = self._image, image, image.nodes
         infos = {(key, info.partition): info for key, topic in image.topics.items() for info in topic.partitions}
-        self._giving_way = {node for node, info in nodes.items() if info.draining or is_full(nodes, node)}
         self._leaderless = {key for key, info in infos.items() if needs_leader(info, nodes)}
-        movable = [key for key, info in infos.items() if better_leader(info, nodes) is not None]
-        self._movable = {key: self._movable.get(key, now_ms) for key in movable}
+        self._follow_nodes(old.nodes, nodes, now_ms)
+        movable = {key: better for key, info in infos.items() if (better := better_leader(info, nodes)) is not None}
+        self._movable = {
+            key: self._movable[key] if self._movable.get(key, (0, 0))[1] == better else (now_ms, better)
+            for key, better in movable.items()
+        }
+        self._stalled = {key: stall for key, stall in self._stalled.items() if key in infos}
+        for key, info in infos.items():
+            self._look_for_stall(key, info, now_ms)
 
 
 @pytest.mark.parametrize("seed", range(10))

@@ -1,0 +1,80 @@
+"""Probes the other nodes, and answers their probes. Loop thread only.
+
+Each probe has a new connection, as a follower's stream and a restarted node need one, and is larger than a packet.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection
+from typing import Any
+
+import grpc
+
+from penstock.internal.v1 import links_pb2 as pb
+from penstock.internal.v1 import links_pb2_grpc as services
+from penstock.node.cluster.links.table import LinkTable
+from penstock.node.process.clock import monotonic_ms, wait_with_timeout
+from penstock.protocol.connecting import plain_reason
+
+PADDING = bytes(10_000)
+"""More than a jumbo frame holds."""
+
+
+class LinkProber(services.LinkServiceServicer):
+    """The shell of the link table. `dial` opens a channel of its own to a node. The broker calls `tick`."""
+
+    def __init__(self, table: LinkTable, dial: Callable[[int], grpc.aio.Channel | None]) -> None:
+        self.table = table
+        self._dial = dial
+        self._watched: dict[int, tuple[asyncio.Task[None], asyncio.Event]] = {}
+        """The task that probes each peer, and what makes it do so at once."""
+
+    def tick(self, peers: Collection[int], unfit: str, now_ms: int) -> None:
+        """Probe these nodes from now on, and no others. See `LinkTable.tick`."""
+        self.table.tick(peers, unfit, now_ms)
+        for peer in [peer for peer in self._watched if peer not in peers]:
+            self._watched.pop(peer)[0].cancel()
+        for peer in sorted(peer for peer in peers if peer not in self._watched):
+            hurry = asyncio.Event()
+            self._watched[peer] = (asyncio.create_task(self._watch(peer, hurry)), hurry)
+
+    async def close(self) -> None:
+        """End all probes."""
+        tasks = [task for task, _ in self._watched.values()]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def Probe(self, request: pb.ProbeRequest, context: Any) -> pb.ProbeResponse:  # noqa: N802
+        """Exchange reports."""
+        del context
+        now_ms = monotonic_ms()
+        self.table.on_report(request.report, now_ms)
+        return pb.ProbeResponse(report=self.table.report(now_ms), padding=PADDING)
+
+    async def _watch(self, peer: int, hurry: asyncio.Event) -> None:
+        failure = ""
+        while True:
+            await wait_with_timeout(hurry, self.table.interval_ms / (2000 if failure else 1000))
+            hurry.clear()
+            sent_ms = monotonic_ms()
+            failure = await self._probe(peer)
+            if self.table.on_probed(peer, sent_ms, monotonic_ms(), failure):
+                for other, (_, others_hurry) in self._watched.items():
+                    if other != peer:
+                        others_hurry.set()
+
+    async def _probe(self, peer: int) -> str:
+        """Return why the peer cannot be called, or nothing."""
+        channel = self._dial(peer)
+        if channel is None:
+            return "its address is not known"
+        try:
+            request = pb.ProbeRequest(report=self.table.report(monotonic_ms()), padding=PADDING)
+            response = await services.LinkServiceStub(channel).Probe(request, timeout=self.table.timeout_ms / 1000)
+        except grpc.aio.AioRpcError as error:
+            is_older = error.code() is grpc.StatusCode.UNIMPLEMENTED
+            return "" if is_older else plain_reason(error.details() or "")
+        finally:
+            await channel.close()
+        self.table.on_report(response.report, monotonic_ms())
+        return ""

@@ -1,0 +1,196 @@
+"""Which links between nodes are broken, which nodes cannot work, and so which nodes should not lead (rule 69). Pure.
+
+Each probe and each answer carries its sender's report. So one working direction is enough to know what a peer has
+found, and a node that nobody can call learns that it is the one. A link counts as broken only while both of its nodes
+are known to run: one that has ended, is frozen or has just started is a matter for its session. Times are monotonic ms.
+"""
+
+from collections import Counter
+from collections.abc import Collection
+from typing import NamedTuple
+
+from penstock.internal.v1 import links_pb2 as pb
+
+UNFIT_WEIGHT = 1_000_000
+"""More than all links of a node can weigh."""
+WHY_CHARACTERS = 300
+
+
+class BrokenLink(NamedTuple):
+    """The caller cannot call the callee, though both run."""
+
+    caller: int
+    callee: int
+    why: str
+    age_ms: int
+
+
+class UnfitNode(NamedTuple):
+    """A node that says of itself that it cannot do its work."""
+
+    node_id: int
+    why: str
+    age_ms: int
+
+
+class _Span(NamedTuple):
+    """A time in which a node has run without a pause, or in which all probes have failed."""
+
+    first_ms: int
+    last_ms: int
+    why: str = ""
+
+
+class LinkTable:
+    """This node's own findings, and the last report of each other node. The shell calls `tick` several times a second.
+
+    All times follow from the session timeout, so a link is given at least the patience that a node is.
+    """
+
+    def __init__(self, node_id: int, session_timeout_ms: int, now_ms: int) -> None:
+        self.node_id = node_id
+        self.timeout_ms = session_timeout_ms
+        """Of a probe. A link is broken when its probes have failed for so long."""
+        self.metadata_version = 0
+        self._peers: frozenset[int] = frozenset()
+        self._running = _Span(now_ms, now_ms)
+        self._unfit: _Span | None = None
+        self._failing: dict[int, _Span] = {}
+        self._reports: dict[int, tuple[int, pb.LinkReport]] = {}
+        """With the time of their receipt."""
+        self._suspects: dict[int, tuple[int, int]] = {}
+        """The weight of each node that is worse off than the best one, and since when it is."""
+
+    @property
+    def interval_ms(self) -> int:
+        """From the end of one probe of a working link to the next. In a large cluster a node probes no more often."""
+        return self.timeout_ms * max(8, len(self._peers)) // 12
+
+    @property
+    def _round_ms(self) -> int:
+        """Within this time all nodes notice the same change."""
+        return self.interval_ms + self.timeout_ms
+
+    # ---- events
+
+    def tick(self, peers: Collection[int], unfit: str, now_ms: int) -> None:
+        """Time has passed. `peers`: the other nodes. `unfit`: why this node cannot do its work, if so."""
+        if self._peers != peers:
+            self._peers = frozenset(peers)
+            self._failing = {node: span for node, span in self._failing.items() if node in peers}
+            self._reports = {node: report for node, report in self._reports.items() if node in peers}
+        self._running = self._own(now_ms)
+        self._unfit = _Span(self._unfit.first_ms if self._unfit else now_ms, now_ms, unfit) if unfit else None
+        former = self._suspects
+        self._suspects = {
+            node: (weight, former[node][1] if node in former else now_ms)
+            for node, weight in self._weights(now_ms).items()
+        }
+
+    def on_report(self, report: pb.LinkReport, now_ms: int) -> None:
+        """A peer has probed this node, or has answered."""
+        if report.node_id in self._peers:
+            self._reports[report.node_id] = (now_ms, report)
+
+    def on_probed(self, peer: int, sent_ms: int, now_ms: int, failure: str) -> bool:
+        """A probe has ended, with a `failure` or without. Return whether that is news for the other nodes."""
+        former = self._failing.pop(peer, None)
+        if not failure or peer not in self._peers:
+            return former is not None and former.last_ms - former.first_ms >= self.timeout_ms
+        span = self._failing[peer] = _Span(former.first_ms if former else sent_ms, now_ms, failure[:WHY_CHARACTERS])
+        return (former.last_ms - former.first_ms if former else 0) < self.timeout_ms <= now_ms - span.first_ms
+
+    # ---- questions
+
+    def report(self, now_ms: int) -> pb.LinkReport:
+        """Return what to tell another node."""
+        report = pb.LinkReport(
+            node_id=self.node_id, running_ms=now_ms - self._own(now_ms).first_ms, metadata_version=self.metadata_version
+        )
+        if self._unfit is not None:
+            report.unfit, report.unfit_ms = self._unfit.why, now_ms - self._unfit.first_ms
+        for node, span in self._failing.items():
+            ages = {"first_ms": now_ms - span.first_ms, "last_ms": now_ms - span.last_ms}
+            report.failing.add(node_id=node, why=span.why, **ages)
+        for node, (heard_ms, heard) in self._reports.items():
+            report.sightings.add(node_id=node, age_ms=now_ms - heard_ms, running_ms=heard.running_ms)
+        return report
+
+    def running(self, now_ms: int) -> Collection[int]:
+        """Return the nodes that some node has heard of late, fenced or not. Older versions are never among them."""
+        return self._runs(now_ms).keys()
+
+    def broken(self, now_ms: int) -> list[BrokenLink]:
+        """Return the links that have been broken for so long that all nodes have noticed it."""
+        return [link for link in self._broken(now_ms) if link.age_ms >= self.timeout_ms + self._round_ms]
+
+    def unfit(self, now_ms: int) -> list[UnfitNode]:
+        """Return the nodes that cannot do their work."""
+        return [
+            UnfitNode(report.node_id, report.unfit, now_ms - heard_ms + report.unfit_ms)
+            for heard_ms, report in self._fresh(now_ms)
+            if report.unfit
+        ]
+
+    def suspects(self, now_ms: int) -> dict[int, int]:
+        """Return the nodes that should give way to others, each with a weight: the higher, the worse.
+
+        The weight is the number of a node's broken links beyond those of the best node. So a node that is cut off from
+        all others is the only suspect, and both ends of a single broken link are: nobody can tell which one is at
+        fault. Nodes notice a change one after the other, so a difference counts only when it has lasted for a round.
+        """
+        return {
+            node: weight
+            for node, (weight, since_ms) in self._suspects.items()
+            if weight >= UNFIT_WEIGHT or now_ms - since_ms >= self._round_ms
+        }
+
+    def confirmed_version(self) -> int:
+        """Return a metadata version that two other nodes have applied. One alone may be the broken one."""
+        return [0, 0, *sorted(report.metadata_version for _, report in self._reports.values())][-2]
+
+    # ---- inside
+
+    def _own(self, now_ms: int) -> _Span:
+        was_frozen = now_ms - self._running.last_ms > self.timeout_ms // 2
+        return _Span(now_ms if was_frozen else self._running.first_ms, now_ms)
+
+    def _fresh(self, now_ms: int) -> list[tuple[int, pb.LinkReport]]:
+        heard = [(now_ms, self.report(now_ms)), *(self._reports[node] for node in sorted(self._reports))]
+        return [(heard_ms, report) for heard_ms, report in heard if now_ms - heard_ms <= 2 * self._round_ms]
+
+    def _runs(self, now_ms: int) -> dict[int, _Span]:
+        """Return the latest time in which each node is known to have run."""
+        runs = {node: _Span(at - report.running_ms, at) for node, (at, report) in self._reports.items()}
+        unheard = {node for node in self._peers if node not in runs or now_ms - runs[node].last_ms > self._round_ms}
+        for heard_ms, report in self._reports.values() if unheard else ():
+            for seen in report.sightings:
+                node, last_ms = seen.node_id, heard_ms - seen.age_ms
+                if node in unheard and (node not in runs or last_ms > runs[node].last_ms):
+                    runs[node] = _Span(last_ms - seen.running_ms, last_ms)
+        runs[self.node_id] = self._own(now_ms)
+        return {node: span for node, span in runs.items() if now_ms - span.last_ms <= 2 * self._round_ms}
+
+    def _broken(self, now_ms: int) -> list[BrokenLink]:
+        if not self._failing and not any(report.failing for _, report in self._reports.values()):
+            return []
+        runs, found = self._runs(now_ms), []
+        for heard_ms, report in self._fresh(now_ms):
+            for link in report.failing:
+                if link.node_id in runs and report.node_id in runs:
+                    failed = _Span(heard_ms - link.first_ms, heard_ms - link.last_ms)
+                    spans = (failed, runs[link.node_id], runs[report.node_id])
+                    first_ms, last_ms = max(span.first_ms for span in spans), min(span.last_ms for span in spans)
+                    if last_ms - first_ms >= self.timeout_ms:
+                        found.append(BrokenLink(report.node_id, link.node_id, link.why, now_ms - first_ms))
+        return sorted(found)
+
+    def _weights(self, now_ms: int) -> dict[int, int]:
+        pairs = {frozenset(link[:2]) for link in self._broken(now_ms)}
+        weights = Counter(node for pair in pairs for node in sorted(pair))
+        if weights:
+            best = min(weights[node] for node in self._runs(now_ms))
+            weights.subtract(dict.fromkeys(weights, best))
+        if self._unfit is not None or any(report.unfit for _, report in self._reports.values()):
+            weights.update({node.node_id: UNFIT_WEIGHT for node in self.unfit(now_ms)})
+        return +weights
