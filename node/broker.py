@@ -211,6 +211,9 @@ class Broker:
             registered_journals=lambda: machine.image.journal_ids,
             uuid_given_by=uuid_given_by,
             credentials=self._peer_credentials,
+            start_id=self._start_id,
+            address=str(config.peer_advertise),
+            registered_start=self._registered_start,
         )
         self._raft = self._platform.consensus(raft_config, machine)
         self._raft.on_fatal.append(self._fatal)
@@ -223,6 +226,10 @@ class Broker:
     def _registered_address(self, node_id: int) -> str | None:
         node = self._view.image.nodes.get(node_id)
         return None if node is None else str(node.peer_address)
+
+    def _registered_start(self, node_id: int) -> bytes:
+        node = self._view.image.nodes.get(node_id)
+        return node.start_id if node and self._first_served_s is not None and self._session.serving else b""
 
     def _find_peer(self, node_id: int) -> PeerEndpoint | None:
         """Return where to connect to a node's peer listener."""
@@ -450,6 +457,7 @@ class Broker:
             partitions=self._replicas.partitions,
             queue_coordinators=self._queues.coordinators.all,
             group_coordinators=self._groups.coordinators,
+            raft=self._raft,
             counted=(self._groups.counts, self._transactions.counts, self._subscriptions.counts),
         )
         return HealthSubsystem(watched)

@@ -12,8 +12,10 @@ compare-and-set. A linearizable read calls `barrier` first.
 """
 
 import asyncio
+import contextlib
 import logging
 import random
+import shlex
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
@@ -25,7 +27,7 @@ from pysyncobj import FAIL_REASON
 
 from penstock.raft.addressee import NodeAddressee
 from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED
-from penstock.raft.errors import OutcomeUnknown, RaftError, SubmitRefused
+from penstock.raft.errors import OutcomeUnknown, OutdatedJournalError, RaftError, SubmitRefused, TwinError
 from penstock.raft.journal import RaftJournal
 from penstock.raft.journal_records import NO_OP
 from penstock.raft.machine import (
@@ -44,6 +46,7 @@ from penstock.raft.machine import (
 from penstock.raft.membership import Voter, VoterSet, VoterSetChange
 from penstock.raft.outbox import RaftOutbox
 from penstock.raft.transport import Credentials, RaftInbox, RaftServicer, RaftTransport
+from penstock.raft.twins import NodeIdClaims
 
 __all__ = ["AppliedRaftEntry", "OutcomeUnknown", "RaftConfig", "RaftNode", "ReplicatedStateMachine", "SubmitRefused"]
 
@@ -52,6 +55,8 @@ INBOX_MESSAGES = 10_000  # reading from peers pauses when so many messages wait 
 HANDOVER_S = 0.2  # how long a transfer of leadership waits until another voter has the complete log
 MARGIN_S = 0.001  # so that what is due at a time is due when the thread wakes up
 RETRY_S = 0.02  # pause before a command is tried again that was refused because there was no leader
+FAREWELL_S = 1.0  # a node with an old journal lives so long, so that the leader hears why it ends
+OUTDATED_FILE = "outdated"  # in the data directory of such a node: a later leader could not tell
 _WORTH_RETRYING = frozenset({FAIL_REASON.MISSING_LEADER, FAIL_REASON.NOT_LEADER, FAIL_REASON.DISCARDED})
 _NAMES = {value: name for name, value in vars(FAIL_REASON).items() if isinstance(value, int)}
 
@@ -92,6 +97,10 @@ class RaftConfig:
     """Returns the ids of the nodes' journals that the state machine has. Called on the event loop."""
     uuid_given_by: Callable[[bytes], str] = lambda _: UNKNOWN
     """Returns the UUID that a command gives to a cluster without one, if any. Called on the consensus thread."""
+    start_id: bytes = b""  # of this process
+    address: str = ""  # of its peer listener, as it is advertised
+    registered_start: Callable[[int], bytes] = lambda _: b""
+    """Returns the start id of a node's registration, if the state machine is current. Called on the event loop."""
 
 
 class _RaftStatus(NamedTuple):
@@ -103,6 +112,7 @@ class _RaftStatus(NamedTuple):
     applied_index: int = 0
     membership: VoterSet = VoterSet(())
     may_vote: bool = False
+    outdated_voters: frozenset[int] = frozenset()
 
 
 class RaftNode:
@@ -120,6 +130,7 @@ class RaftNode:
         self.on_leadership = []
         self.on_gone = []
         self.on_fatal = []
+        self.claims = NodeIdClaims(config.registered_start)
         self._status = _RaftStatus()
         self._cluster_uuid = UNKNOWN
         self._logged_uuid = UNKNOWN  # what the log says of it, applied or not; may be truncated
@@ -196,6 +207,11 @@ class RaftNode:
         """Whether this node's journal was a founding one, or has been admitted since (rule 27)."""
         return self._status.may_vote
 
+    @property
+    def outdated_voters(self) -> frozenset[int]:
+        """The voters that have told this leader that they run on an old copy of their disk."""
+        return self._status.outdated_voters
+
     def is_connected(self, node_id: int) -> bool:
         """Whether there is a stream with this node, whoever opened it. A process that runs keeps one open."""
         return node_id == self.config.node_id or self._transport.is_connected(node_id)
@@ -232,6 +248,9 @@ class RaftNode:
         self._transport = RaftTransport(
             journal.identity, self.config.dial_overrides, self.config.credentials, self._inbox, self._rng
         )
+        if (self.config.data_dir / OUTDATED_FILE).exists():
+            journal.abandon()
+            raise self._outdated(f"an earlier start has found that, and left the file {OUTDATED_FILE!r} there")
         self._transport.on_gone = self._tell_gone
         self._transport.newer_addresses = self._newer_addresses
         self._transport.cluster_uuid = lambda: self._cluster_uuid
@@ -284,12 +303,18 @@ class RaftNode:
         except BaseException as error:  # noqa: BLE001  this node must stop after any error
             fatal = error
             journal.abandon()
+        if isinstance(fatal, OutdatedJournalError):
+            with contextlib.suppress(OSError):
+                (self.config.data_dir / OUTDATED_FILE).write_text(f"{fatal}\n")
         if fatal is not None:
             self._on_loop(self._fail, fatal, started)
 
     def _build(self, journal: RaftJournal) -> RaftMachine:
         config = self.config
         self._cluster_uuid = journal.cluster_uuid  # before the machine names the voters, which are then greeted
+        transport = self._transport
+        transport.start_id, transport.address = config.start_id, config.address
+        transport.claims, transport.on_replaced = self.claims, self._end_as_twin
         settings = RaftMachineSettings(
             config.node_id,
             VoterSet.of(config.voters),
@@ -329,6 +354,7 @@ class RaftNode:
             machine.raftLastApplied,
             machine.membership,
             journal.may_vote,
+            machine.outdated_voters,
         )
         answers, self._answers = self._answers, []
         changed = (status.leader, status.term) != (self._status.leader, self._status.term)
@@ -365,7 +391,32 @@ class RaftNode:
         if not started.done():
             started.set_exception(error)
             return
-        log.critical("consensus on node %d has stopped: %s", self.config.node_id, error, exc_info=error)
+        if isinstance(error, OutdatedJournalError):
+            self._loop.call_later(FAREWELL_S, self._end, self._outdated(str(error)))
+        else:
+            log.critical("consensus on node %d has stopped: %s", self.config.node_id, error, exc_info=error)
+            self._end(error)
+
+    def _outdated(self, why: str) -> OutdatedJournalError:
+        return OutdatedJournalError(
+            f"{self.config.data_dir} is an old copy of this node's disk, without its latest votes and records: {why}. "
+            f"Move it away, run `{self._format_command(self.config.node_id)}`, and start the node: its peers fill it"
+        )
+
+    def _end_as_twin(self, text: str) -> None:
+        if self._running:
+            self._running, self._stopping = False, True
+            advice = (
+                f"To add a node, give this one its own node_id, move {self.config.data_dir} away, and run "
+                f"`{self._format_command('ID')}`. To replace the other process, stop that one first"
+            )
+            self._end(TwinError(f"{text}, which is this one. {advice}"))
+
+    def _format_command(self, node_id: int | str) -> str:
+        place, cluster = shlex.quote(str(self.config.data_dir)), shlex.quote(self.cluster_id)
+        return f"penstockd format --join --data-dir {place} --node-id {node_id} --cluster-id {cluster}"
+
+    def _end(self, error: BaseException) -> None:
         self._status = self._status._replace(leader=None, is_leader=False)
         self._abandon_waiting(f"consensus on this node has stopped: {error}")
         self._after_round([])

@@ -21,6 +21,10 @@ class UnauditedLibraryError(RaftError):
     """The installed pysyncobj is not the version whose bugs RaftMachine fixes."""
 
 
+class TwinError(RaftError):
+    """Another process is this node."""
+
+
 class JournalError(RaftError):
     """The journal cannot be used."""
 
@@ -47,6 +51,10 @@ class JournalLockedError(JournalError):
 
 class DamagedJournalError(JournalError):
     """The journal's content is not what was written."""
+
+
+class OutdatedJournalError(JournalError):
+    """The journal lacks entries that this node has acknowledged: it is an old copy."""
 
 
 class JournalWriteError(JournalError):

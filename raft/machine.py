@@ -13,7 +13,8 @@ Invariants:
   election timeout do not say so (pre-vote, Raft thesis 9.6).
 - **Replication.** A follower acknowledges and commits only entries that it has compared with this leader's log in this
   term. It truncates its log only where a term differs, and never at or below its commit index. Within a term, a
-  leader's knowledge of a follower only grows. While it probes for the common point, it only moves backwards.
+  leader's knowledge of a follower only grows. While it probes for the common point, it only moves backwards. A
+  voter that lacks an entry which it has acknowledged to this leader runs on an old copy of its disk, and stops.
 - **Applying.** Each committed entry is applied once, in order. If anything unexpected happens while applying (the state
   machine raises, or a command has an unknown kind), `round` raises, and the caller must stop the node for good.
 
@@ -39,7 +40,7 @@ from pysyncobj import syncobj as library
 
 from penstock.internal.v1 import raft_pb2
 from penstock.raft import audit
-from penstock.raft.errors import InvariantViolation
+from penstock.raft.errors import InvariantViolation, OutdatedJournalError
 from penstock.raft.journal import RaftJournal
 from penstock.raft.journal_records import FIRST_INDEX, NO_OP, RaftLogEntry, StoredSnapshot
 from penstock.raft.membership import VoterSet, VoterSetChange
@@ -275,6 +276,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
     _leader_heard_at = NEVER
     _missing: PeerNode | None = None  # the last leader whose connection closed
     _hurries_until = NEVER  # because of that, this node asks for pre-votes often until then
+    outdated_voters: frozenset[int] = frozenset()  # their last answer to this leader was that they have an old journal
 
     def __init__(
         self,
@@ -474,6 +476,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         a wiped disk would look as if it had caught up, and would never be filled.
         """
         self._forget_progress(node)
+        self.outdated_voters -= {node}
         if node in self.__connectedNodes:
             self.__readonlyNodes.add(node)
             self.__raftNextIndex[node] = self.__raftLog[-1].index + 1
@@ -546,6 +549,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
 
     def _new_term(self) -> None:
         """Forget everything else that belongs to a term."""
+        self.outdated_voters = frozenset()
         self._floors.clear()
         self._snapshot_senders.clear()
         self._snapshot_receiver = None
@@ -771,6 +775,8 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
             "prevLogIdx": previous.index,
             "prevLogTerm": previous.term,
         }
+        if previous.index <= self.__raftMatchIndex[node] and node in self.__otherNodes:
+            message["acknowledged_by"] = self._name_journal(node)
         if not self.__transport.send(node, message):
             return False
         self.__raftNextIndex[node] += len(entries)
@@ -814,6 +820,10 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         if self._adopt_term(message["term"]) or not self._is_answer_to_leader(node, message):
             return
         self.__lastResponseTime[node] = clock()
+        if "is_outdated" in message:
+            self.outdated_voters |= {node}
+        elif node in self.outdated_voters:
+            self.outdated_voters -= {node}
         following = message["next_node_idx"]
         match = self.__raftMatchIndex[node]
         if message["success"]:
@@ -893,12 +903,15 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         log, previous = self.__raftLog, message["prevLogIdx"]
         first, end = log[0].index, log[-1].index
         if previous > end:
+            self._stop_if_outdated(node, message)
             self._answer(node, end + 1, success=False, reset=True)
             return
         if previous < first or log[previous - first].term != message["prevLogTerm"]:
             if first <= previous <= self.__raftCommitIndex:
                 text = f"leader {node} has a different term at entry {previous}, which is committed here"
                 raise InvariantViolation(text)
+            if previous >= first:
+                self._stop_if_outdated(node, message)
             # All leaders have the same log up to the commit index, so continue there.
             self._answer(node, self.__raftCommitIndex + 1, success=False, reset=True)
             return
@@ -907,6 +920,18 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         verified = previous + len(entries)
         self._answer(node, verified + 1, success=True)
         self._commit_to(min(message["commit_index"], verified))
+
+    def _stop_if_outdated(self, node: PeerNode, message: Message) -> None:
+        """The log lacks the entry before the message's: raise OutdatedJournalError if this journal has acknowledged it.
+
+        The leader cannot judge that, because a refusal may be late. But only a later term takes an acknowledged entry
+        away, and then this message would have been refused. A journal that does not vote is another one (rule 27).
+        """
+        if "acknowledged_by" in message and self._may_vote(message["acknowledged_by"]):
+            answer = {"type": "next_node_idx", "term": self.__raftCurrentTerm, "next_node_idx": 0}
+            if self.__transport.send(node, answer | {"success": False, "reset": False, "is_outdated": True}):
+                self.__transport.flush(self.__raftLog)  # without a stream to the leader yet, its next message does this
+                raise OutdatedJournalError(f"it lacks entry {message['prevLogIdx']}, which it has acknowledged")
 
     def _append_fresh(self, entries: list[RaftLogEntry]) -> None:
         log = self.__raftLog

@@ -32,6 +32,7 @@ def _encode_append(message: Message) -> dict[str, Any]:
         previous_term=message["prevLogTerm"],
         commit_index=message["commit_index"],
         entries=[raft_pb2.RaftEntry(term=entry[2], command=entry[0]) for entry in message["entries"]],
+        acknowledged_by=message.get("acknowledged_by"),
     )
     return {"append_entries": record}
 
@@ -60,7 +61,9 @@ def _encode_progress(message: Message) -> dict[str, Any]:
 
 def _encode_append_answer(message: Message) -> dict[str, Any]:
     # A refusal says where to continue, except to a leader of an old term: that answer has no index.
-    return {"append_answer": raft_pb2.AppendAnswer(success=message["success"], next_index=message["next_node_idx"])}
+    record = raft_pb2.AppendAnswer(success=message["success"], next_index=message["next_node_idx"])
+    record.is_outdated = "is_outdated" in message
+    return {"append_answer": record}
 
 
 def _encode_pre_vote_answer(message: Message) -> dict[str, Any]:
@@ -106,6 +109,8 @@ def _decode_append(record: Any) -> Message:
     start = record.previous_index + 1
     entries = [RaftLogEntry(entry.command, start + at, entry.term) for at, entry in enumerate(record.entries)]
     place = {"prevLogIdx": record.previous_index, "prevLogTerm": record.previous_term}
+    if record.HasField("acknowledged_by"):
+        place["acknowledged_by"] = record.acknowledged_by
     return {"type": "append_entries", "commit_index": record.commit_index, "entries": entries, **place}
 
 
@@ -117,6 +122,8 @@ def _decode_chunk(record: Any) -> Message:
 def _decode_append_answer(record: Any) -> Message:
     reset = not record.success and record.next_index > 0
     answer = {"next_node_idx": record.next_index, "success": record.success, "reset": reset}
+    if record.is_outdated:
+        answer["is_outdated"] = True
     return {"type": "next_node_idx", **answer}
 
 

@@ -3,9 +3,10 @@
 Runs on the event loop. Invariants: messages to a peer are sent in order, each at most once. Messages that are queued
 when a stream ends are lost, and the machine is told: it gets PeerDisconnected before the next PeerConnected. A new
 stream of a peer ends its previous one before any message of the new one is processed. Both sides first name cluster,
-node and journal; a wrong name ends the stream, and so does a greeting that does not fit the UUID that a node learns
-later. Idle streams send keepalives, so that the first request for votes finds a working one. All queues have limits: a
-full send queue refuses the message, and a full inbox pauses reading.
+node, journal and process; a wrong name ends the stream, and so does a greeting that does not fit the UUID that a node
+learns later, or one of a second process (`raft.twins`). Idle streams send keepalives, so that the first request for
+votes finds a working one. All queues have limits: a full send queue refuses the message, and a full inbox pauses
+reading.
 
 An observer's address is in no configuration, so no other node connects to it. Messages to it are sent as responses on
 the stream that it opened itself. The same holds for a voter that has moved, as long as nobody knows its new address.
@@ -19,10 +20,11 @@ import contextlib
 import logging
 import random
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, cast
+from urllib.parse import unquote
 
 import grpc
 import grpc.aio
@@ -36,6 +38,7 @@ from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED, is_late, may_be_same, 
 from penstock.raft.journal_records import JournalIdentity
 from penstock.raft.machine import Event, PeerConnected, PeerDisconnected, ReceivedRaftMessage
 from penstock.raft.outbox import Message
+from penstock.raft.twins import NodeIdClaim, NodeIdClaims, NodeIdTakenError
 
 PROTOCOL = 1
 QUEUE_BYTES = 32 * 1024 * 1024  # for each peer, not yet passed to gRPC
@@ -47,6 +50,7 @@ HANDSHAKE_S = 1.0
 MISSES = 3  # so many attempts to connect to a peer that has a stream to this node, then that one is used
 BACKOFF_S = (0.02, 0.2)  # pause between two attempts to connect: first, longest; with jitter
 _OF_LEADERS_AND_CANDIDATES = frozenset({"request_vote", "timeout_now", "append_entries", "snapshot_chunk"})
+_TWIN = grpc.StatusCode.ALREADY_EXISTS  # the process whose stream is refused with this status must end
 _OPTIONS = (
     ("grpc.use_local_subchannel_pool", 1),  # connect at once each time, without gRPC's own backoff of seconds
     ("grpc.enable_retries", 0),
@@ -165,6 +169,8 @@ class PeerHandshake:
     hello: raft_pb2.RaftHello  # the peer's
     own_uuid: str  # as far as this node knew it when the stream was opened
     is_member: bool = False  # the peer has shown that, which holds for as long as the stream lasts
+    claim: NodeIdClaim | None = None  # of the peer's process, once it is admitted
+    question: int = 0  # the peer's last one
 
 
 @dataclass(eq=False)
@@ -225,6 +231,8 @@ class OutboundPeerStream:
             except Exception as error:  # noqa: BLE001  after any error, the link connects again
                 details = error.details() if isinstance(error, grpc.aio.AioRpcError) else str(error)
                 problem = plain_reason(details or type(error).__name__)
+                if isinstance(error, grpc.aio.AioRpcError) and error.code() is _TWIN:
+                    self._transport.on_replaced(str(details))
             if self._outage.is_news(f"{address} {problem}", asyncio.get_running_loop().time()):
                 log.info("no consensus stream to node %d at %s, trying again: %s", self.peer, address, problem)
             if self._misses >= MISSES:
@@ -244,11 +252,8 @@ class OutboundPeerStream:
             call = raft_pb2_grpc.RaftServiceStub(channel).Exchange()
             try:
                 greeting = PeerHandshake(await self._greet(call), own_uuid)
-                self._transport.check_greeting(greeting, self.peer)
-                self._misses = 0
-                if (lasted_s := self._outage.end(asyncio.get_running_loop().time())) is not None:
-                    log.info("the consensus stream to node %d is open, after %.1f s without one", self.peer, lasted_s)
-                await self._exchange(call, greeting)
+                with self._transport.admitted(greeting, self.peer):
+                    await self._exchange(call, greeting)
             finally:
                 call.cancel()
 
@@ -265,7 +270,7 @@ class OutboundPeerStream:
 
     async def _exchange(self, call: Any, greeting: PeerHandshake) -> None:
         async def write(batch: list[raft_pb2.RaftMessage]) -> None:
-            await call.write(raft_pb2.ExchangeRequest(messages=batch, logged_uuid=self._transport.shown_uuid(greeting)))
+            await call.write(raft_pb2.ExchangeRequest(messages=batch, **self._transport.batch_fields(greeting)))
 
         async def read() -> None:
             while True:
@@ -276,6 +281,9 @@ class OutboundPeerStream:
                     return
                 await self._transport.take(self.peer, greeting, answer)
 
+        self._misses = 0
+        if (lasted_s := self._outage.end(asyncio.get_running_loop().time())) is not None:
+            log.info("the consensus stream to node %d is open, after %.1f s without one", self.peer, lasted_s)
         queue, silence = PeerSendQueue(), StreamIdleTimer()
         self._transport.opened(self.peer, queue)
         try:
@@ -312,6 +320,9 @@ class RaftTransport:
         self._closing: set[asyncio.Task[None]] = set()
         self._stopped = False
         self._refused = ""  # why a stream was refused last
+        self.claims = NodeIdClaims()
+        self.start_id, self.address = b"", ""  # of this process, for its greetings
+        self.on_replaced: Callable[[str], None] = lambda _: None  # a peer says that another process is this node
         self.on_gone: Callable[[int], None] = lambda _: None  # called when no stream with a peer is left
         self.newer_addresses: Callable[[int], Iterable[str]] = lambda _: ()  # tried before the remembered one
         self.cluster_uuid: Callable[[], str] = lambda: UNKNOWN  # as far as this node knows it
@@ -405,7 +416,19 @@ class RaftTransport:
             to_node=peer,
             journal_id=journal,
             journal_ids=shown_journals(self.journal_ids()),
+            start_id=self.start_id,
+            address=self.address,
         )
+
+    @contextlib.contextmanager
+    def admitted(self, greeting: PeerHandshake, peer: int | None, origin: str = "") -> Iterator[None]:
+        """Enclose the life of a stream. Raises HandshakeError and NodeIdTakenError before it begins."""
+        self.check_greeting(greeting, peer)
+        claim = greeting.claim = self.claims.acquire(greeting.hello, origin)
+        try:
+            yield
+        finally:
+            self.claims.release(greeting.hello.from_node, claim)
 
     def check_greeting(self, greeting: PeerHandshake, peer: int | None) -> None:
         """Raise HandshakeError unless the other side is the expected node, of this cluster, and wants to reach this
@@ -458,6 +481,11 @@ class RaftTransport:
         logged = self.logged_uuid()
         return logged if logged != greeting.own_uuid and is_late(logged) else UNKNOWN
 
+    def batch_fields(self, greeting: PeerHandshake) -> dict[str, Any]:
+        """Return what to send on a stream now, beside the messages."""
+        question = greeting.claim and greeting.claim.question
+        return {"logged_uuid": self.shown_uuid(greeting), "question": question, "answer": greeting.question}
+
     def opened(self, peer: int, queue: PeerSendQueue) -> None:
         """Send messages to the peer through this queue from now on."""
         if peer in self._queues:
@@ -491,6 +519,9 @@ class RaftTransport:
         """
         self._check_cluster(greeting)
         self._check_right_to_lead(greeting, batch)
+        if greeting.claim is None or not self.claims.holds(peer, greeting.claim):
+            raise HandshakeError(f"another process is registered as node {peer}")
+        greeting.question, greeting.claim.answered = batch.question, max(greeting.claim.answered, batch.answer)
         if records := batch.messages:
             self._inbox.deliver([ReceivedRaftMessage(peer, messages.decode(record)) for record in records])
             await self._inbox.room.wait()
@@ -503,14 +534,19 @@ class RaftTransport:
         if first is grpc.aio.EOF:
             return
         greeting = PeerHandshake(first.hello, own_uuid)
-        try:
-            self.check_greeting(greeting, None)
-        except HandshakeError as error:
-            if str(error) != self._refused:  # who looks for another node here tries it again and again
-                log.warning("refused a consensus stream: %s", error)
-                self._refused = str(error)
-            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
-        inbound = InboundPeerStream(first.hello.from_node, greeting)
+        with contextlib.ExitStack() as stream:
+            try:
+                stream.enter_context(self.admitted(greeting, None, unquote(context.peer()).partition(":")[2]))
+            except (HandshakeError, NodeIdTakenError) as error:
+                is_taken = isinstance(error, NodeIdTakenError)  # usually by a former process, and only for a moment
+                if str(error) != self._refused:  # who looks for another node here tries it again and again
+                    log.log(logging.INFO if is_taken else logging.WARNING, "refused a consensus stream: %s", error)
+                    self._refused = str(error)
+                is_twin = isinstance(error, NodeIdTakenError) and error.is_twin
+                await context.abort(_TWIN if is_twin else grpc.StatusCode.FAILED_PRECONDITION, str(error))
+            await self._serve_admitted(InboundPeerStream(first.hello.from_node, greeting), context)
+
+    async def _serve_admitted(self, inbound: InboundPeerStream, context: Any) -> None:
         former = self._inbound.get(inbound.peer)
         self._inbound[inbound.peer] = inbound
         try:
@@ -530,8 +566,7 @@ class RaftTransport:
 
     async def _serve_messages(self, inbound: InboundPeerStream, context: Any) -> None:
         async def write(batch: list[raft_pb2.RaftMessage]) -> None:
-            shown = self.shown_uuid(inbound.greeting)
-            await context.write(raft_pb2.ExchangeResponse(messages=batch, logged_uuid=shown))
+            await context.write(raft_pb2.ExchangeResponse(messages=batch, **self.batch_fields(inbound.greeting)))
 
         async def read() -> None:
             while True:

@@ -8,6 +8,7 @@ import grpc
 from penstock.internal.v1 import conditions_pb2_grpc, faults_pb2_grpc
 from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.cluster.vitals.conditions import highest, of_metadata
+from penstock.node.cluster.vitals.identities import NodeIdentityMonitor
 from penstock.node.cluster.vitals.shell import HealthMonitorDependencies, NodeHealthMonitor
 from penstock.node.cluster.vitals.slowness import EventLoopLagDetector
 from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators
@@ -35,6 +36,7 @@ from penstock.node.services.rpc.server import MAX_CONNECTIONS
 from penstock.node.settings.config import NodeConfig
 from penstock.protocol.count_limits import Count, CountLimit
 from penstock.protocol.errors import PenstockError
+from penstock.raft.cluster import RaftNode
 from penstock.raft.metadata.view import MetadataCache
 
 
@@ -56,6 +58,7 @@ class HealthSubsystemDependencies:
     partitions: Callable[[], Iterable[Partition]]
     queue_coordinators: Callable[[], Iterable[QueueCoordinator]]
     group_coordinators: LocalGroupCoordinators
+    raft: RaftNode
     counted: Sequence[Callable[[], Iterable[Count]]]
     """Parts that have counts with a limit."""
 
@@ -75,6 +78,7 @@ class HealthSubsystem:
         )
         self._queues = QueueHealthMonitor(node_id, self._serving_coordinators, limits.session_timeout_ms)
         self.mirrors = MirrorHealthMonitor(lambda: parts.view.image, self._mirror_describer)
+        identities = NodeIdentityMonitor(parts.raft)
         measured = HealthMonitorDependencies(
             node_id,
             parts.clock,
@@ -82,7 +86,7 @@ class HealthSubsystem:
             parts.certificates,
             parts.platform.open_files,
             self.counts,
-            lambda: (*self._queues.conditions, *self.mirrors.conditions),
+            lambda: (*self._queues.conditions, *self.mirrors.conditions, *identities.conditions()),
         )
         self._vitals = NodeHealthMonitor(measured, EventLoopLagDetector(TICK_MS, limits.slow_loop_ms))
         self._conditions = NodeConditionsService(node_id, parts.view, self._vitals.present, parts.channel_to)

@@ -293,6 +293,29 @@ class AcksUnverified(RaftMachine):
         super()._answer(node, next_index, success=success, reset=reset)
 
 
+class OldJournalWaits(RaftMachine):
+    """A voter on an old copy of its disk refuses the leader's entries for ever, and nobody says why."""
+
+    def _stop_if_outdated(self, node: PeerNode, message: Message) -> None:
+        pass
+
+
+class NewJournalIsOutdated(RaftMachine):
+    """A voter with a new journal is held to what its former journal has acknowledged."""
+
+    def _stop_if_outdated(self, node: PeerNode, message: Message) -> None:
+        if "acknowledged_by" in message:
+            message = message | {"acknowledged_by": self._SyncObj__raftLog.identity.journal_id}
+        super()._stop_if_outdated(node, message)
+
+
+class AnyGapIsOutdated(RaftMachine):
+    """A voter is held to entries that it has never acknowledged."""
+
+    def _stop_if_outdated(self, node: PeerNode, message: Message) -> None:
+        super()._stop_if_outdated(node, {"acknowledged_by": b""} | message)
+
+
 class ChunkCommits(RaftMachine):
     """ghost_commit: a part of a snapshot moves the commit index over a log that was not verified."""
 

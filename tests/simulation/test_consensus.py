@@ -23,6 +23,7 @@ QUICK_MUTANTS = (
     "ForgetfulJournal",
     "JoinedVotes",
     "NoPreVote",
+    "OldJournalWaits",
     "SnapshotBusy",
     "VotesTwice",
 )

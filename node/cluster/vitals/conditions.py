@@ -35,6 +35,8 @@ class HealthCondition(NamedTuple):
     """Which one it is about, if any."""
     unreported_ms: int = 0
     """For how long it holds before it is first reported."""
+    about: tuple[tuple[str, str], ...] = ()
+    """Further names for its advice. A `node_id` among them replaces that of the node which reports it."""
 
 
 def of_pace(node_id: int, loop: EventLoopLagDetector, disk: SlowDiskDetector) -> Iterator[HealthCondition]:

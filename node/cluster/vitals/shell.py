@@ -111,4 +111,6 @@ class NodeHealthMonitor:
 
 def _key(condition: HealthCondition) -> tuple[str, str]:
     """Return the reason, and what it is about as the log names it."""
+    if condition.about:
+        return condition.reason, " ".join(condition.about[0])
     return condition.reason, f"queue {condition.queue!r}" if condition.queue else condition.file or condition.limit

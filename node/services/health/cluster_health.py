@@ -58,7 +58,7 @@ class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
         answer, now_ms = conditions_pb2.ListConditionsResponse(), monotonic_ms()
         for condition, since_ms in self._present(now_ms):
             about = {"node_id": str(self._node_id), "file": condition.file, "limit": condition.limit}
-            names = {key: name for key, name in (*about.items(), ("queue", condition.queue)) if name}
+            names = {key: name for key, name in (*about.items(), ("queue", condition.queue), *condition.about) if name}
             found = answer.problems if condition.is_problem else answer.warnings
             found.add(reason=condition.reason, message=condition.message, metadata=names, age_ms=now_ms - since_ms)
         answer.restores.extend(self.restores.sights(self._view.image, now_ms))

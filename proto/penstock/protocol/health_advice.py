@@ -62,6 +62,16 @@ ADVICE: Mapping[str, Advice] = {
     "VOTER_NOT_ADMITTED": Advice(
         "nothing changes; records may be lost if another disk is lost", "nothing: wait until all other voters run"
     ),
+    "VOTER_OUTDATED": Advice(
+        "nothing changes, as long as other nodes have its partitions; one more failure may stop writes",
+        "move the data directory DIR of node {node_id} away, run `penstockd format --join --data-dir DIR --node-id "
+        "{node_id} --cluster-id {cluster_id}`, and start the node",
+    ),
+    "NODE_ID_REUSED": Advice(
+        "nothing changes; but the second process takes the place of the first whenever that one is down",
+        "do not start the second process again as it is. Give it its own node_id and an empty data directory: "
+        "`penstockd format --join --data-dir DIR --node-id ID --cluster-id {cluster_id}`",
+    ),
     "STORE_FULL": Advice(
         "writes go on while other nodes have space, and fail once none has",
         f"{_ROOM}, and `penstock topic trim TOPIC --before TIME` or `penstock topic delete TOPIC` frees them",

@@ -12,7 +12,8 @@ from heapq import heappush
 from typing import TYPE_CHECKING, Any
 
 from penstock.raft import messages
-from penstock.raft.errors import JournalWriteError
+from penstock.raft.cluster import FAREWELL_S
+from penstock.raft.errors import JournalWriteError, OutdatedJournalError
 from penstock.raft.machine import LEADER, Event, PeerConnected, PeerDisconnected
 from penstock.raft.membership import VoterSet
 from penstock.raft.outbox import Message
@@ -78,6 +79,7 @@ class Node:
         self.disks = 0
         self.disk = self._make_disk(founding=founding)
         self.former: MemoryDisk | None = None  # the disk that was lost, if it was
+        self.is_rewound = False  # its disk was replaced by an old copy, and it has not noticed yet
         self.up = False
         self.generation = 0
 
@@ -185,6 +187,13 @@ class Node:
         except JournalWriteError:
             world.trace("commit failed", self.id)
             world.lose(self, silently=False)
+            return
+        except OutdatedJournalError:
+            if not self.is_rewound:
+                raise
+            self.is_rewound = False
+            world.at(world.now + FAREWELL_S, lambda: world.lose(self, silently=False))
+            self.paused_until = world.now + 2 * FAREWELL_S
             return
         self.is_busy = False
         term, commit = machine._SyncObj__raftCurrentTerm, machine._SyncObj__raftCommitIndex

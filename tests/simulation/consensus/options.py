@@ -53,6 +53,7 @@ PROFILES: dict[str, dict[str, Any]] = {
         "faults_per_s": 1.5,
         "observers": 0,
         "changes_per_s": 0.0,
+        "rewinds": True,
     },
     "members": {
         "weights": {**_MIXED, "wipe": 0, "found": 0},
@@ -116,6 +117,7 @@ class Options:
     reaction_s: float = 0.0005  # from what happens to the round that takes it in, with all that came meanwhile
     slow_network: bool = False
     codec: bool = False
+    rewinds: bool = False  # in the end a voter is started on an old copy of its disk
     machine: type[RaftMachine] = RaftMachine  # mutants put others in place
     journal: type[RaftJournal] = RaftJournal
     outbox: type[RaftOutbox] = RaftOutbox

@@ -4,6 +4,7 @@ After the plan's time everything is healed, and the world must converge and serv
 more.
 """
 
+import copy
 import functools
 import heapq
 import zlib
@@ -16,7 +17,7 @@ from penstock.raft import messages
 from penstock.raft.machine import LEADER, RaftMachineSettings, ReceivedRaftMessage
 from penstock.raft.membership import VoterSet
 from tests.simulation.consensus.clients import Clients, Operator, Request
-from tests.simulation.consensus.disk import MirroredDisk
+from tests.simulation.consensus.disk import MemoryDisk, MirroredDisk
 from tests.simulation.consensus.faults import Faults
 from tests.simulation.consensus.invariants import ALL, Checks, History, Violation
 from tests.simulation.consensus.network import Network
@@ -159,6 +160,8 @@ class World:
                 self.at(START + action.at, self._act, action)
             self._run_until(START + self.options.seconds)
             self._heal()
+            if self.options.rewinds:
+                self._rewind()
             self.checks.at_end()
         finally:
             library.monotonicTime = patched
@@ -199,6 +202,34 @@ class World:
         if not self._passes_command(end):
             raise Violation(f"Liveness: no command passes after healing: {self._describe()}")
         self._run_until(self.now + LAST_ANSWERS_S, self.clients.all_answered)
+
+    def _rewind(self) -> None:
+        """Start a voter on a copy of its disk that lacks a command. It must end and be named, or get a snapshot.
+
+        Only a healed world can play this: with an election, the votes and entries that it forgets break Raft's rules.
+        """
+        leader = self.leader()
+        node = next(node for node in self.nodes.values() if node is not leader)
+        old = MemoryDisk(node.id, node.disk.identity.journal_id, founding=node.disk.founding)
+        vars(old).update({name: copy.copy(getattr(node.disk, name)) for name in vars(old)})
+        if leader is None or not self._passes_command(self.now + HEAL_BOUND_S):
+            raise Violation(f"Liveness: no further command passes: {self._describe()}")
+        self._run_until(self.now + LAST_ANSWERS_S)  # until the leader has the acknowledgement
+        if isinstance(node.disk, MirroredDisk):
+            node.disk.release()
+        self.lose(node, silently=self.seed % 20 < 10)
+        node.disk, node.is_rewound = old, True
+        self.network.echoes_until = self.now + HEAL_BOUND_S
+        self.start(node)
+        if not self._run_until(self.now + HEAL_BOUND_S, lambda: not node.up or self._converged()):
+            raise Violation(f"Liveness: node {node.id} on an old disk neither ends nor catches up: {self._describe()}")
+        if not node.up:
+            if leader.machine.outdated_voters != {node.id}:
+                raise Violation(f"Health: leader {leader.id} does not know that node {node.id} has an old disk")
+            self._faults.wipe(node)
+        self._heal()
+        if leader.machine.outdated_voters:
+            raise Violation(f"Health: leader {leader.id} still says that node {node.id} has an old disk")
 
     def _passes_command(self, end: float) -> bool:
         """Submit a command, and again where it is lost with a leader that goes, as a client does."""

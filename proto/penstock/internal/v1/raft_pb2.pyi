@@ -53,8 +53,14 @@ class ExchangeRequest(_message.Message):
     HELLO_FIELD_NUMBER: _builtins.int
     MESSAGES_FIELD_NUMBER: _builtins.int
     LOGGED_UUID_FIELD_NUMBER: _builtins.int
+    QUESTION_FIELD_NUMBER: _builtins.int
+    ANSWER_FIELD_NUMBER: _builtins.int
     logged_uuid: _builtins.str
     """The UUID that an IdentifyCluster in the sender's log gives, applied or not, unless its hello has said it."""
+    question: _builtins.int
+    """the receiver is to repeat it, which shows that it lives; 0: none"""
+    answer: _builtins.int
+    """the last question that the sender has read on this stream"""
     @_builtins.property
     def hello(self) -> Global___RaftHello:
         """in the first request, and only there"""
@@ -69,10 +75,12 @@ class ExchangeRequest(_message.Message):
         hello: Global___RaftHello | None = ...,
         messages: _abc.Iterable[Global___RaftMessage] | None = ...,
         logged_uuid: _builtins.str = ...,
+        question: _builtins.int = ...,
+        answer: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "logged_uuid", b"logged_uuid", "messages", b"messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "hello", b"hello", "logged_uuid", b"logged_uuid", "messages", b"messages", "question", b"question"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -85,8 +93,14 @@ class ExchangeResponse(_message.Message):
     HELLO_FIELD_NUMBER: _builtins.int
     MESSAGES_FIELD_NUMBER: _builtins.int
     LOGGED_UUID_FIELD_NUMBER: _builtins.int
+    QUESTION_FIELD_NUMBER: _builtins.int
+    ANSWER_FIELD_NUMBER: _builtins.int
     logged_uuid: _builtins.str
     """as in ExchangeRequest"""
+    question: _builtins.int
+    """likewise"""
+    answer: _builtins.int
+    """likewise"""
     @_builtins.property
     def hello(self) -> Global___RaftHello:
         """in the first response, and only there"""
@@ -101,10 +115,12 @@ class ExchangeResponse(_message.Message):
         hello: Global___RaftHello | None = ...,
         messages: _abc.Iterable[Global___RaftMessage] | None = ...,
         logged_uuid: _builtins.str = ...,
+        question: _builtins.int = ...,
+        answer: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "logged_uuid", b"logged_uuid", "messages", b"messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "hello", b"hello", "logged_uuid", b"logged_uuid", "messages", b"messages", "question", b"question"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -121,6 +137,8 @@ class RaftHello(_message.Message):
     JOURNAL_ID_FIELD_NUMBER: _builtins.int
     CLUSTER_UUID_FIELD_NUMBER: _builtins.int
     JOURNAL_IDS_FIELD_NUMBER: _builtins.int
+    START_ID_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
     protocol: _builtins.int
     """1"""
     cluster_id: _builtins.str
@@ -129,6 +147,10 @@ class RaftHello(_message.Message):
     journal_id: _builtins.bytes
     cluster_uuid: _builtins.str
     """as far as the sender knows it"""
+    start_id: _builtins.bytes
+    """of the sender's process, as in its registration"""
+    address: _builtins.str
+    """"host:port" of the sender's peer listener, for messages to operators"""
     @_builtins.property
     def journal_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """as in Addressee, but whenever cluster_uuid begins with "upgraded:" """
@@ -143,10 +165,12 @@ class RaftHello(_message.Message):
         journal_id: _builtins.bytes = ...,
         cluster_uuid: _builtins.str = ...,
         journal_ids: _abc.Iterable[_builtins.bytes] | None = ...,
+        start_id: _builtins.bytes = ...,
+        address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "from_node", b"from_node", "journal_id", b"journal_id", "journal_ids", b"journal_ids", "protocol", b"protocol", "to_node", b"to_node"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "from_node", b"from_node", "journal_id", b"journal_id", "journal_ids", b"journal_ids", "protocol", b"protocol", "start_id", b"start_id", "to_node", b"to_node"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -366,9 +390,12 @@ class AppendEntries(_message.Message):
     PREVIOUS_TERM_FIELD_NUMBER: _builtins.int
     COMMIT_INDEX_FIELD_NUMBER: _builtins.int
     ENTRIES_FIELD_NUMBER: _builtins.int
+    ACKNOWLEDGED_BY_FIELD_NUMBER: _builtins.int
     previous_index: _builtins.int
     previous_term: _builtins.int
     commit_index: _builtins.int
+    acknowledged_by: _builtins.bytes
+    """Present if the receiver is a voter that has acknowledged previous_index in this term: its journal, as in RequestVote."""
     @_builtins.property
     def entries(self) -> _containers.RepeatedCompositeFieldContainer[Global___RaftEntry]:
         """at previous_index + 1 and following"""
@@ -380,12 +407,15 @@ class AppendEntries(_message.Message):
         previous_term: _builtins.int = ...,
         commit_index: _builtins.int = ...,
         entries: _abc.Iterable[Global___RaftEntry] | None = ...,
+        acknowledged_by: _builtins.bytes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_acknowledged_by", b"_acknowledged_by", "acknowledged_by", b"acknowledged_by"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit_index", b"commit_index", "entries", b"entries", "previous_index", b"previous_index", "previous_term", b"previous_term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_acknowledged_by", b"_acknowledged_by", "acknowledged_by", b"acknowledged_by", "commit_index", b"commit_index", "entries", b"entries", "previous_index", b"previous_index", "previous_term", b"previous_term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__acknowledged_by: _TypeAlias = _typing.Literal["acknowledged_by"]  # noqa: Y015
+    _WhichOneofArgType__acknowledged_by: _TypeAlias = _typing.Literal["_acknowledged_by", b"_acknowledged_by"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__acknowledged_by) -> _WhichOneofReturnType__acknowledged_by | None: ...
 
 Global___AppendEntries: _TypeAlias = AppendEntries  # noqa: Y015
 
@@ -488,18 +518,22 @@ class AppendAnswer(_message.Message):
 
     SUCCESS_FIELD_NUMBER: _builtins.int
     NEXT_INDEX_FIELD_NUMBER: _builtins.int
+    IS_OUTDATED_FIELD_NUMBER: _builtins.int
     success: _builtins.bool
     next_index: _builtins.int
     """success: the log agrees below it; else: send from there"""
+    is_outdated: _builtins.bool
+    """the sender lacks an entry that it has acknowledged, and ends"""
     def __init__(
         self,
         *,
         success: _builtins.bool = ...,
         next_index: _builtins.int = ...,
+        is_outdated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_index", b"next_index", "success", b"success"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_outdated", b"is_outdated", "next_index", b"next_index", "success", b"success"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

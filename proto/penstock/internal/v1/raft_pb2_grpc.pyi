@@ -35,7 +35,7 @@ class RaftServiceStub:
     def __new__(cls, channel: _aio.Channel) -> RaftServiceAsyncStub: ...
     Exchange: _grpc.StreamStreamMultiCallable[_raft_pb2.ExchangeRequest, _raft_pb2.ExchangeResponse]
     """One stream for each directed pair of nodes: the dialer's messages travel in requests, in order, at most once. A new
-    stream of the same dialer ends the one before. Responses confirm the hello, answer keepalives, and carry the other
+    stream of the same process ends the one before. Responses confirm the hello, answer keepalives, and carry the other
     node's messages when it does not dial this one (an observer's address is in no configuration).
     """
 
@@ -46,7 +46,7 @@ class RaftServiceAsyncStub(RaftServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     Exchange: _aio.StreamStreamMultiCallable[_raft_pb2.ExchangeRequest, _raft_pb2.ExchangeResponse]  # type: ignore[assignment]
     """One stream for each directed pair of nodes: the dialer's messages travel in requests, in order, at most once. A new
-    stream of the same dialer ends the one before. Responses confirm the hello, answer keepalives, and carry the other
+    stream of the same process ends the one before. Responses confirm the hello, answer keepalives, and carry the other
     node's messages when it does not dial this one (an observer's address is in no configuration).
     """
 
@@ -60,7 +60,7 @@ class RaftServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_raft_pb2.ExchangeResponse], _abc.AsyncIterator[_raft_pb2.ExchangeResponse]]:
         """One stream for each directed pair of nodes: the dialer's messages travel in requests, in order, at most once. A new
-        stream of the same dialer ends the one before. Responses confirm the hello, answer keepalives, and carry the other
+        stream of the same process ends the one before. Responses confirm the hello, answer keepalives, and carry the other
         node's messages when it does not dial this one (an observer's address is in no configuration).
         """
 

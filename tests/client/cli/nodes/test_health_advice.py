@@ -21,7 +21,11 @@ SERVICES = (
 )
 SERVER = "".join(
     (ROOT / "node" / name).read_text()
-    for name in (*(f"services/{name}" for name in SERVICES), "cluster/vitals/conditions.py")
+    for name in (
+        *(f"services/{name}" for name in SERVICES),
+        "cluster/vitals/conditions.py",
+        "cluster/vitals/identities.py",
+    )
 )
 
 
