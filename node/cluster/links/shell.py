@@ -48,8 +48,9 @@ class LinkProber(services.LinkServiceServicer):
         """Exchange reports."""
         del context
         now_ms = monotonic_ms()
-        self.table.on_report(request.report, now_ms)
-        return pb.ProbeResponse(report=self.table.report(now_ms), padding=PADDING)
+        self.table.on_reports(request.reports, now_ms)
+        caller = request.reports[0].node_id if request.reports else 0
+        return pb.ProbeResponse(reports=self.table.reports_for(caller, now_ms), padding=PADDING)
 
     async def _watch(self, peer: int, hurry: asyncio.Event) -> None:
         failure = ""
@@ -69,12 +70,12 @@ class LinkProber(services.LinkServiceServicer):
         if channel is None:
             return "its address is not known"
         try:
-            request = pb.ProbeRequest(report=self.table.report(monotonic_ms()), padding=PADDING)
+            request = pb.ProbeRequest(reports=self.table.reports_for(peer, monotonic_ms()), padding=PADDING)
             response = await services.LinkServiceStub(channel).Probe(request, timeout=self.table.timeout_ms / 1000)
         except grpc.aio.AioRpcError as error:
             is_older = error.code() is grpc.StatusCode.UNIMPLEMENTED
             return "" if is_older else plain_reason(error.details() or "")
         finally:
             await channel.close()
-        self.table.on_report(response.report, monotonic_ms())
+        self.table.on_reports(response.reports, monotonic_ms())
         return ""

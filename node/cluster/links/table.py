@@ -1,12 +1,14 @@
 """Which links between nodes are broken, which nodes cannot work, and so which nodes should not lead (rule 69). Pure.
 
 Each probe and each answer carries its sender's report. So one working direction is enough to know what a peer has
-found, and a node that nobody can call learns that it is the one. A link counts as broken only while both of its nodes
-are known to run: one that has ended, is frozen or has just started is a matter for its session. Times are monotonic ms.
+found, and a node that nobody can call learns that it is the one. Where both are dead, a third node passes reports on.
+A link counts as broken only while both of its nodes are known to run: one that has ended, is frozen or has just started
+is a matter for its session. Times are monotonic ms.
 """
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
+from copy import copy
 from typing import NamedTuple
 
 from penstock.internal.v1 import links_pb2 as pb
@@ -57,7 +59,7 @@ class LinkTable:
         self._unfit: _Span | None = None
         self._failing: dict[int, _Span] = {}
         self._reports: dict[int, tuple[int, pb.LinkReport]] = {}
-        """With the time of their receipt."""
+        """With the time at which each was made."""
         self._suspects: dict[int, tuple[int, int]] = {}
         """The weight of each node that is worse off than the best one, and since when it is."""
 
@@ -87,10 +89,12 @@ class LinkTable:
             for node, weight in self._weights(now_ms).items()
         }
 
-    def on_report(self, report: pb.LinkReport, now_ms: int) -> None:
+    def on_reports(self, reports: Iterable[pb.LinkReport], now_ms: int) -> None:
         """A peer has probed this node, or has answered."""
-        if report.node_id in self._peers:
-            self._reports[report.node_id] = (now_ms, report)
+        for report in reports:
+            node, made_ms = report.node_id, now_ms - report.age_ms
+            if node in self._peers and (node not in self._reports or self._reports[node][0] <= made_ms):
+                self._reports[node] = (made_ms, report)
 
     def on_probed(self, peer: int, sent_ms: int, now_ms: int, failure: str) -> bool:
         """A probe has ended, with a `failure` or without. Return whether that is news for the other nodes."""
@@ -102,23 +106,19 @@ class LinkTable:
 
     # ---- questions
 
-    def report(self, now_ms: int) -> pb.LinkReport:
-        """Return what to tell another node."""
-        report = pb.LinkReport(
-            node_id=self.node_id, running_ms=now_ms - self._own(now_ms).first_ms, metadata_version=self.metadata_version
-        )
-        if self._unfit is not None:
-            report.unfit, report.unfit_ms = self._unfit.why, now_ms - self._unfit.first_ms
-        for node, span in self._failing.items():
-            ages = {"first_ms": now_ms - span.first_ms, "last_ms": now_ms - span.last_ms}
-            report.failing.add(node_id=node, why=span.why, **ages)
-        for node, (heard_ms, heard) in self._reports.items():
-            report.sightings.add(node_id=node, age_ms=now_ms - heard_ms, running_ms=heard.running_ms)
-        return report
+    def reports_for(self, peer: int, now_ms: int) -> list[pb.LinkReport]:
+        """Return what to tell a peer: this node's report, and those of the nodes that the peer cannot call."""
+        reports = [self._report(now_ms)]
+        for link in self._reports[peer][1].failing if peer in self._reports else ():
+            if link.node_id in self._reports and now_ms - self._reports[link.node_id][0] <= 2 * self._round_ms:
+                made_ms, report = self._reports[link.node_id]
+                reports.append(copy(report))
+                reports[-1].age_ms = now_ms - made_ms
+        return reports
 
     def running(self, now_ms: int) -> Collection[int]:
         """Return the nodes that some node has heard of late, fenced or not. Older versions are never among them."""
-        return self._runs(now_ms).keys()
+        return self._fresh(now_ms).keys()
 
     def broken(self, now_ms: int) -> list[BrokenLink]:
         """Return the links that have been broken for so long that all nodes have noticed it."""
@@ -127,8 +127,8 @@ class LinkTable:
     def unfit(self, now_ms: int) -> list[UnfitNode]:
         """Return the nodes that cannot do their work."""
         return [
-            UnfitNode(report.node_id, report.unfit, now_ms - heard_ms + report.unfit_ms)
-            for heard_ms, report in self._fresh(now_ms)
+            UnfitNode(report.node_id, report.unfit, now_ms - made_ms + report.unfit_ms)
+            for made_ms, report in self._fresh(now_ms).values()
             if report.unfit
         ]
 
@@ -155,42 +155,42 @@ class LinkTable:
         was_frozen = now_ms - self._running.last_ms > self.timeout_ms // 2
         return _Span(now_ms if was_frozen else self._running.first_ms, now_ms)
 
-    def _fresh(self, now_ms: int) -> list[tuple[int, pb.LinkReport]]:
-        heard = [(now_ms, self.report(now_ms)), *(self._reports[node] for node in sorted(self._reports))]
-        return [(heard_ms, report) for heard_ms, report in heard if now_ms - heard_ms <= 2 * self._round_ms]
+    def _report(self, now_ms: int) -> pb.LinkReport:
+        report = pb.LinkReport(
+            node_id=self.node_id, running_ms=now_ms - self._own(now_ms).first_ms, metadata_version=self.metadata_version
+        )
+        if self._unfit is not None:
+            report.unfit, report.unfit_ms = self._unfit.why, now_ms - self._unfit.first_ms
+        for node, span in self._failing.items():
+            report.failing.add(
+                node_id=node, why=span.why, first_ms=now_ms - span.first_ms, last_ms=now_ms - span.last_ms
+            )
+        return report
 
-    def _runs(self, now_ms: int) -> dict[int, _Span]:
-        """Return the latest time in which each node is known to have run."""
-        runs = {node: _Span(at - report.running_ms, at) for node, (at, report) in self._reports.items()}
-        unheard = {node for node in self._peers if node not in runs or now_ms - runs[node].last_ms > self._round_ms}
-        for heard_ms, report in self._reports.values() if unheard else ():
-            for seen in report.sightings:
-                node, last_ms = seen.node_id, heard_ms - seen.age_ms
-                if node in unheard and (node not in runs or last_ms > runs[node].last_ms):
-                    runs[node] = _Span(last_ms - seen.running_ms, last_ms)
-        runs[self.node_id] = self._own(now_ms)
-        return {node: span for node, span in runs.items() if now_ms - span.last_ms <= 2 * self._round_ms}
+    def _fresh(self, now_ms: int) -> dict[int, tuple[int, pb.LinkReport]]:
+        known = self._reports | {self.node_id: (now_ms, self._report(now_ms))}
+        return {node: known[node] for node in sorted(known) if now_ms - known[node][0] <= 2 * self._round_ms}
 
     def _broken(self, now_ms: int) -> list[BrokenLink]:
         if not self._failing and not any(report.failing for _, report in self._reports.values()):
             return []
-        runs, found = self._runs(now_ms), []
-        for heard_ms, report in self._fresh(now_ms):
+        fresh, found = self._fresh(now_ms), []
+        runs = {node: _Span(made_ms - report.running_ms, made_ms) for node, (made_ms, report) in fresh.items()}
+        for caller, (made_ms, report) in fresh.items():
             for link in report.failing:
-                if link.node_id in runs and report.node_id in runs:
-                    failed = _Span(heard_ms - link.first_ms, heard_ms - link.last_ms)
-                    spans = (failed, runs[link.node_id], runs[report.node_id])
+                if link.node_id in runs:
+                    spans = (_Span(made_ms - link.first_ms, made_ms - link.last_ms), runs[caller], runs[link.node_id])
                     first_ms, last_ms = max(span.first_ms for span in spans), min(span.last_ms for span in spans)
                     if last_ms - first_ms >= self.timeout_ms:
-                        found.append(BrokenLink(report.node_id, link.node_id, link.why, now_ms - first_ms))
+                        found.append(BrokenLink(caller, link.node_id, link.why, now_ms - first_ms))
         return sorted(found)
 
     def _weights(self, now_ms: int) -> dict[int, int]:
         pairs = {frozenset(link[:2]) for link in self._broken(now_ms)}
         weights = Counter(node for pair in pairs for node in sorted(pair))
-        if weights:
-            best = min(weights[node] for node in self._runs(now_ms))
-            weights.subtract(dict.fromkeys(weights, best))
+        if weights:  # a node that has just ended has no broken links, and is not the best one
+            heard = (node for node, (made_ms, _) in self._fresh(now_ms).items() if now_ms - made_ms <= self._round_ms)
+            weights.subtract(dict.fromkeys(weights, min(weights[node] for node in heard)))
         if self._unfit is not None or any(report.unfit for _, report in self._reports.values()):
             weights.update({node.node_id: UNFIT_WEIGHT for node in self.unfit(now_ms)})
         return +weights

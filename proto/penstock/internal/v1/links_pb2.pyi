@@ -22,21 +22,23 @@ DESCRIPTOR: _descriptor.FileDescriptor
 class ProbeRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
-    REPORT_FIELD_NUMBER: _builtins.int
+    REPORTS_FIELD_NUMBER: _builtins.int
     PADDING_FIELD_NUMBER: _builtins.int
     padding: _builtins.bytes
     """so that a link fails which passes only small packets"""
     @_builtins.property
-    def report(self) -> Global___LinkReport: ...
+    def reports(self) -> _containers.RepeatedCompositeFieldContainer[Global___LinkReport]:
+        """the sender's own, and those of the nodes that the receiver cannot call"""
+
     def __init__(
         self,
         *,
-        report: Global___LinkReport | None = ...,
+        reports: _abc.Iterable[Global___LinkReport] | None = ...,
         padding: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["report", b"report"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["padding", b"padding", "report", b"report"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["padding", b"padding", "reports", b"reports"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -46,20 +48,20 @@ Global___ProbeRequest: _TypeAlias = ProbeRequest  # noqa: Y015
 class ProbeResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
-    REPORT_FIELD_NUMBER: _builtins.int
+    REPORTS_FIELD_NUMBER: _builtins.int
     PADDING_FIELD_NUMBER: _builtins.int
     padding: _builtins.bytes
     @_builtins.property
-    def report(self) -> Global___LinkReport: ...
+    def reports(self) -> _containers.RepeatedCompositeFieldContainer[Global___LinkReport]: ...
     def __init__(
         self,
         *,
-        report: Global___LinkReport | None = ...,
+        reports: _abc.Iterable[Global___LinkReport] | None = ...,
         padding: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["report", b"report"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["padding", b"padding", "report", b"report"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["padding", b"padding", "reports", b"reports"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -77,7 +79,7 @@ class LinkReport(_message.Message):
     UNFIT_FIELD_NUMBER: _builtins.int
     UNFIT_MS_FIELD_NUMBER: _builtins.int
     FAILING_FIELD_NUMBER: _builtins.int
-    SIGHTINGS_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     running_ms: _builtins.int
     """since the process began, or was last frozen"""
@@ -86,10 +88,10 @@ class LinkReport(_message.Message):
     """why the node cannot do its work. Empty: it can"""
     unfit_ms: _builtins.int
     """for how long it has said so"""
+    age_ms: _builtins.int
+    """of a report that is passed on. The other ages count from when it was made"""
     @_builtins.property
     def failing(self) -> _containers.RepeatedCompositeFieldContainer[Global___FailingLink]: ...
-    @_builtins.property
-    def sightings(self) -> _containers.RepeatedCompositeFieldContainer[Global___PeerSighting]: ...
     def __init__(
         self,
         *,
@@ -99,11 +101,11 @@ class LinkReport(_message.Message):
         unfit: _builtins.str = ...,
         unfit_ms: _builtins.int = ...,
         failing: _abc.Iterable[Global___FailingLink] | None = ...,
-        sightings: _abc.Iterable[Global___PeerSighting] | None = ...,
+        age_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "metadata_version", b"metadata_version", "node_id", b"node_id", "running_ms", b"running_ms", "sightings", b"sightings", "unfit", b"unfit", "unfit_ms", b"unfit_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "failing", b"failing", "metadata_version", b"metadata_version", "node_id", b"node_id", "running_ms", b"running_ms", "unfit", b"unfit", "unfit_ms", b"unfit_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -138,31 +140,3 @@ class FailingLink(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___FailingLink: _TypeAlias = FailingLink  # noqa: Y015
-
-@_typing.final
-class PeerSighting(_message.Message):
-    """The last report that came from this peer."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    NODE_ID_FIELD_NUMBER: _builtins.int
-    AGE_MS_FIELD_NUMBER: _builtins.int
-    RUNNING_MS_FIELD_NUMBER: _builtins.int
-    node_id: _builtins.int
-    age_ms: _builtins.int
-    running_ms: _builtins.int
-    """as that report said"""
-    def __init__(
-        self,
-        *,
-        node_id: _builtins.int = ...,
-        age_ms: _builtins.int = ...,
-        running_ms: _builtins.int = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "node_id", b"node_id", "running_ms", b"running_ms"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___PeerSighting: _TypeAlias = PeerSighting  # noqa: Y015
