@@ -53,7 +53,8 @@ class NodeLimits:
     election_timeout_max_ms: int = 2_000
     """Longest silence of the controller before a voter starts an election."""
     preferred_leader_delay_ms: int = 10_000
-    """How long a preferred replica must be in sync before it becomes the leader again."""
+    """How long a preferred replica must be in sync before it becomes the leader again. Doubled each time that it
+    fails again soon after (rule 72)."""
     replica_lag_max_ms: int = 3_000
     """A follower that has not reached the end of the log within this time is removed from the in-sync replicas (rule
     29)."""

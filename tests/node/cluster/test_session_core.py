@@ -224,3 +224,38 @@ def test_rule_27_who_named_a_former_registration_names_the_present_one_at_once()
     assert not core.is_registered
     assert core.next_wake_ms(5) == 5
     assert core.tick(5) == [SendRegistration(0)]
+
+
+def test_rule_71_a_node_whose_metadata_stays_behind_lets_its_session_end() -> None:
+    core, asked_ms = registered(), 0
+    core.on_applied(7)
+    for now_ms in range(100, 4 * SESSION_MS, 100):
+        if core.tick(now_ms):
+            asked_ms = now_ms
+            core.on_version(7 + now_ms, now_ms)
+            core.on_heartbeat(now_ms, 0, known=True)
+    assert 2 * SESSION_MS <= asked_ms <= 2 * SESSION_MS + HEARTBEAT_MS
+    assert not core.is_serving(4 * SESSION_MS)
+    assert core.next_wake_ms(4 * SESSION_MS) is None
+    assert "stays at version 7" in core.trouble(4 * SESSION_MS)
+    core.on_applied(10_000)
+    assert core.tick(4 * SESSION_MS) == [SendBrokerHeartbeat(7, draining=False)]
+
+
+def test_rule_71_a_node_that_is_always_a_little_behind_serves_on() -> None:
+    core = registered()
+    for now_ms in range(100, 10 * SESSION_MS, 100):
+        core.on_applied(now_ms - SESSION_MS)
+        if core.tick(now_ms):
+            core.on_version(now_ms, now_ms)
+            core.on_heartbeat(now_ms, 0, known=True)
+        assert core.is_serving(now_ms)
+
+
+def test_rule_71_a_node_with_a_new_disk_stays_registered_until_it_gets_the_metadata() -> None:
+    core = new()
+    core.tick(0)
+    core.on_version(7, 0)
+    core.on_registered(7, 0)
+    assert core.tick(10 * SESSION_MS) == [SendBrokerHeartbeat(7, draining=False)]
+    assert core.lag(10 * SESSION_MS)

@@ -786,3 +786,39 @@ def test_rule_43_who_is_counted_on_leaves_the_isr_before_it_starts_anew() -> Non
     leader.on_view(view_of((A, B), 2), 0)
     later = session(C, slot=2)
     assert leader.on_open(C, later, at(0)) == [SendLogStartState(C, later), over(C, slot=2)]
+
+
+def proposals(outputs: Outputs) -> list[tuple[int, ...]]:
+    return [out.proposal.isr for out in outputs if isinstance(out, ProposeIsrChange)]
+
+
+def test_rule_72_who_was_removed_for_lag_joins_only_when_it_has_what_it_lacked() -> None:
+    log = bounds()
+    leader = leader_of(log)
+    for follower in (B, C):
+        join(leader, follower, 0)
+    append(leader, log, 10)
+    leader.tick(100)
+    assert proposals(leader.tick(100 + LAG_MS)) == [(A,)]
+    assert proposals(leader.on_view(view_of((A,), 2), 3_200) + leader.tick(3_300)) == []
+    assert proposals(leader.on_open(B, session(B, 2), at(0))) == []
+    assert proposals(leader.on_fetch(B, session(B, 2), at(10, EPOCH))) == [(A, B)]
+
+
+def test_rule_72_a_follower_keeps_up_for_twice_as_long_after_each_relapse_unless_it_is_needed() -> None:
+    leader, now_ms, epoch, waits = leader_of(bounds()), 0, 1, []
+    join(leader, B, 0)
+    for slot, stayed_ms in enumerate((0, 0, 0, 0, 0, 0, 0, 10 * LAG_MS, 0, 0), 1):
+        now_ms += stayed_ms
+        leader.on_unreachable(C)
+        leader.on_view(view_of((A, B), epoch := epoch + 1), now_ms)
+        began_ms, outputs = now_ms, leader.on_open(C, session(C, slot), at(0))
+        while not proposals(outputs):
+            outputs = leader.tick(now_ms := now_ms + 100)
+        leader.on_view(view_of((A, B, C), epoch := epoch + 1), now_ms)
+        waits.append((now_ms - began_ms) // LAG_MS)
+    assert waits == [0, 0, 1, 2, 4, 8, 8, 0, 0, 1]
+    leader.on_unreachable(B)
+    leader.on_unreachable(C)
+    leader.on_view(view_of((A,), epoch + 1), now_ms)
+    assert proposals(leader.on_open(C, session(C, 99), at(0))) == [(A, C)]

@@ -1,0 +1,83 @@
+"""Live leaders that cannot lead are replaced, and come back ever later."""
+
+import pytest
+
+from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.node.cluster.controller.core import successors
+from penstock.node.cluster.controller.election import FORGIVEN_DELAYS, NO_SUSPECTS, PendingElectionTracker
+from tests.raft.metadata.metadata_world import World
+
+DELAY_MS, STALL_MS = 10_000, 9_000
+
+
+class Cluster:
+    """One partition that node 1 should lead, and a controller's elections."""
+
+    def __init__(self):
+        self.world = World.with_nodes()
+        self.world.create("t", (1, 2, 3))
+        self.tracker, self.now_ms = PendingElectionTracker(DELAY_MS, STALL_MS), 0
+        self.wait()
+
+    def wait(self, suspects=NO_SUSPECTS):
+        """Hold the next election. Return after how long it came, and who won; None if none is due."""
+        self.tracker.update(self.world.image, self.now_ms, suspects)
+        if (rest_ms := self.tracker.rest_ms(self.now_ms)) is None:
+            assert not self.tracker.due(self.now_ms + 10**9)
+            return None
+        assert not rest_ms or not self.tracker.due(self.now_ms + rest_ms - 1)
+        self.now_ms += rest_ms
+        result = self.world.do(elect_leaders=pb.ElectLeaders(elections=self.tracker.due(self.now_ms)))
+        assert [change.refusal for change in result.changes] == [0]
+        self.tracker.update(self.world.image, self.now_ms, suspects)
+        return rest_ms, self.world.partition().leader
+
+
+def test_rule_70_a_suspect_gives_way_at_once_and_stays_away():
+    cluster = Cluster()
+    assert cluster.wait({1: 1, 2: 1}) == (0, 3)
+    assert cluster.wait({1: 1, 2: 1}) is None
+    assert cluster.wait({1: 1, 2: 1, 3: 1}) is None
+    assert cluster.wait() == (DELAY_MS, 1)
+
+
+def test_rule_70_a_suspect_that_has_lost_its_followers_gives_way_to_an_eligible_one():
+    cluster = Cluster()
+    cluster.world.alter_isr([1, 2])
+    cluster.world.alter_isr([1])
+    assert cluster.wait({1: 1}) == (0, 2)
+    assert (cluster.world.partition().isr, cluster.world.partition().elr) == ((2,), (1,))
+    assert cluster.wait({1: 1}) is None  # while node 3 catches up
+
+
+def test_rule_70_leaders_of_a_partition_that_stays_below_its_minimum_change_ever_more_rarely():
+    cluster = Cluster()
+    cluster.world.alter_isr([1, 2])
+    cluster.world.alter_isr([1])
+    assert [cluster.wait() for _ in range(3)] == [(STALL_MS, 2), (2 * STALL_MS, 1), (4 * STALL_MS, 2)]
+    cluster.world.alter_isr([2, 3])
+    assert cluster.wait() is None
+    cluster.world.alter_isr([2])
+    assert cluster.wait() == (STALL_MS, 3)
+
+
+@pytest.mark.parametrize("fault", ["fence", "note_store"])
+def test_rule_70_a_leader_stays_if_no_other_could_do_better(fault):
+    cluster = Cluster()
+    for node in (2, 3):
+        getattr(cluster.world, fault)(node)
+    assert cluster.wait() is None
+
+
+def test_rule_72_a_preferred_leader_waits_twice_as_long_after_each_relapse():
+    cluster, waits = Cluster(), []
+    for led_ms in (0, 1_000, 1_000, 1_000, FORGIVEN_DELAYS * DELAY_MS):
+        cluster.now_ms += led_ms
+        cluster.wait({1: 1})
+        waits.append(cluster.wait()[0] // DELAY_MS)
+    assert waits == [1, 2, 4, 8, 1]
+
+
+def test_rule_70_a_controller_hands_over_only_to_a_voter_that_is_better_off():
+    assert successors(1, [1, 2, 3, 4], {1: 2, 2: 1, 4: 2}) == [3, 2]
+    assert successors(3, [1, 2, 3], {1: 1, 2: 1}) == []
