@@ -398,6 +398,7 @@ class Broker:
         self._health = GrpcHealthStatus()
         self._access = self._open_access(stack)
         self._node_health = self._watch()
+        stack.callback(self._node_health.group_lags.close)
         parts = BrokerComponents(
             config=self.config,
             platform=self._platform,
@@ -450,11 +451,15 @@ class Broker:
             certificates=[security.files for security in (self._tls, self._peer_tls) if security is not None],
             view=self._view,
             controller=lambda: self._raft.leader,
-            counters=self._replicas.counters,
             stuck_transactions=self._transactions.problems,
             channel_to=self._peers.to,
             has_served=lambda: self._first_served_s is not None,
-            partitions=self._replicas.partitions,
+            is_serving=lambda: self._session.serving,
+            on_stalled=self._report_readiness,
+            replicas=self._replicas,
+            leaders=self._groups.leaders,
+            unacknowledged=self._subscriptions.unacknowledged,
+            transaction_coordinators=self._transactions.coordinators.all,
             queue_coordinators=self._queues.coordinators.all,
             group_coordinators=self._groups.coordinators,
             raft=self._raft,
@@ -518,7 +523,11 @@ class Broker:
             self._first_served_s = loop_s()
             self._log_strays()
             self._spawn(self._access.found())
-        self._spawn(self._health.report(serving=serving and not self._stopping.is_set()))
+        self._report_readiness()
+
+    def _report_readiness(self) -> None:
+        is_ready = self._session.serving and not self._node_health.is_stalled and not self._stopping.is_set()
+        self._spawn(self._health.report(serving=is_ready))
 
     def _log_strays(self) -> None:
         """Keep logs that no topic claims, and tell the operator about them (rule 28)."""

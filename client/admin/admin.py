@@ -319,9 +319,7 @@ class Admin:
         """Return whether a node may go offline for a while, as for a restart. Raises InvalidRequestError."""
         request = cluster_pb.CheckDowntimeRequest(node_id=node_id, min_metadata_version=self._caller.version)
         try:
-            answer = await self._caller.read(
-                lambda c: c.cluster.CheckDowntime, request, cluster_pb.CheckDowntimeResponse
-            )
+            answer = await cluster.check_downtime(self._caller, request)
         except PenstockError as error:
             if error.reason is not Reason.UNSUPPORTED:
                 raise
@@ -332,7 +330,7 @@ class Admin:
         """Return whether all nodes of a machine may go offline at once. Raises InvalidRequestError if it has none."""
         node_ids = cluster.nodes_on_machine(await self.describe_cluster(), machine)
         request = cluster_pb.CheckDowntimeRequest(machine=machine, min_metadata_version=self._caller.version)
-        answer = await self._caller.read(lambda c: c.cluster.CheckDowntime, request, cluster_pb.CheckDowntimeResponse)
+        answer = await cluster.check_downtime(self._caller, request)
         return DowntimeCheck(0, tuple(answer.objections), tuple(answer.single_replicas), tuple(node_ids))
 
     async def retire_broker(self, node_id: int, *, unregister: bool = False, validate_only: bool = False) -> None:

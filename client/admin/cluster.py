@@ -1,7 +1,9 @@
 """The cluster and its brokers, for `Admin`: requests, and the descriptions made of their answers."""
 
+import asyncio
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from functools import partial
 
 from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
 from penstock.client.admin.descriptions import (
@@ -22,6 +24,7 @@ from penstock.client.network.addressee import for_node
 from penstock.client.network.failures import UnknownCallError
 from penstock.protocol.address import address_text
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.health import NOTHING_KNOWN
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topology import ClusterTopology
 from penstock.protocol.versions import NodeVersion
@@ -86,6 +89,20 @@ async def health(caller: AdminCaller) -> HealthReport:
     )
     problems, warnings = (tuple(map(HealthProblem.of, found)) for found in (answer.problems, answer.warnings))
     return HealthReport(answer.healthy, problems, answer.metadata_version, warnings)
+
+
+async def check_downtime(
+    caller: AdminCaller, request: cluster_service_pb2.CheckDowntimeRequest
+) -> cluster_service_pb2.CheckDowntimeResponse:
+    """Ask a node. If it knows no controller, it may be cut off, and the first other one that does is believed."""
+    returns, timeout_ms = cluster_service_pb2.CheckDowntimeResponse, min(caller.timeout_ms, USAGE_TIMEOUT_MS)
+    answer = await caller.read(lambda c: c.cluster.CheckDowntime, request, returns)
+    if NOTHING_KNOWN not in answer.objections:
+        return answer
+    once = partial(caller.open_session().caller.once, lambda c: c.cluster.CheckDowntime, request, returns)
+    asked = [once(address_text(one.host, one.port), timeout_ms) for one in await list_brokers(caller)]
+    others = await asyncio.gather(*asked, return_exceptions=True)
+    return next((one for one in others if isinstance(one, returns) and NOTHING_KNOWN not in one.objections), answer)
 
 
 async def undrain_broker(caller: AdminCaller, node_id: int, address: str, *, validate_only: bool) -> bool:

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. docs/metrics.md explains the metrics, and docs/operations/disasters.md what to do.
+# Alert rules for Prometheus. docs/metrics.md explains the metrics, and docs/troubleshooting.md what to do.
 # The rules add up nodes by `job`: give each cluster a job of its own.
 groups:
   - name: penstock
@@ -9,14 +9,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.instance }} does not answer"
-          description: "Start it again with its data directory as it is. It catches up and rejoins by itself."
+          description: "If it does not run, start it with its data directory as it is: it catches up and rejoins by itself. If it runs, check its network."
       - alert: PenstockNoController
         expr: max by (job) (penstock_controller) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has no controller"
-          description: "Clients will soon be refused. `penstock cluster health` says which nodes to start first."
+          description: "Clients will soon be refused. `penstock cluster health` says which nodes are down, or do not reach each other."
       - alert: PenstockPartitionsOffline
         expr: sum by (job) (penstock_partitions_offline) > 0
         for: 30s
@@ -30,7 +30,41 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.job }} refuse writes"
-          description: "Too few of their replicas are in sync. Start the nodes that `penstock broker list` shows as fenced."
+          description: "Too few of their replicas are in sync. `penstock cluster health` names the nodes that are down, full or cut off."
+      - alert: PenstockNoProgress
+        expr: max by (job, reason) (penstock_health_problems{reason=~"PARTITION_STALLED|PARTITION_FLAPPING|COORDINATOR_STALLED"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Clients of {{ $labels.job }} wait: {{ $labels.reason }}"
+          description: "`penstock cluster health` names the node or link at fault, and what helps."
+      - alert: PenstockLinkBroken
+        expr: max by (job) (penstock_health_problems{reason="LINK_BROKEN"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Nodes of {{ $labels.job }} cannot connect to each other"
+          description: "`penstock cluster health` names them. Check the firewall, the routes and the certificates between them."
+      - alert: PenstockNodeNotServing
+        expr: max by (job, reason) (penstock_health_problems{reason=~"BROKER_FENCED|BROKER_CUT_OFF|BROKER_NOT_SERVING|BROKER_UNFIT"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node of {{ $labels.job }} does not work: {{ $labels.reason }}"
+          description: "One more failure may stop writes. `penstock cluster health` names it, and says whether it is down, cut off or hangs."
+      - alert: PenstockApplicationStalled
+        expr: max by (job, reason) (penstock_health_problems{reason=~"GROUP_STALLED|REBALANCE_WAITS|SUBSCRIBER_STALLED"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A consumer of {{ $labels.job }} holds up its group: {{ $labels.reason }}"
+          description: "`penstock cluster health` names the group, and `penstock group describe GROUP` its members."
+      - alert: PenstockNodeRestarts
+        expr: changes(process_start_time_seconds{job=~"penstock.*"}[10m]) >= 5
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} starts again and again"
+          description: "Its log, or that of its machine, says why it ends."
       - alert: PenstockUnderReplicated
         expr: sum by (job) (penstock_partitions_under_replicated) > 0
         for: 10m
@@ -65,7 +99,8 @@ groups:
           summary: "{{ $labels.file }} of {{ $labels.instance }} has ended"
           description: "New connections fail. Replace the file; the node need not start again."
       - alert: PenstockNeedsAttention
-        expr: penstock_health_problem_seconds{reason=~"CERTIFICATE_(ENDS|UNUSABLE)|TWO_VOTERS|VOTER_.*|MOVES_WAIT|MIXED_VERSIONS|NO_KAFKA_LISTENER"} > 3600
+        expr: max by (job, reason) (penstock_health_problems{reason=~"CERTIFICATE_(ENDS|UNUSABLE)|TWO_VOTERS|VOTER_.*|.*_SHARE_MACHINE|MOVES_WAIT|MIXED_VERSIONS|NO_KAFKA_LISTENER"}) > 0
+        for: 1h
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has had {{ $labels.reason }} for more than an hour"
@@ -146,7 +181,8 @@ groups:
           summary: "The promotion of mirrored topics in {{ $labels.job }} is not complete"
           description: "They take no records. If `penstock mirror promote` was interrupted, run it again."
       - alert: PenstockTransactionStuck
-        expr: max by (job) (penstock_transaction_ending_seconds) > 60
+        expr: max by (job) (penstock_transaction_ending_seconds) > 10
+        for: 50s
         labels: {severity: warning}
         annotations:
           summary: "A transaction in {{ $labels.job }} has ended, but is not visible everywhere"

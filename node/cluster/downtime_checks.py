@@ -1,6 +1,7 @@
 """Checks whether a node, or all nodes of a machine, may be taken offline for a while. Pure."""
 
 from collections.abc import Collection, Iterator
+from typing import NamedTuple
 
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicInfo
 
@@ -8,17 +9,40 @@ SHOWN = 5
 """Number of partitions that a message names. The rest are counted."""
 
 
-def objections(image: MetadataImage, *node_ids: int) -> list[str]:
+class KnownFaults(NamedTuple):
+    """What is wrong with nodes that the metadata shows as serving."""
+
+    links: frozenset[frozenset[int]] = frozenset()
+    """Pairs of nodes of which one cannot connect to the other."""
+    unfit: frozenset[int] = frozenset()
+
+    def touch(self, node_ids: Collection[int]) -> bool:
+        """Return whether one of these nodes is unfit, or at the end of a broken link."""
+        return not self.unfit.union(*self.links).isdisjoint(node_ids)
+
+    def linked(self, node_ids: list[int]) -> list[int]:
+        """Return the most of these nodes that one of them could lead."""
+        if not self.links:
+            return node_ids
+        circles = ([other for other in node_ids if frozenset((one, other)) not in self.links] for one in node_ids)
+        return max(circles, key=len, default=[])
+
+
+NO_FAULTS = KnownFaults()
+
+
+def objections(image: MetadataImage, *node_ids: int, faults: KnownFaults = NO_FAULTS) -> list[str]:
     """Return what would stop working without the nodes, or breaks a rule. Empty: they may go offline.
 
     Partitions with a single replica do not count, because their topic was created that way. See
     `single_replica_partitions`.
     """
-    gone, subject = {*node_ids, *_absent(image)}, subject_of(node_ids)
-    found = [text for topic, info in _in_sync_on(image, node_ids) if (text := _objection(topic, info, gone, subject))]
+    gone = {*node_ids, *_absent(image), *faults.unfit}
+    needed = _in_sync_on(image, node_ids, or_eligible=faults != NO_FAULTS)
+    found = [text for topic, info in needed if (text := _objection(topic, info, gone, node_ids, faults))]
     if len(found) > SHOWN:
         found = [*found[:SHOWN], f"and {len(found) - SHOWN} more partitions"]
-    return [*found, *_quorum_objection(image, node_ids)]
+    return [*found, *_quorum_objection(image, node_ids, gone, faults)]
 
 
 def subject_of(node_ids: Collection[int]) -> str:
@@ -50,10 +74,12 @@ def loss_of_quorum(image: MetadataImage, *node_ids: int) -> list[str]:
     return [f"{what}: the whole cluster stops while it is offline"]
 
 
-def _in_sync_on(image: MetadataImage, node_ids: Collection[int]) -> Iterator[tuple[TopicInfo, PartitionInfo]]:
+def _in_sync_on(
+    image: MetadataImage, node_ids: Collection[int], *, or_eligible: bool = False
+) -> Iterator[tuple[TopicInfo, PartitionInfo]]:
     for topic in sorted(image.topics.values(), key=lambda topic: topic.name):
         for info in topic.partitions:
-            if any(member in node_ids for member in info.isr):
+            if any(member in node_ids for member in (info.isr + info.elr if or_eligible else info.isr)):
                 yield topic, info
 
 
@@ -66,25 +92,38 @@ def _absent(image: MetadataImage) -> set[int]:
     return {node.node_id for node in image.nodes.values() if node.fenced or node.draining}
 
 
-def _objection(topic: TopicInfo, info: PartitionInfo, gone: set[int], subject: str) -> str | None:
+def _objection(
+    topic: TopicInfo, info: PartitionInfo, gone: set[int], node_ids: Collection[int], faults: KnownFaults
+) -> str | None:
+    """A leader with a fault may be why others are out of sync. Eligible ones have all records, and go on without it."""
     if len(info.replicas) == 1:
         return None
-    rest = [member for member in info.isr if member not in gone]
-    minimum = topic.config.min_insync_replicas
+    minimum, is_at_fault = topic.config.min_insync_replicas, info.leader in node_ids and faults.touch([info.leader])
+    rest = [member for member in (info.isr + info.elr if is_at_fault else info.isr) if member not in gone]
+    if not rest and info.leader not in node_ids and faults.touch(info.isr):
+        return f"{_name(topic, info)} may need {subject_of(node_ids)} to take over from its leader"
     if not rest:
-        return f"{_name(topic, info)} is in sync only on {subject}"
+        return f"{_name(topic, info)} is in sync only on {subject_of(node_ids)}"
+    if is_at_fault and info.copies(info.isr) < minimum:  # it refuses writes already
+        return None
     if info.copies(rest) < minimum:
         return f"{_name(topic, info)} would be in sync only on {rest}, but needs {minimum} in-sync replicas"
+    if info.copies(faults.linked(rest)) < minimum:
+        return f"{_name(topic, info)} would be left to {rest}, which cannot connect to each other"
     return None
 
 
-def _quorum_objection(image: MetadataImage, node_ids: Collection[int]) -> Iterator[str]:
+def _quorum_objection(
+    image: MetadataImage, node_ids: Collection[int], gone: set[int], faults: KnownFaults
+) -> Iterator[str]:
     """Check that the voters keep a majority. With one or two voters there is never one without this node."""
     voters = [node for node in image.nodes.values() if node.voter]
     if not any(node.node_id in node_ids for node in voters):
         return
     others = [node for node in voters if node.node_id not in node_ids]
-    gone = _absent(image)
     absent = sorted(node.node_id for node in others if node.node_id in gone or not node.may_vote)
-    if absent and len(others) - len(absent) <= len(voters) // 2:
+    rest = sorted(node.node_id for node in others if node.node_id not in absent)
+    if absent and len(rest) <= len(voters) // 2:
         yield f"voters {absent} are unavailable, and without {subject_of(node_ids)} there would be no majority"
+    elif len(faults.linked(rest)) <= len(voters) // 2 < len(rest):
+        yield f"voters {rest} cannot connect to each other, and without {subject_of(node_ids)} have no majority"

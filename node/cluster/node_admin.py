@@ -3,21 +3,26 @@
 from penstock.internal.v1 import controller_pb2 as controller
 from penstock.node.cluster.controller import ControllerClient
 from penstock.node.cluster.controller.registrations import rehearse, retirement, voter_change
-from penstock.node.cluster.downtime_checks import loss_of_quorum, objections, single_replica_partitions, subject_of
+from penstock.node.cluster.downtime_checks import (
+    NO_FAULTS,
+    KnownFaults,
+    loss_of_quorum,
+    objections,
+    single_replica_partitions,
+    subject_of,
+)
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.health import NOTHING_KNOWN
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata.command import REMOVAL_LEVEL, VOTERS_LEVEL, check_level
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import cluster_service_pb2 as v1
 
-NOTHING_KNOWN = (
-    "the node that was asked knows no controller, so nothing is known about the other nodes: "
-    "see `penstock cluster health`"
-)
 
-
-def check_downtime(image: MetadataImage, node_id: int, controller: int | None) -> v1.CheckDowntimeResponse:
+def check_downtime(
+    image: MetadataImage, node_id: int, controller: int | None, faults: KnownFaults = NO_FAULTS
+) -> v1.CheckDowntimeResponse:
     """Return what speaks against taking the node offline. Raises INVALID_ARGUMENT for an unknown node.
 
     Without a controller the metadata may be old, and no node can take over anything.
@@ -25,25 +30,29 @@ def check_downtime(image: MetadataImage, node_id: int, controller: int | None) -
     if node_id not in image.nodes:
         text = f"no node {node_id} is registered, only {sorted(image.nodes)}"
         raise PenstockError(Reason.INVALID_ARGUMENT, text)
-    return _downtime(image, {node_id}, controller)
+    return _downtime(image, {node_id}, controller, faults)
 
 
-def check_machine_downtime(image: MetadataImage, machine: str, controller: int | None) -> v1.CheckDowntimeResponse:
+def check_machine_downtime(
+    image: MetadataImage, machine: str, controller: int | None, faults: KnownFaults = NO_FAULTS
+) -> v1.CheckDowntimeResponse:
     """Like `check_downtime`, for all nodes of a machine at once. Raises INVALID_ARGUMENT for an unknown machine."""
     topology = ClusterTopology.of(image.nodes.values())
     node_ids = topology.nodes_on(machine)
     if not node_ids:
         raise PenstockError(Reason.INVALID_ARGUMENT, topology.unknown_machine_text(machine))
-    return _downtime(image, set(node_ids), controller)
+    return _downtime(image, set(node_ids), controller, faults)
 
 
-def _downtime(image: MetadataImage, node_ids: set[int], controller: int | None) -> v1.CheckDowntimeResponse:
+def _downtime(
+    image: MetadataImage, node_ids: set[int], controller: int | None, faults: KnownFaults
+) -> v1.CheckDowntimeResponse:
     partitions = (info for topic in image.topics.values() for info in topic.partitions)
     moving = sum(bool(info.target) and not node_ids.isdisjoint(info.replicas) for info in partitions)
     waits = [f"{moving} partitions of {subject_of(node_ids)} are moving, and would wait for it"] if moving else []
     unknown = [NOTHING_KNOWN] if controller is None else []
     return v1.CheckDowntimeResponse(
-        objections=[*unknown, *objections(image, *node_ids), *loss_of_quorum(image, *node_ids), *waits],
+        objections=[*unknown, *objections(image, *node_ids, faults=faults), *loss_of_quorum(image, *node_ids), *waits],
         single_replicas=single_replica_partitions(image, *node_ids),
         metadata_version=image.version,
     )

@@ -137,7 +137,6 @@ def _metrics(parts: BrokerComponents, address: Endpoint) -> ClientListener:
         term=lambda: parts.raft.term,
         is_serving=lambda: parts.is_serving() and not parts.is_stopping(),
         replicas=parts.replicas,
-        groups=parts.groups,
         transactions=parts.transactions,
         queues=parts.queues,
         store_usage=parts.store_usage,

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 import grpc
 
-from penstock.internal.v1 import conditions_pb2_grpc, faults_pb2_grpc
+from penstock.internal.v1 import conditions_pb2_grpc
 from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.cluster.vitals.conditions import highest, of_metadata
 from penstock.node.cluster.vitals.identities import NodeIdentityMonitor
@@ -14,23 +14,23 @@ from penstock.node.cluster.vitals.slowness import EventLoopLagDetector
 from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators
 from penstock.node.coordinators.group.mirrors.states import MIRRORS_KEY
 from penstock.node.coordinators.group.mirrors.status import mirror_status
-from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
+from penstock.node.coordinators.internal_log.coordinator import BaseCoordinator, CoordinatorState
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
 from penstock.node.network.tls.credentials import CertificateFiles
-from penstock.node.partitions import Partition
 from penstock.node.partitions.participant import OPEN_TRANSACTIONS
-from penstock.node.partitions.replicas import TICK_MS
+from penstock.node.partitions.replicas import TICK_MS, ReplicaManager
 from penstock.node.parts.platform import HostPlatform, StoreWriterInterface
-from penstock.node.process.counters import NodeCounters
 from penstock.node.process.usage import PortConnectionCounter
+from penstock.node.requests.offset_lookup import LeaderOffsetFetcher
 from penstock.node.services.health.cluster_health import (
     ClusterHealthReporter,
     ClusterHealthSources,
-    CoordinatorFaultsService,
     Finder,
     NodeConditionsService,
 )
+from penstock.node.services.health.group_lags import GroupLagMonitor
 from penstock.node.services.health.mirror_health import Describe, MirrorHealthMonitor
+from penstock.node.services.health.progress import ProgressMonitor, ProgressSources
 from penstock.node.services.health.queue_health import QueueHealthMonitor, WatchedCoordinator
 from penstock.node.services.rpc.server import MAX_CONNECTIONS
 from penstock.node.settings.config import NodeConfig
@@ -51,11 +51,16 @@ class HealthSubsystemDependencies:
     certificates: Sequence[CertificateFiles]
     view: MetadataCache
     controller: Callable[[], int | None]
-    counters: NodeCounters
     stuck_transactions: Finder
     channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]]
     has_served: Callable[[], bool]
-    partitions: Callable[[], Iterable[Partition]]
+    is_serving: Callable[[], bool]
+    on_stalled: Callable[[], None]
+    """Called when `is_stalled` has changed."""
+    replicas: ReplicaManager
+    leaders: LeaderOffsetFetcher
+    unacknowledged: Callable[[], Iterable[tuple[str, int]]]
+    transaction_coordinators: Callable[[], Iterable[BaseCoordinator]]
     queue_coordinators: Callable[[], Iterable[QueueCoordinator]]
     group_coordinators: LocalGroupCoordinators
     raft: RaftNode
@@ -89,14 +94,31 @@ class HealthSubsystem:
             lambda: (*self._queues.conditions, *self.mirrors.conditions, *identities.conditions()),
         )
         self._vitals = NodeHealthMonitor(measured, EventLoopLagDetector(TICK_MS, limits.slow_loop_ms))
-        self._conditions = NodeConditionsService(node_id, parts.view, self._vitals.present, parts.channel_to)
-        self.restores = self._conditions.restores
-        self._faults = CoordinatorFaultsService(node_id, parts.view, parts.counters, parts.channel_to)
-        self.cluster = ClusterHealthReporter(
-            ClusterHealthSources(
-                node_id, parts.view, parts.controller, self._conditions, parts.stuck_transactions, self._faults.warnings
-            )
+        self.group_lags = GroupLagMonitor(node_id, lambda: parts.view.image, parts.group_coordinators, parts.leaders)
+        self._progress = self._watch_progress()
+        self.is_stalled = False
+        """Whether partitions that this node leads acknowledge nothing. Then it is not ready for more clients."""
+        self._conditions = NodeConditionsService(
+            node_id, parts.view, self._vitals.present, parts.channel_to, self._progress.found, parts.replicas.counters
         )
+        self.restores = self._conditions.restores
+        self.cluster = ClusterHealthReporter(
+            ClusterHealthSources(node_id, parts.view, parts.controller, self._conditions, parts.stuck_transactions)
+        )
+
+    def _watch_progress(self) -> ProgressMonitor:
+        parts = self._parts
+        kinds = (parts.group_coordinators.all, parts.transaction_coordinators, parts.queue_coordinators)
+        sources = ProgressSources(
+            parts.config.node_id,
+            lambda: parts.view.image,
+            parts.is_serving,
+            parts.replicas.find,
+            lambda: [coordinator for kind in kinds for coordinator in kind()],
+            self.group_lags.uncommitted,
+            parts.unacknowledged,
+        )
+        return ProgressMonitor(sources)
 
     def watch(self, counts: Callable[[], Iterable[Count]]) -> None:
         """Watch the counts of a part that is created later."""
@@ -111,7 +133,7 @@ class HealthSubsystem:
         parts, node_id = self._parts, self._parts.config.node_id
         if self._has_served() and parts.controller() == node_id:
             yield from of_metadata(parts.view.image)
-        opened = ((count, one.name) for one in parts.partitions() if (count := one.open_transaction_count))
+        opened = ((count, one.name) for one in parts.replicas.partitions() if (count := one.open_transaction_count))
         yield highest(CountLimit.OPEN_TRANSACTIONS, OPEN_TRANSACTIONS, "partition", opened)
         if (connections := self._grpc.last_count()) is not None:
             yield Count(CountLimit.GRPC_CONNECTIONS, connections, MAX_CONNECTIONS, f"broker {node_id}")
@@ -135,7 +157,6 @@ class HealthSubsystem:
 
     def add_services(self, peers: grpc.aio.Server) -> None:
         """Answer the other nodes."""
-        faults_pb2_grpc.add_FaultsServiceServicer_to_server(self._faults, peers)
         conditions_pb2_grpc.add_ConditionsServiceServicer_to_server(self._conditions, peers)
 
     def tick(self, now_ms: int) -> None:
@@ -143,5 +164,10 @@ class HealthSubsystem:
         self._queues.tick(now_ms)
         self.mirrors.tick(now_ms)
         self._vitals.tick(now_ms)
-        if self._has_served():
-            self.cluster.tick(now_ms)
+        self._progress.tick(now_ms)
+        if self._progress.has_members:
+            self.group_lags.begin()
+        self.cluster.tick(now_ms, has_served=self._has_served())
+        if self.is_stalled != any(one.reason == "PARTITION_STALLED" for one in self._progress.found().problems):
+            self.is_stalled = not self.is_stalled
+            self._parts.on_stalled()

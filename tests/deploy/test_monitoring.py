@@ -49,3 +49,12 @@ def test_promtool_takes_the_rules() -> None:
         pytest.skip("promtool is not installed; Debian has it in the package prometheus")
     done = subprocess.run([promtool, "check", "rules", str(ALERTS)], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_each_problem_has_an_alert() -> None:
+    """Some have metrics of their own. Silent and unreachable nodes are seen only by whoever asks."""
+    own = {"NO_CONTROLLER", "OFFLINE_PARTITION", "UNDER_MIN_ISR", "UNDER_REPLICATED", "TRANSACTION_STUCK"}
+    own |= {"STORE_FULL", "STORE_NEARLY_FULL", "CERTIFICATE_ENDED", "BROKER_SILENT", "BROKER_UNREACHABLE"}
+    table = (ROOT / "docs/operations/monitoring.md").read_text().partition("## Problems")[2].partition("Warnings do")[0]
+    alerted = "|".join(re.findall(r'penstock_health_problems{reason=~?"(.+?)"}', ALERTS.read_text()))
+    assert {name for name in re.findall(r"`([A-Z]+(?:_[A-Z]+)+)`", table) if not re.fullmatch(alerted, name)} == own

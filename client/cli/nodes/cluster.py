@@ -23,10 +23,10 @@ from penstock.client.cli.common.arguments import confirm_on_terminal
 from penstock.client.cli.common.output import EXIT_OK, EXIT_UNHEALTHY, OutputTable, ask, say, show
 from penstock.client.cli.common.reassignments import POLL_S, Wait, carry_out
 from penstock.client.cli.nodes.health import (
-    NoControllerDiagnosis,
     advice_for,
     advice_lines,
     as_dev,
+    as_seen_here,
     dev_advice,
     health_table,
     with_advice,
@@ -155,9 +155,10 @@ def status(settings: Settings) -> int:
 
 @command(app, "health", "bootstrap", "timeout", "watch")
 def health(settings: Settings) -> int:
-    """Check that every partition has a leader and is fully replicated. Exit code 10 if not.
+    """Check that every partition has a leader, is fully replicated, and makes progress. Exit code 10 if not.
 
-    It also warns of slow disks, overload, wrong clocks and certificates that end. Partitions or nodes with the same
+    It names nodes that cannot reach each other, or cannot be reached from here. It also warns of slow disks, overload,
+    wrong clocks, certificates that end, and groups and transactions that stand still. Partitions or nodes with the same
     problem share a line; --format json lists each. For each problem it says how long it has lasted, what it means for
     clients, and what helps. Without a controller it says which nodes do not answer, what still works, and what to do
     first.
@@ -168,9 +169,10 @@ def health(settings: Settings) -> int:
 
     async def once(admin: Admin) -> int:
         try:
-            report = as_dev(await admin.health(), dev_cluster())
+            report, usage = await admin.health(), await admin.broker_usage()
         except RequestTimeoutError as error:
             raise with_advice(error) from None
+        report = as_dev(as_seen_here(report, usage), dev_cluster())
         table_of = _each if settings.format is Format.TSV else health_table
         found = table_of(report.problems)
         count = len(found.rows)
@@ -180,9 +182,14 @@ def health(settings: Settings) -> int:
         if report.warnings:
             parts += ["", "warnings:", table_of(report.warnings)]
         if any(problem.reason == "NO_CONTROLLER" for problem in report.problems):
-            missing = await _without_controller(admin)
+            silent = {used.node_id for used in usage if isinstance(used.error, UnavailableError)}
+            missing = without_controller(await admin.list_brokers(), silent)
             document["without_controller"] = missing._asdict()
-            parts += ["", *missing.lines()]
+            parts += [
+                "",
+                *missing.lines(),
+                *advice_lines(one for one in report.problems if one.reason == "LINK_BROKEN"),
+            ]
         else:  # the advice for each problem assumes that the rest of the cluster works
             parts += advice_lines([*report.problems, *report.warnings])
         show(settings, document, *parts)
@@ -254,11 +261,11 @@ def rebalance(settings: Settings, wait: Wait = False) -> int:
 def restart_check(settings: Settings, node: OptionalNode = None, machine: Machine = None) -> int:
     """Check whether a node, or a whole machine, may go offline now, as for a restart. Exit code 10 if not.
 
-    It may not if partitions would lose their last in-sync replicas, if the voters would lose their majority, while its
-    partitions are moving, or while the cluster has no controller.
+    It may not if partitions would lose their last in-sync replicas, if the voters would lose their majority, if the
+    other nodes cannot reach each other, while its partitions are moving, or while the cluster has no controller.
 
     \b
-    Example: penstock cluster restart-check 2 && ssh node2 systemctl restart penstockd
+    Example: penstock cluster restart-check 2 && ssh node2 systemctl restart penstock
     """
     asked = node_or_machine(node, machine)
 
@@ -321,12 +328,6 @@ def with_machines(table: OutputTable, brokers: tuple[BrokerDescription, ...]) ->
         return table
     rows = [(*row, broker.machine or None) for row, broker in zip(table.rows, brokers, strict=True)]
     return OutputTable((*table.columns, "machine"), rows)
-
-
-async def _without_controller(admin: Admin) -> NoControllerDiagnosis:
-    usage = await admin.broker_usage()
-    silent = {used.node_id for used in usage if isinstance(used.error, UnavailableError)}
-    return without_controller(await admin.list_brokers(), silent)
 
 
 def _health_document(report: HealthReport) -> dict[str, Any]:

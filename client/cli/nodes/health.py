@@ -4,7 +4,14 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from penstock.client import BrokerDescription, HealthProblem, HealthReport, RequestTimeoutError
+from penstock.client import (
+    BrokerDescription,
+    BrokerUsage,
+    HealthProblem,
+    HealthReport,
+    RequestTimeoutError,
+    UnavailableError,
+)
 from penstock.client.cli.common.output import OutputTable
 from penstock.client.cli.common.times import duration_text
 from penstock.client.local.cluster import DevCluster
@@ -58,6 +65,27 @@ def dev_advice(problem: HealthProblem) -> Advice | None:
         return None
     remedy = f"`penstock dev up` starts what does not run. If the node ends again, {problem.metadata[_LOG]} says why"
     return ADVICE[_FENCED]._replace(remedy=remedy)
+
+
+# ---- What only a client can see.
+
+
+def as_seen_here(report: HealthReport, usage: Iterable[BrokerUsage]) -> HealthReport:
+    """Add the serving nodes that do not answer this client. A fenced one that does answer is not to be started."""
+    errors = {str(one.node_id): one.error for one in usage}
+    problems = []
+    for problem in report.problems:
+        node_id = problem.metadata.get("node_id", "")
+        runs = problem.reason == _FENCED and node_id in errors and errors[node_id] is None
+        text = f"broker {node_id} answers clients, but is fenced: it is starting, or cut off from the controller"
+        problems.append(replace(problem, reason="BROKER_CUT_OFF", message=text) if runs else problem)
+    known = {one.metadata.get("node_id") for one in report.problems if one.reason in {_FENCED, "BROKER_SILENT"}}
+    if all(one.reason != "NO_CONTROLLER" for one in problems):  # else nobody fences those that are down
+        for node_id, error in errors.items():
+            if isinstance(error, UnavailableError) and node_id not in known:
+                text = f"broker {node_id} cannot be reached from here at its address for clients: {error.message}"
+                problems.append(HealthProblem("BROKER_UNREACHABLE", text, {"node_id": node_id}))
+    return replace(report, healthy=report.healthy and not problems, problems=tuple(problems))
 
 
 # ---- The advice for each problem.
@@ -130,6 +158,11 @@ def with_advice(error: RequestTimeoutError) -> RequestTimeoutError:
         "A node that has just started serves once it has a controller, which a majority of the voters elects.\n"
         f"First: start the nodes that cannot be reached, with the data directories as they are. {MOVED}"
     )
+    if "certificate" in error.message:
+        advice = (
+            "First: renew or correct the certificate, as docs/security.md describes. Do not restart the nodes: they "
+            "read the new files by themselves, and a restart ends the connections that still work."
+        )
     return type(error)(error.reason, f"{error.message}\n{advice}", error.metadata)
 
 

@@ -72,7 +72,8 @@ class MissingReplicas:
             return f"{node} is not in sync with {count}; `penstock cluster health` says why"
         waiting = self.without_leader
         more = f", and {waiting} more {'has' if waiting == 1 else 'have'} no leader" if waiting else ""
-        return f"{node} is catching up with {_count(len(self.partitions) - waiting)}{more}"
+        behind = _count(len(self.partitions) - waiting)
+        return f"{node} runs, but is behind in {behind}{more}; if that lasts, `penstock cluster health` says why"
 
 
 async def missing_replicas(admin: Admin, topics: Sequence[TopicDescription]) -> dict[bytes, list[MissingReplicas]]:

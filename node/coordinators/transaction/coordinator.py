@@ -343,9 +343,9 @@ class TransactionCoordinator(BaseCoordinator):
         ids = nsmallest(selection.limit, (name for name, state in self._table if selection.has(name, state, now_ms)))
         return [self._summary(transactional_id, self._find(transactional_id)) for transactional_id in ids]
 
-    def unfinished(self) -> list[TransactionMetadata]:
-        """Return the ids whose transaction is open, or has not ended everywhere. [] while this does not serve."""
-        return self._core.unfinished() if self.state is CoordinatorState.ACTIVE else []
+    def unfinished(self) -> dict[str, TransactionMetadata]:
+        """Return the ids whose transaction is open, or has not ended everywhere; none while this does not serve."""
+        return self._core.unfinished() if self.state is CoordinatorState.ACTIVE else {}
 
     def counts(self) -> list[Count]:
         """Return how many ids there are, and how large transactions get. [] while this does not serve."""

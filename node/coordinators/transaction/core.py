@@ -379,10 +379,12 @@ class TransactionCoordinatorCore:
         activity.markers.on_answer(transaction, participant, error, now_ms)
         return [] if activity.markers.missing else self._tell(transactional_id, activity, activity.markers, now_ms)
 
-    def unfinished(self) -> list[TransactionMetadata]:
+    def unfinished(self) -> dict[str, TransactionMetadata]:
         """Return the ids whose transaction is open, or has not ended everywhere."""
-        states = [self._table.get(name) for name in self._active]
-        return [state for state in states if state is not None and state.state is not TransactionPhase.EMPTY]
+        states = [(name, self._table.get(name)) for name in self._active]
+        return {
+            name: state for name, state in states if state is not None and state.state is not TransactionPhase.EMPTY
+        }
 
     def count(self, holder: str) -> Count:
         """Return how many ids there are. `holder`: what this coordinator is called."""

@@ -27,13 +27,11 @@ from penstock.node.listeners.metrics.families import (
     traffic_metrics,
     transaction_metrics,
 )
-from penstock.node.listeners.metrics.group_lags import GroupLagMonitor
 from penstock.node.listeners.metrics.queue_counts import QueueCountMonitor
 from penstock.node.network.budget import NodeBudget
 from penstock.node.network.http_server import HttpPage
 from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.partitions.replicas import ReplicaManager
-from penstock.node.parts.groups import ConsumerGroupSubsystem
 from penstock.node.parts.health import HealthSubsystem
 from penstock.node.parts.health_port import LIVE, METRICS, READY, page_listener
 from penstock.node.parts.queues import QueueSubsystem
@@ -133,7 +131,7 @@ class HealthProbes:
         """Say whether to send clients here."""
         if self._is_serving():
             return HttpPage(200, b"ready\n")
-        return HttpPage(503, b"not ready: the node starts, stops, or has no contact with the controller\n")
+        return HttpPage(503, b"not ready: the node starts, stops, is stalled, or has no contact with the controller\n")
 
 
 # ---- the listener
@@ -153,7 +151,6 @@ class MetricsDependencies:
     """Of the controller."""
     is_serving: Callable[[], bool]
     replicas: ReplicaManager
-    groups: ConsumerGroupSubsystem
     transactions: TransactionSubsystem
     queues: QueueSubsystem
     store_usage: Callable[[], StoreUsage]
@@ -168,9 +165,7 @@ class MetricsListener:
     def __init__(self, parts: MetricsDependencies, address: Endpoint, budget: NodeBudget) -> None:
         config, view = parts.config, parts.view
         self._lag = EventLoopLagMonitor()
-        self._group_lags = GroupLagMonitor(
-            config.node_id, lambda: view.image, parts.groups.coordinators, parts.groups.leaders
-        )
+        self._group_lags = parts.health.group_lags
         self._queue_counts = QueueCountMonitor(lambda: view.image, parts.queues.coordinators)
         self._cluster = ClusterMetrics(
             ClusterMetricsSource(
@@ -191,7 +186,7 @@ class MetricsListener:
                 partial(traffic_metrics, parts.replicas.counters, parts.commits),
                 lambda: group_metrics(self._group_lags),
                 lambda: transaction_metrics(
-                    [state for one in coordinators.all() for state in one.unfinished()], wall_ms()
+                    [state for one in coordinators.all() for state in one.unfinished().values()], wall_ms()
                 ),
                 lambda: store_metrics(parts.store_usage()),
                 self._lag.metrics,
@@ -206,7 +201,7 @@ class MetricsListener:
             ),
             refresh=self._refresh,
         )
-        probes = HealthProbes(parts.is_serving)
+        probes = HealthProbes(lambda: parts.is_serving() and not parts.health.is_stalled)
         pages = {METRICS: self._exporter.page, LIVE: probes.live, READY: probes.ready}
         self._listener = page_listener(pages, address, parts.tls, budget)
         self._measuring: asyncio.Task[None] | None = None
@@ -227,7 +222,6 @@ class MetricsListener:
         self._exporter.close()
         if self._measuring is not None:
             self._measuring.cancel()
-        self._group_lags.close()
         self._cluster.close()
 
 

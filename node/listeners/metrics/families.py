@@ -13,7 +13,6 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from penstock import __version__, _system
 from penstock.node.coordinators.group.membership.core import group_state
 from penstock.node.coordinators.transaction.states import TransactionMetadata
-from penstock.node.listeners.metrics.group_lags import MAX_GROUPS, GroupLagMonitor
 from penstock.node.listeners.metrics.partition_counts import (
     OFFLINE,
     UNDER_MIN_ISR,
@@ -26,6 +25,7 @@ from penstock.node.partitions import Partition
 from penstock.node.process.clock import loop_s
 from penstock.node.process.counters import NodeCounters
 from penstock.node.process.usage import StoreUsage, open_files
+from penstock.node.services.health.group_lags import MAX_GROUPS, GroupLagMonitor
 from penstock.protocol.count_limits import Count
 from penstock.raft.metadata.image import EMPTY_IMAGE, MetadataImage
 from penstock.raft.metadata.view import MetadataCache

@@ -243,6 +243,11 @@ class LeaderCore:
         """The ISR change in progress."""
         return self._change.pending
 
+    def lacking(self, offset: int) -> tuple[int, ...]:
+        """Return the followers that keep the high watermark below an offset. Empty if this log does."""
+        counted = self._counted() if self._log.durable_end >= offset else ()
+        return tuple(node for node, progress in self._progress.items() if node in counted and progress.acked < offset)
+
     def may_answer_duplicate(self, last_offset: int) -> bool:
         """A duplicate is acknowledged only when the original is below the high watermark (rule 14)."""
         return last_offset < self._log.high_watermark

@@ -7,10 +7,12 @@ from typing import Any, TypeAlias
 
 import grpc
 
-from penstock.internal.v1 import conditions_pb2, conditions_pb2_grpc, faults_pb2, faults_pb2_grpc
+from penstock.internal.v1 import conditions_pb2, conditions_pb2_grpc
 from penstock.node.cluster.vitals.shell import ActiveHealthCondition
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.process.counters import NodeCounters
+from penstock.node.services.health.flapping import FlappingDetector
+from penstock.node.services.health.problem_log import LastingProblemLog
 from penstock.node.services.health.problems import HealthProblemAgeTracker, problems, unfinished, warnings
 from penstock.node.services.health.restore_activity import RestoreActivityTracker, activity
 from penstock.protocol.health_advice import Advice, advice_for_all
@@ -18,10 +20,9 @@ from penstock.protocol.health_lines import health_lines
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import cluster_service_pb2 as pb
 
-CONDITIONS_TIMEOUT_S = 2.0
+CONDITIONS_TIMEOUT_S = 4.0
+"""Longer than a busy node may be silent without being fenced."""
 RECENT_MS = 10 * 60 * 1000
-FAULTS_TIMEOUT_S = 1.0
-"""A node that does not answer is left out: it is a problem of its own."""
 LOOK_MS = 1_000
 """How often the metadata is looked at for problems that have begun."""
 
@@ -38,10 +39,14 @@ class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
         view: MetadataCache,
         present: Callable[[int], list[ActiveHealthCondition]],
         channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]],
+        progress: Callable[[], conditions_pb2.ListConditionsResponse] = conditions_pb2.ListConditionsResponse,
+        counters: NodeCounters | None = None,
     ) -> None:
         self._node_id = node_id
         self._view = view
         self._present = present
+        self.progress = progress
+        self._counters = counters or NodeCounters()
         self._channel_to = channel_to
         self.restores = RestoreActivityTracker(monotonic_ms())
         """Is told of the requests of restores."""
@@ -61,11 +66,13 @@ class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
             names = {key: name for key, name in (*about.items(), ("queue", condition.queue), *condition.about) if name}
             found = answer.problems if condition.is_problem else answer.warnings
             found.add(reason=condition.reason, message=condition.message, metadata=names, age_ms=now_ms - since_ms)
+        answer.MergeFrom(self.progress())
+        answer.warnings.extend(failed_coordinators(self._node_id, self._counters, now_ms))
         answer.restores.extend(self.restores.sights(self._view.image, now_ms))
         return answer
 
     async def of_all(self) -> conditions_pb2.ListConditionsResponse:
-        """Return the conditions of all nodes that are not fenced. One that does not tell them gets a warning."""
+        """Return the conditions of all nodes that are not fenced. One that does not tell them is a problem."""
         found = conditions_pb2.ListConditionsResponse()
         for answer in await asyncio.gather(*map(self._ask, self.asked())):
             found.MergeFrom(answer)
@@ -91,86 +98,29 @@ class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
         node = self._view.image.nodes.get(node_id)
         if node is None or node.fenced:  # meanwhile: that is a problem of its own
             return conditions_pb2.ListConditionsResponse()
-        return conditions_pb2.ListConditionsResponse(warnings=[silent(node_id, self._node_id)])
+        return conditions_pb2.ListConditionsResponse(problems=[silent(node_id, self._node_id)])
 
 
 def silent(node_id: int, asked_by: int) -> pb.HealthProblem:
-    """Return the warning of a node that does not tell its conditions."""
+    """Return the problem of a node that does not tell its conditions: what is unknown is not healthy."""
     text = (
         f"broker {node_id} does not answer broker {asked_by}, "
-        "so nothing is known of its disk, load, clock and certificates"
+        "so nothing is known of its partitions, disk, load and certificates"
     )
     return pb.HealthProblem(reason="BROKER_SILENT", message=text, metadata={"node_id": str(node_id)})
 
 
-class CoordinatorFaultsService(faults_pb2_grpc.FaultsServiceServicer):
-    """The service by which nodes ask each other which coordinators have failed of late because of a bug.
-
-    Each time another coordinator takes over within seconds, so this is a warning. But one that fails again and again
-    serves nobody, and only its node knows that. `channel_to` opens a node's peer listener.
-    """
-
-    def __init__(
-        self,
-        node_id: int,
-        view: MetadataCache,
-        counters: NodeCounters,
-        channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]],
-        clock: Callable[[], int] = monotonic_ms,
-    ) -> None:
-        self._node_id = node_id
-        self._view = view
-        self._counters = counters
-        self._channel_to = channel_to
-        self._clock = clock
-
-    async def ListCoordinatorFaults(  # noqa: N802
-        self,
-        request: faults_pb2.ListCoordinatorFaultsRequest,
-        context: Context,
-    ) -> faults_pb2.ListCoordinatorFaultsResponse:
-        """Return this node's faults."""
-        del request, context
-        return faults_pb2.ListCoordinatorFaultsResponse(faults=self._own())
-
-    async def warnings(self) -> list[pb.HealthProblem]:
-        """Return a warning for each coordinator that has failed on a node."""
-        others = [node.node_id for node in self._view.image.nodes.values() if not node.fenced]
-        asked = sorted(node_id for node_id in others if node_id != self._node_id)
-        answers = await asyncio.gather(*(self._ask(node_id) for node_id in asked))
-        found = {self._node_id: self._own(), **dict(zip(asked, answers, strict=True))}
-        return [_fault_warning(node_id, fault) for node_id, faults in sorted(found.items()) for fault in faults]
-
-    def _own(self) -> list[faults_pb2.CoordinatorFaults]:
-        since_ms = self._clock() - RECENT_MS
-        recent = {place: sum(at > since_ms for at in times) for place, times in self._counters.faults.items()}
-        return [
-            faults_pb2.CoordinatorFaults(topic=topic, partition=partition, count=count)
-            for (topic, partition), count in sorted(recent.items())
-            if count
-        ]
-
-    async def _ask(self, node_id: int) -> Iterable[faults_pb2.CoordinatorFaults]:
-        channel = await self._channel_to(node_id)
-        if channel is None:
-            return ()
-        try:
-            asked = faults_pb2.ListCoordinatorFaultsRequest()
-            return (
-                await faults_pb2_grpc.FaultsServiceStub(channel).ListCoordinatorFaults(asked, timeout=FAULTS_TIMEOUT_S)
-            ).faults
-        except grpc.aio.AioRpcError:
-            return ()
-
-
-def _fault_warning(node_id: int, fault: faults_pb2.CoordinatorFaults) -> pb.HealthProblem:
-    times = "once" if fault.count == 1 else f"{fault.count} times"
-    message = (
-        f"the coordinator of partition {fault.partition} of {fault.topic!r} has failed {times} on broker {node_id} "
-        "in the last 10 minutes, because of an unexpected error"
-    )
-    names = {"node_id": str(node_id), "topic": fault.topic, "partition": str(fault.partition)}
-    return pb.HealthProblem(reason="COORDINATOR_FAILED", message=message, metadata=names)
+def failed_coordinators(node_id: int, counters: NodeCounters, now_ms: int) -> Iterator[pb.HealthProblem]:
+    """Yield a warning for each coordinator that a bug has ended of late. Each time another one takes over."""
+    for (topic, partition), times_ms in sorted(counters.faults.items()):
+        if count := sum(at_ms > now_ms - RECENT_MS for at_ms in times_ms):
+            message = (
+                f"the coordinator of partition {partition} of {topic!r} has failed "
+                f"{'once' if count == 1 else f'{count} times'} on broker {node_id} "
+                "in the last 10 minutes, because of an unexpected error"
+            )
+            names = {"node_id": str(node_id), "topic": topic, "partition": str(partition)}
+            yield pb.HealthProblem(reason="COORDINATOR_FAILED", message=message, metadata=names)
 
 
 Finder = Callable[[], Awaitable[list[pb.HealthProblem]]]
@@ -185,35 +135,40 @@ class ClusterHealthSources:
     controller: Callable[[], int | None]
     conditions: NodeConditionsService
     other_problems: Finder
-    other_warnings: Finder
 
 
 class ClusterHealthReporter:
-    """The builder of health reports. Must not be used before the node's metadata has been current once."""
+    """The builder of health reports. Reports only after the node's metadata has been current once."""
 
     def __init__(self, dependencies: ClusterHealthSources) -> None:
         self._parts = dependencies
         self._onsets = HealthProblemAgeTracker()
+        self._flapping = FlappingDetector()
+        self._lasting = LastingProblemLog()
         self._due_ms = 0
 
-    def tick(self, now_ms: int) -> None:
-        """Note the problems that have begun."""
-        if now_ms >= self._due_ms:
-            self._due_ms = now_ms + LOOK_MS
-            self._onsets.observe(self._parts.view.image, self._parts.controller(), now_ms)
+    def tick(self, now_ms: int, *, has_served: bool) -> None:
+        """Note the problems that have begun, and log those that last. `has_served`: the metadata was current once."""
+        if now_ms < self._due_ms:
+            return
+        self._due_ms, parts = now_ms + LOOK_MS, self._parts
+        if has_served:
+            self._onsets.observe(parts.view.image, parts.controller(), now_ms)
+            self._flapping.observe(parts.view.image, now_ms)
+        own, unsteady = parts.conditions.progress(), self._flapping.problems(now_ms)
+        self._lasting.observe([*self._onsets.summary, *unsteady, *own.problems, *own.warnings], now_ms)
 
     async def report(self) -> pb.GetHealthResponse:
         """Ask the other nodes, and return everything."""
         parts = self._parts
-        of_nodes, more, warned = await asyncio.gather(
-            parts.conditions.of_all(), parts.other_problems(), parts.other_warnings()
-        )
+        of_nodes, more = await asyncio.gather(parts.conditions.of_all(), parts.other_problems())
         report = self._of_metadata()
         for warning in report.warnings:
             if warning.reason == "RESTORE_UNFINISHED":
                 warning.message += f"; {activity(warning, of_nodes.restores, len(parts.conditions.asked()))}"
-        report.problems.extend([*of_nodes.problems, *more])
-        report.warnings.extend([*of_nodes.warnings, *warned])
+        told = (one for one in of_nodes.problems if one.reason != "TRANSACTION_STUCK")  # `more` has their details
+        report.problems.extend([*told, *more])
+        report.warnings.extend(of_nodes.warnings)
         report.healthy = not report.problems
         report.lines.extend([*_lines(report.problems, is_warning=False), *_lines(report.warnings, is_warning=True)])
         return report
@@ -232,6 +187,7 @@ class ClusterHealthReporter:
         self._onsets.observe(image, controller, now_ms)
         found, warned = problems(image, controller), [*warnings(image), *unfinished(image)]
         self._onsets.date([*found, *warned], now_ms)
+        found += self._flapping.problems(now_ms)
         return pb.GetHealthResponse(problems=found, warnings=warned, metadata_version=image.version)
 
 

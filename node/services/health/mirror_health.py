@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TypeAlias
 
 from penstock.node.cluster.vitals.conditions import HealthCondition
-from penstock.node.process.scheduling import TURN_ITEMS
+from penstock.node.services.health.rounds import RoundRunner
 from penstock.protocol.printable import printable
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
 from penstock.raft.metadata.mirrors import mirrored_topics
@@ -37,28 +37,15 @@ class MirrorHealthMonitor:
         self._describer = describer
         self._since_ms: dict[tuple[bytes, int], int] = {}
         """By topic id and status."""
-        self._round: Iterator[int] | None = None
-        self._due_ms = 0
+        self._rounds = RoundRunner(self._look, ROUND_MS)
+        self.tick = self._rounds.tick
         self.topics: Sequence[pb.MirroredTopic] = ()
         """By name. It is replaced and never changed, so a thread may read it."""
         self.conditions: Sequence[HealthCondition] = ()
 
-    def tick(self, now_ms: int) -> None:
-        """Look at the next topics."""
-        if self._round is None:
-            if now_ms < self._due_ms:
-                return
-            self._round, self._due_ms = self._look(now_ms), now_ms + ROUND_MS
-        left = TURN_ITEMS
-        for items in self._round:
-            left -= items
-            if left <= 0:
-                return
-        self._round = None
-
-    def _look(self, now_ms: int) -> Iterator[int]:
+    def _look(self) -> Iterator[int]:
         """Make a round. Yields the work that each topic has taken."""
-        found = []
+        found, now_ms = [], self._rounds.now_ms
         if (describe := self._describer()) is not None:
             for topic in mirrored_topics(self._image()):
                 found.append(describe(topic))

@@ -55,7 +55,7 @@ def _even_voters(image: MetadataImage) -> Iterator[pb.HealthProblem]:
     """Four voters survive one failure, as three do."""
     voters = _voters(image)
     if image.voter_change is None and len(voters) % 2 == 0 and len(voters) > 2:
-        message = f"there are {len(voters)} voters, {voters}, which survive no more failures than {len(voters) - 1}"
+        message = f"there are {len(voters)} voters, {voters}, which are no safer than {len(voters) - 1} voters"
         yield pb.HealthProblem(reason="EVEN_VOTERS", message=message)
 
 
@@ -160,6 +160,12 @@ def _partition_problems(
     )
 
 
+def partitions_text(alike: Sequence[tuple[int, str, int]]) -> str:
+    """Name the oldest of some partitions, and count the rest. Each is given by an age, its topic and its number."""
+    _, name, index = max(alike)
+    return f"partition {index} of {name!r}" + f" and {len(alike) - 1} more" * (len(alike) > 1)
+
+
 def _why(nodes: Mapping[int, NodeInfo], missing: Sequence[int]) -> str:
     down = [node_id for node_id in missing if not is_live(nodes, node_id)]
     full = [node_id for node_id in missing if node_id not in down and is_full(nodes, node_id)]
@@ -238,6 +244,8 @@ class HealthProblemAgeTracker:
         self._of_cluster: dict[Key, int] = {}
         self._of_topics: dict[str, dict[Key, int]] = {}
         self._of_spread: dict[Key, int] = {}
+        self.summary: list[pb.HealthProblem] = []
+        """The problems of the metadata that was observed last, with one for all partitions that have the same."""
 
     def observe(self, image: MetadataImage, controller: int | None, now_ms: int) -> None:
         """Note what has begun, and forget what is over."""
@@ -247,7 +255,8 @@ class HealthProblemAgeTracker:
             return
         self._began_ms = now_ms if is_first else self._began_ms
         self._image, self._controller = image, controller
-        found = [*of_cluster(image, controller), *_cluster_warnings(image), *unfinished(image)]
+        self.summary = of_cluster(image, controller)
+        found = [*self.summary, *_cluster_warnings(image), *unfinished(image)]
         self._of_cluster = _go_on(self._of_cluster, map(_key, found), now_ms)
         badly_spread = [*spread.on_shared_machines(image), *spread.in_too_few_racks(image)]
         keys = ((one.reason, f"{one.topic}/{one.partition}") for one in badly_spread)
@@ -256,6 +265,11 @@ class HealthProblemAgeTracker:
             topic.name: self._of_topic(topic, former.topics.get(topic_id), now_ms)
             for topic_id, topic in image.topics.items()
         }
+        counts = Counter(reason for known in (*self._of_topics.values(), self._of_spread) for reason, _ in known)
+        del counts["REPLICAS_SHARE_RACK"]  # a warning
+        for reason, count in counts.items():
+            text = f"`penstock cluster health` names the partitions, of which there are {count}"
+            self.summary.append(pb.HealthProblem(reason=reason, message=text))
 
     def _of_topic(self, topic: TopicInfo, former: TopicInfo | None, now_ms: int) -> dict[Key, int]:
         known = {} if former is None else self._of_topics[former.name]

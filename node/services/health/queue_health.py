@@ -13,7 +13,7 @@ from penstock.node.cluster.vitals.conditions import HealthCondition
 from penstock.node.coordinators.queue.core import QueueCoordinatorCore
 from penstock.node.coordinators.queue.partition import MAX_DYING, Total
 from penstock.node.coordinators.queue.queue import Queue
-from penstock.node.process.scheduling import TURN_ITEMS
+from penstock.node.services.health.rounds import RoundRunner
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.printable import printable
 
@@ -72,23 +72,9 @@ class QueueHealthMonitor:
         self._coordinators = coordinators
         self._patience_ms = PATIENCE_MS + session_timeout_ms
         self._former, self._present = _Memory(), _Memory()
-        self._round: Iterator[int] | None = None
-        self._now_ms = self._due_ms = 0
+        self._rounds = RoundRunner(self._look, ROUND_MS)
+        self.tick = self._rounds.tick
         self.conditions: Sequence[HealthCondition] = ()
-
-    def tick(self, now_ms: int) -> None:
-        """Look at the next queues."""
-        self._now_ms = now_ms
-        if self._round is None:
-            if now_ms < self._due_ms:
-                return
-            self._round, self._due_ms = self._look(), now_ms + ROUND_MS
-        left = TURN_ITEMS
-        for items in self._round:
-            left -= items
-            if left <= 0:
-                return
-        self._round = None
 
     def _look(self) -> Iterator[int]:
         """Make a round. Yields the work that each queue has taken."""
@@ -108,8 +94,8 @@ class QueueHealthMonitor:
 
     def _has_lasted(self, key: Hashable) -> bool:
         """Note that something holds now, and return whether it has done so for long."""
-        since_ms = self._present.since_ms[key] = self._former.since_ms.get(key, self._now_ms)
-        return self._now_ms - since_ms >= self._patience_ms
+        since_ms = self._present.since_ms[key] = self._former.since_ms.get(key, self._rounds.now_ms)
+        return self._rounds.now_ms - since_ms >= self._patience_ms
 
     def _of_room(self, queue: Queue) -> Iterator[HealthCondition]:
         """A node that is full makes all its queues so, which is reported once, as a count at its limit."""
@@ -151,9 +137,9 @@ class QueueHealthMonitor:
         if not total:
             return
         seen = self._former.vanished.get(queue, _Vanished(total if is_loaded else 0))
-        recent = seen.recent if self._now_ms - seen.risen_ms < VANISHED_MS else 0
+        recent = seen.recent if self._rounds.now_ms - seen.risen_ms < VANISHED_MS else 0
         if total > seen.total:
-            seen = _Vanished(total, recent + total - seen.total, self._now_ms)
+            seen = _Vanished(total, recent + total - seen.total, self._rounds.now_ms)
         else:  # a reset, or the deletion of a topic, lowers it
             seen = _Vanished(total, recent, seen.risen_ms)
         self._present.vanished[queue] = seen

@@ -135,6 +135,11 @@ class SubscriptionService:
             Count(CountLimit.SUBSCRIBERS, len(self._streams), config.limits.subscribers, f"broker {config.node_id}")
         ]
 
+    def unacknowledged(self) -> list[tuple[str, int]]:
+        """Return the group of each stream that waits for an acknowledgement, and since when it does."""
+        found = ((one.group, one.subscription and one.subscription.acknowledgements) for one in self._streams.values())
+        return [(group, acks.oldest_ms) for group, acks in found if acks and acks.oldest_ms is not None]
+
     def _check_room(self) -> None:
         most = self._config.limits.subscribers
         if self._is_stopping:

@@ -109,6 +109,11 @@ class SubscriberAckHandler:
         """How many responses are not acknowledged."""
         return self._deliveries.responses
 
+    @property
+    def oldest_ms(self) -> int | None:
+        """When the oldest response was sent that is not acknowledged. None: all are."""
+        return self._deliveries.oldest_ms
+
     async def wait_until_complete(self, timeout_s: float) -> None:
         """Wait until everything that was sent is acknowledged, or for the timeout."""
         try:

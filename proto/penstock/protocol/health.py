@@ -5,7 +5,11 @@ import grpc
 _HEALTH = "/grpc.health.v1.Health/Check"
 _SERVING = b"\x08\x01"
 """HealthCheckResponse{status: SERVING} on the wire."""
-
+NOTHING_KNOWN = (
+    "the node that was asked knows no controller, so nothing is known about the other nodes: "
+    "see `penstock cluster health`"
+)
+"""The objection of CheckDowntime after which another node is worth asking."""
 
 ANSWER_S = 5.0
 """Generous, for busy machines: a node that is not there refuses the connection at once."""

@@ -44,16 +44,69 @@ _ROOM = (
     "`penstock broker logs {node_id}` shows the sizes"
 )
 _LIMIT = "what the message says. docs/operations/limits.md explains each limit"
-_MISSING = "mend the nodes that are down or full: `penstock broker list` shows them"
+_MISSING = "mend the problems of nodes and links that are listed with this one"
+_RESTART = "restart node {node_id} when `penstock cluster restart-check {node_id}` allows it"
+_NETWORK = "the firewall, the routes, advertise.peer and the certificates"
 ADVICE: Mapping[str, Advice] = {
     "NO_CONTROLLER": Advice(
-        "nothing can be changed, and nodes soon refuse to publish and consume", "start the nodes that do not answer"
+        "nothing can be changed, and nodes soon refuse to publish and consume",
+        f"start the voters that do not run. If most run, check {_NETWORK} between them",
     ),
     "BROKER_FENCED": Advice(
         "nothing changes, as long as other nodes have its partitions; one more failure may stop writes",
-        "`penstockd start --config FILE` on its machine, with the data directory as it is. If it ends again, its log "
-        "says why. If the machine is gone for good: `penstock broker decommission {node_id}`, or for a voter a new "
-        "machine with the same node id (docs/operations/disasters.md)",
+        "if it does not run, `penstockd start --config FILE` on its machine, with the data directory as it is. If it "
+        "ends again, its log says why. If it runs, it is frozen or cut off: check its network. If the machine is gone "
+        "for good: `penstock broker decommission {node_id}`, or for a voter a new machine with the same node id "
+        "(docs/operations/disasters.md)",
+    ),
+    "BROKER_CUT_OFF": Advice(
+        "nothing changes, as long as other nodes have its partitions; one more failure may stop writes",
+        f"it runs already. Its log says what it lacks; check {_NETWORK} between node {{node_id}} and the others",
+    ),
+    "LINK_BROKEN": Advice(
+        "leaderships move to nodes that reach each other; one more failure may stop writes",
+        f"check {_NETWORK} between nodes {{node_id}} and {{peer_id}}. Until that is mended, node {{node_id}} may be "
+        "stopped if `penstock cluster restart-check {node_id}` allows it",
+    ),
+    "BROKER_UNFIT": Advice(
+        "its leaderships move to other nodes; one more failure may stop writes",
+        f"its log and that of its machine say more. If it does not recover, {_RESTART}",
+    ),
+    "BROKER_NOT_SERVING": Advice(
+        "it refuses them, and they go on at other nodes",
+        f"the log of node {{node_id}} says why. Most voters must run and reach it: check {_NETWORK}",
+    ),
+    "BROKER_UNREACHABLE": Advice(
+        "those on this machine cannot use the partitions and groups of that node",
+        "open the port in the firewall, or set advertise.client of node {node_id} to an address of its own that "
+        "clients reach, and restart it. Behind a tunnel or NAT, give clients --address-map",
+    ),
+    "PARTITION_STALLED": Advice(
+        "nothing that is published to these partitions is acknowledged", f"{_MISSING}. If there are none, {_RESTART}"
+    ),
+    "PARTITION_FLAPPING": Advice(
+        "writes to these partitions wait or fail again and again",
+        f"{_MISSING}. If there are none, look at the load, the disk and the network of node {{node_id}}, or stop it "
+        "when `penstock cluster restart-check {node_id}` allows it",
+    ),
+    "COORDINATOR_STALLED": Advice(
+        "its consumer groups, queues or transactions wait", f"{_MISSING}. If there are none, {_RESTART}"
+    ),
+    "GROUP_STALLED": Advice(
+        "the group gets further behind",
+        "mend or restart the member that hangs: `penstock group describe {group}` shows who has the partition",
+    ),
+    "REBALANCE_WAITS": Advice(
+        "nobody reads the partitions that change their owner, at most until the rebalance timeout ends",
+        "mend or stop the member that is waited for: `penstock group describe {group}` shows the members",
+    ),
+    "SUBSCRIBER_STALLED": Advice(
+        "the group commits nothing beyond these records, until the stream's acknowledge_timeout ends",
+        "let the subscriber acknowledge each response: `penstock group describe {group}` shows the members",
+    ),
+    "TRANSACTION_OPEN": Advice(
+        "readers of committed records get nothing that was written after it began",
+        "let the program end its transactions sooner. If it hangs: `penstock transaction abort {transactional_id}`",
     ),
     "BROKER_DRAINING": Advice(
         "nothing changes; the node gives its leaderships away and gets no new partitions",
@@ -86,7 +139,7 @@ ADVICE: Mapping[str, Advice] = {
     ),
     "OFFLINE_PARTITION": Advice(
         "nobody can publish to the partition or consume from it",
-        "start one of the named nodes. Only if all of them are lost for good, with the loss of records: "
+        "bring one of the named nodes back. Only if all of them are lost for good, with the loss of records: "
         "`penstock topic alter {topic} --config unclean_leader_election=true`",
     ),
     "UNDER_MIN_ISR": Advice(
@@ -164,7 +217,7 @@ ADVICE: Mapping[str, Advice] = {
         "install the new version, and start it (docs/operations/upgrades.md)",
     ),
     "BROKER_SILENT": Advice(
-        "nothing, if it was a moment. If it stays silent for session_timeout_ms, other nodes take its leaderships",
+        "unknown: its partitions may stand still. If the controller does not hear it either, other nodes take them",
         "ask again. If it lasts, the log of node {node_id} says whether it is overloaded; if not, check the network "
         "and the certificates between the two nodes",
     ),

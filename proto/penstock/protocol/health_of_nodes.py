@@ -32,7 +32,7 @@ _WORDINGS: Mapping[str, _ProblemTextPatterns] = {
     "BROKER_DRAINING": _ProblemTextPatterns("broker N is draining.*", "{} are draining"),
     "BROKER_SILENT": _ProblemTextPatterns(
         "broker N does not answer .+",
-        "{} do not answer, so nothing is known of their disks, load, clocks and certificates",
+        "{} do not answer, so nothing is known of their partitions, disks, load and certificates",
     ),
     "BROKER_OVERLOADED": _ProblemTextPatterns("broker N is overloaded: (.+)", "{} are overloaded"),
     "VOTER_NOT_ADMITTED": _ProblemTextPatterns(

@@ -17,6 +17,9 @@ SERVICES = (
     "health/cluster_health.py",
     "health/queue_health.py",
     "health/mirror_health.py",
+    "health/progress.py",
+    "health/flapping.py",
+    "health/links.py",
     "coordination/transaction_service.py",
 )
 SERVER = "".join(
@@ -25,6 +28,7 @@ SERVER = "".join(
         *(f"services/{name}" for name in SERVICES),
         "cluster/vitals/conditions.py",
         "cluster/vitals/identities.py",
+        "../client/cli/nodes/health.py",
     )
 )
 

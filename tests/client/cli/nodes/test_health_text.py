@@ -1,9 +1,15 @@
 """The lines of `penstock cluster health`."""
 
+from collections.abc import Sequence
 from dataclasses import replace
 
-from penstock.client import HealthProblem
-from penstock.client.cli.nodes.health import health_rows, health_table
+import pytest
+
+from penstock.client import BrokerUsage, HealthProblem, HealthReport, RequestTimeoutError, UnavailableError
+from penstock.client.cli.nodes import health
+from penstock.client.cli.nodes.health import as_seen_here, health_rows, health_table
+from penstock.protocol.reasons import Reason
+from tests.node.services.health.mutants import Mutant
 
 
 def of_partition(topic: str, partition: int, text: str, reason: str = "UNDER_REPLICATED") -> HealthProblem:
@@ -45,3 +51,30 @@ def test_a_line_is_as_old_as_its_oldest_problem() -> None:
     problems = [replace(of_partition("t", index, "is not in sync"), age_ms=index * 90_000) for index in range(3)]
     problems += [HealthProblem("BROKER_FENCED", "fenced", {}, 4_000, is_older=True), HealthProblem("NEW", "else", {})]
     assert [row[1] for row in health_table(problems).rows] == ["3.0 min", "> 4.0 s", None]
+
+
+def seen_here(problems: Sequence[HealthProblem], *silent: int) -> list[tuple[str, str | None]]:
+    error = UnavailableError(Reason.NOT_SERVING, "this is node 1, but the call is for node 2")
+    usage = [BrokerUsage(node_id, None, None, None, error if node_id in silent else None) for node_id in (1, 2, 3)]
+    report = as_seen_here(HealthReport(not problems, tuple(problems), 1), usage)
+    assert report.healthy == (not report.problems)
+    return [(one.reason, one.metadata.get("node_id")) for one in report.problems]
+
+
+def test_the_command_adds_what_only_a_client_sees() -> None:
+    fenced = HealthProblem("BROKER_FENCED", "", {"node_id": "2"})
+    assert seen_here([]) == []
+    assert seen_here([], 2) == [("BROKER_UNREACHABLE", "2")]
+    assert seen_here([fenced], 2) == [("BROKER_FENCED", "2")]
+    assert seen_here([fenced]) == [("BROKER_CUT_OFF", "2")]
+    assert seen_here([HealthProblem("NO_CONTROLLER", "", {})], 2, 3) == [("NO_CONTROLLER", None)]
+
+
+@pytest.mark.parametrize("change", [(" and node_id not in known", ""), (" and errors[node_id] is None", "")])
+def test_a_broken_rule_is_noticed(change: tuple[str, str], monkeypatch: pytest.MonkeyPatch) -> None:
+    Mutant(test_the_command_adds_what_only_a_client_sees, health, "as_seen_here", *change).check(monkeypatch)
+
+
+def test_nodes_whose_certificates_have_expired_are_not_to_be_started() -> None:
+    error = RequestTimeoutError(Reason.NOT_SERVING, "the certificate of host:1 has expired")
+    assert "First: renew" in health.with_advice(error).message

@@ -30,6 +30,7 @@ async def missing(third: BrokerDescription | None, leaders: tuple[int | None, ..
 
 
 FULL = "node 3 is full: 2 partitions will have a replica there as soon as it has space"
+IF = "; if that lasts, `penstock cluster health` says why"
 DOWN = "node 3 is down: 2 partitions will have a replica there as soon as it is back"
 
 
@@ -38,9 +39,14 @@ DOWN = "node 3 is down: 2 partitions will have a replica there as soon as it is 
     [
         (broker(store="full"), (1, 1), "full", FULL),
         (broker(store="full", fenced=True), (1, 1), "down", DOWN),
-        (broker(store="nearly-full"), (1, 1), "catching-up", "node 3 is catching up with 2 partitions"),
+        (broker(store="nearly-full"), (1, 1), "catching-up", f"node 3 runs, but is behind in 2 partitions{IF}"),
         (broker(), (None, None), "no-leader", "node 3 cannot catch up with 2 partitions without a leader"),
-        (broker(), (1, None), "catching-up", "node 3 is catching up with 1 partition, and 1 more has no leader"),
+        (
+            broker(),
+            (1, None),
+            "catching-up",
+            f"node 3 runs, but is behind in 1 partition, and 1 more has no leader{IF}",
+        ),
         (None, (1, 1), None, "node 3 is not in sync with 2 partitions; `penstock cluster health` says why"),
     ],
 )

@@ -11,8 +11,8 @@ import pytest
 
 from penstock.client import HealthProblem
 from penstock.client.cli.nodes.health import advice_lines
-from penstock.internal.v1 import faults_pb2
 from penstock.node.cluster.vitals import conditions
+from penstock.node.process.counters import NodeCounters
 from penstock.node.services.health import cluster_health
 from penstock.node.services.health.cluster_health import silent
 from penstock.node.services.health.problems import problems, unfinished, warnings
@@ -77,7 +77,8 @@ def told(node_ids: Iterable[int], of: Callable[[int], Iterable[Any]]) -> list[He
     return [HealthProblem(one.reason, one.message, {"node_id": str(node)}) for node in node_ids for one in of(node)]
 
 
-FAULT = faults_pb2.CoordinatorFaults(topic="__offsets", partition=4, count=1)
+FAULTY = NodeCounters()
+FAULTY.note_fault("__offsets", 4, 0)
 
 
 @pytest.mark.parametrize(
@@ -111,9 +112,9 @@ FAULT = faults_pb2.CoordinatorFaults(topic="__offsets", partition=4, count=1)
             lambda node: conditions.of_files(node, 900, 1024),
             "brokers [1, 2] can soon open no more files and connections: 900 of 1024",
         ),
-        (lambda node: [silent(node, 3)], "brokers [1, 2] do not answer, so nothing is known of their disks"),
+        (lambda node: [silent(node, 3)], "brokers [1, 2] do not answer, so nothing is known of their partitions"),
         (
-            lambda node: [cluster_health._fault_warning(node, FAULT)],
+            lambda node: cluster_health.failed_coordinators(node, FAULTY, 0),
             "coordinators have failed on brokers [1, 2] in the last 10 minutes, because of unexpected errors: part",
         ),
     ],

@@ -16,7 +16,7 @@ ENDED = HealthCondition("CERTIFICATE_ENDED", "it has ended", "node.pem", is_prob
 
 @pytest.mark.parametrize(
     ("other", "problems", "warnings"),
-    [("present", ["CERTIFICATE_ENDED"], []), ("older", [], []), ("gone", [], ["BROKER_SILENT"])],
+    [("present", ["CERTIFICATE_ENDED"], []), ("older", [], []), ("gone", ["BROKER_SILENT"], [])],
 )
 async def test_the_other_node_is_asked(
     other: str, problems: list[str], warnings: list[str], monkeypatch: pytest.MonkeyPatch
@@ -42,4 +42,4 @@ async def test_the_other_node_is_asked(
     assert [one.reason for one in found.problems] == problems
     assert [one.reason for one in found.warnings] == warnings
     assert all(one.metadata["node_id"] == "2" for one in (*found.problems, *found.warnings))
-    assert all((one.age_ms, one.metadata["file"]) == (7_000, "node.pem") for one in found.problems)
+    assert all((one.age_ms, one.metadata["file"]) == (7_000, "node.pem") for one in found.problems if one.age_ms)

@@ -1,7 +1,7 @@
 """Measures how far the consumer groups that this node coordinates are behind.
 
 The leaders of their partitions must be asked for that, so the work has a limit: one round a time, each for a limited
-number of partitions, and only while somebody reads the metrics. The groups whose figures are oldest come first.
+number of partitions, and rarely unless somebody reads the metrics. The groups whose figures are oldest come first.
 """
 
 import asyncio
@@ -24,6 +24,10 @@ _log = logging.getLogger("penstock.node.listeners.metrics.group_lags")
 
 ROUND_S = 10.0
 """Shortest time from the begin of one round to the next."""
+WATCH_S = 30.0
+"""The same while nobody reads the metrics."""
+UNCOMMITTED_S = 55.0
+"""A group stands still in a partition if its lag has grown for so long without a commit."""
 ROUND_PARTITIONS = 1_000
 """No further group is measured in a round after so many partitions."""
 MAX_GROUPS = 1_000
@@ -62,17 +66,31 @@ class GroupLagMonitor:
         self._began_s = float("-inf")
         self._measured: dict[str, tuple[float, list[TopicLag]]] = {}
         """For each group when it was measured, and the result."""
+        self._behind: dict[str, dict[tuple[str, int, int], tuple[float, int, bool]]] = {}
+        """By group, topic, partition and committed offset: when a lag was first seen, its size, if it has grown."""
         self._round: asyncio.Task[None] | None = None
 
     def groups(self) -> list[ConsumerGroupMetadata]:
         """Return the groups that this node coordinates."""
         return sorted(self._image().groups_led_by(self._node_id), key=attrgetter("group_id"))
 
-    async def refresh(self) -> None:
-        """Measure again if it is time. Nobody read the last figures for minutes, perhaps, and they are as old."""
-        if (self._round is None or self._round.done()) and loop_s() - self._began_s >= ROUND_S:
+    def begin(self, *, is_read: bool = False) -> None:
+        """Begin to measure again if it is time."""
+        every_s = ROUND_S if is_read else WATCH_S
+        if (self._round is None or self._round.done()) and loop_s() - self._began_s >= every_s:
             self._began_s = loop_s()
             self._round = asyncio.get_running_loop().create_task(self._measure())
+
+    def uncommitted(self, group_id: str) -> tuple[str, int] | None:
+        """Return a partition in which the group stands still, in words, and for how many ms it has."""
+        for (topic, index, _), (since_s, _, has_grown) in self._behind.get(group_id, {}).items():
+            if has_grown and (age_s := self._measured[group_id][0] - since_s) >= UNCOMMITTED_S:
+                return f"partition {index} of {topic!r}", round(1000 * age_s)
+        return None
+
+    async def refresh(self) -> None:
+        """Measure again if it is time. Nobody read the last figures for minutes, perhaps, and they are as old."""
+        self.begin(is_read=True)
         if self._round is not None and not self._round.done():
             await asyncio.wait([self._round], timeout=WAIT_S)
 
@@ -91,6 +109,7 @@ class GroupLagMonitor:
         present = [group.group_id for group in self.groups()[:MAX_GROUPS]]
         former, self._measured = self._measured, {}
         self._measured = {group_id: former[group_id] for group_id in present if group_id in former}
+        self._behind = {group_id: self._behind.get(group_id, {}) for group_id in self._measured}
         left, pace = ROUND_PARTITIONS, LoopWorkBudget()
         for group_id in sorted(present, key=lambda group_id: self._measured.get(group_id, (0.0, []))[0]):
             if left <= 0:
@@ -103,6 +122,17 @@ class GroupLagMonitor:
             left -= len(rows)
             await pace.admit(GROUP_ITEMS * (1 + len(rows)))
             self._measured[group_id] = (loop_s(), _by_topic(rows))
+            self._note_behind(group_id, rows)
+
+    def _note_behind(self, group_id: str, rows: list[pb.GroupPartition]) -> None:
+        """Kafka's classic groups have no owners in the metadata. In others, only partitions with an owner count."""
+        former, self._behind[group_id] = self._behind.get(group_id, {}), {}
+        has_owners = any(row.member_id for row in rows)
+        for row in rows:
+            if row.lag and (row.member_id or not has_owners):
+                key = row.topic, row.partition, row.committed.offset
+                since_s, lag, _ = former.get(key, (loop_s(), row.lag, False))
+                self._behind[group_id][key] = since_s, lag, row.lag > lag
 
     async def _rows(self, group_id: str) -> list[pb.GroupPartition]:
         image = self._image()

@@ -1,0 +1,64 @@
+"""Notices partitions whose state keeps changing, and so looks good half of the time. Pure.
+
+Epochs count the changes between two looks. A restart changes partitions too, so it makes the count begin again.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from penstock.node.services.health.problems import partitions_text
+from penstock.raft.metadata.image import EMPTY_IMAGE, MetadataImage, TopicInfo
+from penstock.v1.cluster_service_pb2 import HealthProblem
+
+CHANGES = 8
+"""So many changes in a row are flapping: more than the stop or the return of all replicas needs."""
+CALM_MS = 20_000
+"""A row of changes ends with a pause of this length."""
+
+
+class _Changes(NamedTuple):
+    """A row of changes of a partition, and the nodes that were seen to leave its ISR."""
+
+    since_ms: int
+    last_ms: int
+    number: int = 0
+    left: frozenset[int] = frozenset()
+
+
+class FlappingDetector:
+    """A detector of repeated changes in the metadata. It is shown that about once a second."""
+
+    def __init__(self) -> None:
+        self._image = EMPTY_IMAGE
+        self._rows: dict[tuple[bytes, int], _Changes] = {}
+
+    def observe(self, image: MetadataImage, now_ms: int) -> None:
+        """Count what has changed, and forget what is calm."""
+        former, self._image = self._image, image
+        has_started = any(one.start_id != former.nodes.get(key, one).start_id for key, one in image.nodes.items())
+        rows = () if has_started else self._rows.items()
+        self._rows = {key: row for key, row in rows if now_ms - row.last_ms < CALM_MS and key[0] in image.topics}
+        for topic_id, topic in image.topics.items():
+            self._count(former.topics.get(topic_id, topic), topic, now_ms)
+
+    def _count(self, former: TopicInfo, topic: TopicInfo, now_ms: int) -> None:
+        """New settings and moves are left out: an operator has asked for them."""
+        if former is topic or former.config_epoch != topic.config_epoch:
+            return
+        for old, new in zip(former.partitions, topic.partitions, strict=False):  # there may be more now
+            if old.partition_epoch != new.partition_epoch and old.replicas == new.replicas and not old.target:
+                since_ms, _, number, left = self._rows.get((topic.topic_id, new.partition)) or _Changes(now_ms, now_ms)
+                number, left = number + new.partition_epoch - old.partition_epoch, left | {*old.isr} - {*new.isr}
+                self._rows[topic.topic_id, new.partition] = _Changes(since_ms, now_ms, number, left)
+
+    def problems(self, now_ms: int) -> Iterator[HealthProblem]:
+        """Yield a problem for each node that partitions flap with: their one unsteady replica, or else their leader."""
+        by_node: dict[int, list[tuple[int, str, int]]] = {}
+        for (topic_id, index), row in self._rows.items():
+            if row.number >= CHANGES and (topic := self._image.topics[topic_id]).partitions[index].isr:
+                node_id = min(row.left) if len(row.left) == 1 else topic.partitions[index].leader
+                by_node.setdefault(node_id, []).append((now_ms - row.since_ms, topic.name, index))
+        for node_id, alike in sorted(by_node.items()):
+            text = f"leader or in-sync replicas keep changing around broker {node_id}, in {partitions_text(alike)}"
+            names = {"node_id": str(node_id)}
+            yield HealthProblem(reason="PARTITION_FLAPPING", message=text, metadata=names, age_ms=max(alike)[0])

@@ -1,0 +1,188 @@
+"""Finds what stands still on this node, for any reason: partitions, coordinators, groups, transactions, subscribers.
+
+What the cluster is to blame for is a problem. What an application is to blame for is a warning that names it. Nothing
+is counted for a batch: a round compares what it sees with what the last one saw. No IO and no clock.
+"""
+
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from penstock.internal.v1.conditions_pb2 import ListConditionsResponse
+from penstock.node.coordinators.group.client_assigned.core import ClassicGroupPhase
+from penstock.node.coordinators.group.coordinator import GroupCoordinator
+from penstock.node.coordinators.internal_log.coordinator import BaseCoordinator, CoordinatorState
+from penstock.node.coordinators.transaction.coordinator import TransactionCoordinator
+from penstock.node.partitions import Partition
+from penstock.node.services.health.problems import partitions_text
+from penstock.node.services.health.rounds import RoundRunner
+from penstock.raft.metadata.image import ConsumerGroupMetadata, MetadataImage
+from penstock.storage import PartitionKey
+from penstock.v1.cluster_service_pb2 import HealthProblem
+
+STALL_MS = 10_000
+"""The cluster's own work stands still after this time. With the default timeouts, a change of leaders takes less."""
+WAIT_MS = 25_000
+"""The same for a wait that an application causes."""
+ROUND_MS = 2_000
+NAMED = 10
+"""So many problems of one reason are reported by a node."""
+_REBALANCING = (ClassicGroupPhase.JOINING, ClassicGroupPhase.SYNCING)
+
+
+@dataclass(frozen=True, slots=True)
+class ProgressSources:
+    """The parts of a node that must make progress."""
+
+    node_id: int
+    image: Callable[[], MetadataImage]
+    is_serving: Callable[[], bool]
+    replica: Callable[[PartitionKey], Partition | None]
+    coordinators: Callable[[], Iterable[BaseCoordinator]]
+    uncommitted: Callable[[str], tuple[str, int] | None]
+    """Returns a partition in which a group's lag grows without a commit, and for how many ms it has."""
+    subscribers: Callable[[], Iterable[tuple[str, int]]]
+    """The group of each that has not acknowledged everything, and when its oldest response was sent."""
+
+
+class _Wait(NamedTuple):
+    """Something that was waited for in a round."""
+
+    since_ms: int
+    end_offset: int = 0
+    """In a partition: the wait ends when the high watermark reaches it."""
+
+
+class ProgressMonitor:
+    """The monitor of this node's progress."""
+
+    def __init__(self, sources: ProgressSources) -> None:
+        self._node = sources
+        self._rounds = RoundRunner(self._look, ROUND_MS)
+        self._former: dict[Hashable, _Wait] = {}
+        self._present: dict[Hashable, _Wait] = {}
+        self._next = self._found = ListConditionsResponse()
+        self._served_ms: int | None = None
+        self.has_members = False
+        """Whether somebody is in a group of this node."""
+
+    def tick(self, now_ms: int) -> None:
+        """Look at the next things."""
+        if self._served_ms is None or self._node.is_serving():
+            self._served_ms = now_ms
+        self._rounds.tick(now_ms)
+
+    def found(self) -> ListConditionsResponse:
+        """Return that the node does not serve, or else what the last complete round has found. Do not change it."""
+        age_ms = 0 if self._served_ms is None else self._rounds.now_ms - self._served_ms
+        if age_ms < STALL_MS or self._node.is_serving():
+            return self._found
+        node_id, found = self._node.node_id, ListConditionsResponse()
+        text = f"broker {node_id} runs, but serves nobody: no controller admits it, or its metadata is behind"
+        found.problems.add(reason="BROKER_NOT_SERVING", message=text, metadata={"node_id": str(node_id)}, age_ms=age_ms)
+        return found
+
+    def _look(self) -> Iterator[int]:
+        self._present, self._next, self.has_members = {}, ListConditionsResponse(), False
+        if self._node.is_serving():  # otherwise its metadata may be old, and it has a problem that says more
+            yield from self._of_partitions()
+            for coordinator in self._node.coordinators():
+                yield from self._of_coordinator(coordinator)
+            self._of_subscribers()
+        self._former, self._found = self._present, self._next
+
+    def _waited_ms(self, key: Hashable, end_offset: int = 0) -> int:
+        """Note that something is waited for, and return for how long it has been."""
+        now_ms = self._rounds.now_ms
+        wait = self._present[key] = self._former.get(key) or _Wait(now_ms, end_offset)
+        return now_ms - wait.since_ms
+
+    def _report(self, reason: str, text: str, age_ms: int, *, is_problem: bool = False, **names: str) -> None:
+        found = self._next.problems if is_problem else self._next.warnings
+        if sum(one.reason == reason for one in found) < NAMED:
+            names["node_id"] = str(self._node.node_id)
+            found.append(HealthProblem(reason=reason, message=text, metadata=names, age_ms=age_ms))
+
+    # ---- partitions
+
+    def _of_partitions(self) -> Iterator[int]:
+        """The metadata says what to look at, so a leadership that never begins is seen too."""
+        node_id, stalled = self._node.node_id, dict[tuple[int, ...], list[tuple[int, str, int]]]()
+        for topic in self._node.image().topics.values():
+            for index in [info.partition for info in topic.partitions if info.leader == node_id]:
+                replica = self._node.replica(key := PartitionKey(topic.topic_id, index))
+                if (replica is None or not replica.is_all_committed) and (ms := self._stalled_ms(key, replica)):
+                    leader = replica and replica.shell.core and replica.shell.core.leader
+                    awaited = leader.lacking(self._present[key].end_offset) if leader else ()
+                    stalled.setdefault(awaited, []).append((ms, topic.name, index))
+                yield 2
+        for awaited, alike in stalled.items():
+            why = f"brokers {list(awaited)}" if awaited else "its own disk, or for its leadership to begin"
+            text = f"broker {node_id} acknowledges nothing in {partitions_text(alike)}: it waits for {why}"
+            names = {"peer_id": str(awaited[0])} if awaited else {}
+            self._report("PARTITION_STALLED", text, max(alike)[0], is_problem=True, **names)
+
+    def _stalled_ms(self, key: PartitionKey, replica: Partition | None) -> int:
+        """Return the age of the oldest append that waits, if it is high. Too few replicas are another problem."""
+        mark, end = (0, 0) if replica is None else (replica.high_watermark, replica.log_end_offset)
+        lacks_replicas = replica is not None and replica.lacks_replicas
+        if key in self._former and mark >= self._former[key].end_offset:
+            del self._former[key]
+        if lacks_replicas and mark >= end:
+            return 0
+        waited_ms = self._waited_ms(key, max(end, mark + 1))
+        return waited_ms if waited_ms >= STALL_MS and not lacks_replicas else 0
+
+    # ---- what coordinators have
+
+    def _of_coordinator(self, coordinator: BaseCoordinator) -> Iterator[int]:
+        partition = coordinator.partition
+        if coordinator.state is not CoordinatorState.ACTIVE:
+            if not partition.lacks_replicas and (age_ms := self._waited_ms(partition)) >= 2 * STALL_MS:
+                what = "is still loading" if coordinator.state is CoordinatorState.LOADING else "has stopped"
+                text = f"the coordinator of partition {partition.name} on broker {self._node.node_id} {what}"
+                self._report("COORDINATOR_STALLED", text, age_ms, is_problem=True)
+        elif isinstance(coordinator, TransactionCoordinator):
+            self._of_transactions(coordinator)
+        elif isinstance(coordinator, GroupCoordinator):
+            for group in self._node.image().groups_of(coordinator.index):
+                self._of_group(coordinator, group)
+                yield 2 + sum(1 + len(member.owned) for member in group.members.values())
+
+    def _of_group(self, coordinator: GroupCoordinator, group: ConsumerGroupMetadata) -> None:
+        name, classic = group.group_id, coordinator.client_assigned.find(group.group_id)
+        has_members = bool(group.members) or coordinator.client_assigned.has_members(name)
+        self.has_members |= has_members
+        if has_members and (uncommitted := self._node.uncommitted(name)):
+            text = f"group {name!r} has members, but commits nothing in {uncommitted[0]}, where its lag grows"
+            self._report("GROUP_STALLED", text, uncommitted[1], group=name)
+        unsettled = [one for one in group.members.values() if one.owned.keys() != one.target]
+        if holder := next((one for one in unsettled if one.owned.keys() - one.target), None):
+            why = f"member {holder.member_id!r} of client {holder.client_id!r} does not give up its partitions"
+        elif classic is not None and classic.phase in _REBALANCING:
+            why = "not all members have joined again and taken their assignment"
+        elif unsettled and coordinator.membership.is_committing(name):
+            why = "a commit or a transaction with its offsets has not ended"
+        else:
+            if unsettled and (age_ms := self._waited_ms((name, group.group_epoch))) >= 2 * STALL_MS:
+                text = f"broker {self._node.node_id} does not give out the free partitions of group {name!r}"
+                self._report("COORDINATOR_STALLED", text, age_ms, is_problem=True, group=name)
+            return
+        if (age_ms := self._waited_ms(name)) >= WAIT_MS:
+            self._report("REBALANCE_WAITS", f"the rebalance of group {name!r} does not end: {why}", age_ms, group=name)
+
+    def _of_transactions(self, coordinator: TransactionCoordinator) -> None:
+        for name, state in coordinator.unfinished().items():
+            age_ms = self._waited_ms((state.transaction, state.state))
+            if state.is_decided and age_ms >= STALL_MS:
+                text = f"the last transaction of {name!r} has ended, but not all its partitions and groups show that"
+                self._report("TRANSACTION_STUCK", text, age_ms, is_problem=True, transactional_id=name)
+            elif age_ms >= WAIT_MS:
+                text = f"a transaction of {name!r} is open, and readers of committed records wait for it"
+                self._report("TRANSACTION_OPEN", text, age_ms, transactional_id=name)
+
+    def _of_subscribers(self) -> None:
+        for name, sent_ms in dict(sorted(self._node.subscribers(), reverse=True)).items():  # the oldest of each group
+            if (age_ms := self._rounds.now_ms - sent_ms) >= WAIT_MS:
+                text = f"a subscriber of group {name!r} on broker {self._node.node_id} does not acknowledge a response"
+                self._report("SUBSCRIBER_STALLED", text, age_ms, group=name)

@@ -1,0 +1,30 @@
+"""Spreads a monitor's look at many things over the ticks of its node. No IO and no clock."""
+
+from collections.abc import Callable, Iterator
+
+from penstock.node.process.scheduling import TURN_ITEMS
+
+
+class RoundRunner:
+    """The runner of a monitor's rounds. `look` makes one, and yields the work that each of its pieces has taken."""
+
+    def __init__(self, look: Callable[[], Iterator[int]], every_ms: int) -> None:
+        self._look = look
+        self._every_ms = every_ms
+        self._round: Iterator[int] | None = None
+        self._due_ms = 0
+        self.now_ms = 0
+
+    def tick(self, now_ms: int) -> None:
+        """Go on with the round, or begin one if it is time."""
+        self.now_ms = now_ms
+        if self._round is None and now_ms < self._due_ms:
+            return
+        if self._round is None:
+            self._round, self._due_ms = self._look(), now_ms + self._every_ms
+        left = TURN_ITEMS
+        for items in self._round:
+            left -= items
+            if left <= 0:
+                return
+        self._round = None
