@@ -455,6 +455,7 @@ class Broker:
             channel_to=self._peers.to,
             has_served=lambda: self._first_served_s is not None,
             is_serving=lambda: self._session.serving,
+            links=self._links.table,
             on_stalled=self._report_readiness,
             replicas=self._replicas,
             leaders=self._groups.leaders,

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
+from penstock.node.cluster.links.table import LinkTable
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicInfo
 
 SHOWN = 5
@@ -15,6 +16,12 @@ class KnownFaults(NamedTuple):
     links: frozenset[frozenset[int]] = frozenset()
     """Pairs of nodes of which one cannot connect to the other."""
     unfit: frozenset[int] = frozenset()
+
+    @classmethod
+    def of(cls, table: LinkTable, now_ms: int) -> "KnownFaults":
+        """Return what the table has now."""
+        links = frozenset(frozenset(link[:2]) for link in table.broken(now_ms))
+        return cls(links, frozenset(node.node_id for node in table.unfit(now_ms)))
 
     def touch(self, node_ids: Collection[int]) -> bool:
         """Return whether one of these nodes is unfit, or at the end of a broken link."""

@@ -10,6 +10,7 @@ import grpc
 
 from penstock.internal.v1 import applied_pb2_grpc, controller_pb2_grpc, forward_pb2_grpc, links_pb2_grpc, raft_pb2_grpc
 from penstock.node.cluster.controller import controller_service
+from penstock.node.cluster.downtime_checks import KnownFaults
 from penstock.node.cluster.metadata_propagation import AppliedMetadataVersionService
 from penstock.node.cluster.metadata_restore import MetadataRestorer
 from penstock.node.cluster.peers import AT_PEER_LISTENER
@@ -20,6 +21,7 @@ from penstock.node.network.loop_grpc.memory import LEAST_REQUEST_BYTES, CallMemo
 from penstock.node.network.loop_grpc.server import Admission, LoopServer
 from penstock.node.parts.node_parts import BrokerComponents
 from penstock.node.parts.store_compaction import StoreCompactionHandler
+from penstock.node.process.clock import monotonic_ms
 from penstock.node.schemas.registrar import SchemaRegistrar
 from penstock.node.services.admin.backup_service import BackupService
 from penstock.node.services.admin.cluster_service import ClusterService, UndrainBrokerHandler
@@ -112,6 +114,7 @@ class GrpcServers:
             quotas=parts.quotas,
         )
         service.health = parts.node_health.cluster.report
+        service.faults = lambda: KnownFaults.of(parts.links.table, monotonic_ms()) if parts.is_serving() else None
         service.undraining = UndrainBrokerHandler(
             node_id, reader, self._check_not_stopping, parts.register_again, parts.is_serving
         )

@@ -7,6 +7,7 @@ import grpc
 
 from penstock.internal.v1 import conditions_pb2_grpc
 from penstock.node.cluster.clock_trust import ClockSkewDetector
+from penstock.node.cluster.links.table import LinkTable
 from penstock.node.cluster.vitals.conditions import highest, of_metadata
 from penstock.node.cluster.vitals.identities import NodeIdentityMonitor
 from penstock.node.cluster.vitals.shell import HealthMonitorDependencies, NodeHealthMonitor
@@ -64,6 +65,7 @@ class HealthSubsystemDependencies:
     queue_coordinators: Callable[[], Iterable[QueueCoordinator]]
     group_coordinators: LocalGroupCoordinators
     raft: RaftNode
+    links: LinkTable
     counted: Sequence[Callable[[], Iterable[Count]]]
     """Parts that have counts with a limit."""
 
@@ -103,7 +105,9 @@ class HealthSubsystem:
         )
         self.restores = self._conditions.restores
         self.cluster = ClusterHealthReporter(
-            ClusterHealthSources(node_id, parts.view, parts.controller, self._conditions, parts.stuck_transactions)
+            ClusterHealthSources(
+                node_id, parts.view, parts.controller, self._conditions, parts.stuck_transactions, parts.links
+            )
         )
 
     def _watch_progress(self) -> ProgressMonitor:

@@ -9,6 +9,7 @@ from operator import attrgetter
 from typing import Protocol
 
 from penstock.node.cluster.controller import ControllerClient
+from penstock.node.cluster.downtime_checks import KnownFaults
 from penstock.node.cluster.node_admin import change_voters, check_downtime, check_machine_downtime, retire
 from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.guard.quotas.meter import UNLIMITED, QuotaManager
@@ -235,6 +236,8 @@ class ClusterService(services.ClusterServiceServicer):
         """Set by whoever creates the service."""
         self.undraining: UndrainBrokerHandler
         """The same."""
+        self.faults: Callable[[], KnownFaults | None] = KnownFaults
+        """The same. None: this node does not serve, so what it knows may be old."""
         self._closing = asyncio.Event()
         self._topics = TopicMessageCache()
 
@@ -323,9 +326,11 @@ class ClusterService(services.ClusterServiceServicer):
         image = await self._reader.at_least(request.min_metadata_version, context)
         if request.machine and request.node_id:
             raise PenstockError(Reason.INVALID_ARGUMENT, "set either node_id or machine, not both")
+        faults = self.faults()
+        known = (None, KnownFaults()) if faults is None else (self._controller(), faults)
         if request.machine:
-            return check_machine_downtime(image, request.machine, self._controller())
-        return check_downtime(image, request.node_id, self._controller())
+            return check_machine_downtime(image, request.machine, *known)
+        return check_downtime(image, request.node_id, *known)
 
     async def RetireBroker(self, request: pb.RetireBrokerRequest, context: Context) -> pb.RetireBrokerResponse:  # noqa: N802
         """Take the leaderships of a node that is to leave, or forget one that has left."""

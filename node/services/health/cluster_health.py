@@ -1,17 +1,19 @@
 """Puts the health of the cluster together, from the metadata and from what the nodes know of themselves."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 import grpc
 
 from penstock.internal.v1 import conditions_pb2, conditions_pb2_grpc
+from penstock.node.cluster.links.table import LinkTable
 from penstock.node.cluster.vitals.shell import ActiveHealthCondition
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.process.counters import NodeCounters
 from penstock.node.services.health.flapping import FlappingDetector
+from penstock.node.services.health.links import link_problems, with_links
 from penstock.node.services.health.problem_log import LastingProblemLog
 from penstock.node.services.health.problems import HealthProblemAgeTracker, problems, unfinished, warnings
 from penstock.node.services.health.restore_activity import RestoreActivityTracker, activity
@@ -71,10 +73,10 @@ class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
         answer.restores.extend(self.restores.sights(self._view.image, now_ms))
         return answer
 
-    async def of_all(self) -> conditions_pb2.ListConditionsResponse:
+    async def of_all(self, without: Container[int] = ()) -> conditions_pb2.ListConditionsResponse:
         """Return the conditions of all nodes that are not fenced. One that does not tell them is a problem."""
         found = conditions_pb2.ListConditionsResponse()
-        for answer in await asyncio.gather(*map(self._ask, self.asked())):
+        for answer in await asyncio.gather(*(self._ask(one) for one in self.asked() if one not in without)):
             found.MergeFrom(answer)
         return found
 
@@ -135,6 +137,7 @@ class ClusterHealthSources:
     controller: Callable[[], int | None]
     conditions: NodeConditionsService
     other_problems: Finder
+    links: LinkTable
 
 
 class ClusterHealthReporter:
@@ -156,12 +159,14 @@ class ClusterHealthReporter:
             self._onsets.observe(parts.view.image, parts.controller(), now_ms)
             self._flapping.observe(parts.view.image, now_ms)
         own, unsteady = parts.conditions.progress(), self._flapping.problems(now_ms)
-        self._lasting.observe([*self._onsets.summary, *unsteady, *own.problems, *own.warnings], now_ms)
+        shared = with_links(self._onsets.summary, self._of_links())
+        self._lasting.observe([*shared, *unsteady, *own.problems, *own.warnings], now_ms)
 
     async def report(self) -> pb.GetHealthResponse:
         """Ask the other nodes, and return everything."""
         parts = self._parts
-        of_nodes, more = await asyncio.gather(parts.conditions.of_all(), parts.other_problems())
+        cut_off = {link.callee for link in parts.links.broken(monotonic_ms()) if link.caller == parts.node_id}
+        of_nodes, more = await asyncio.gather(parts.conditions.of_all(cut_off), parts.other_problems())
         report = self._of_metadata()
         for warning in report.warnings:
             if warning.reason == "RESTORE_UNFINISHED":
@@ -174,20 +179,23 @@ class ClusterHealthReporter:
         return report
 
     def counted_here(self, *, is_serving: bool) -> list[pb.HealthProblem]:
-        """Return this node's conditions, and if it is the controller, the problems of the metadata."""
+        """Return this node's conditions and the problems of links; on the controller also those of the metadata."""
         own = self._parts.conditions.own()
         found = [*own.problems, *own.warnings]
         if is_serving and self._parts.controller() == self._parts.node_id:
             report = self._of_metadata()
-            found += [*report.problems, *report.warnings]
-        return found
+            return [*found, *report.problems, *report.warnings]
+        return found + self._of_links()
+
+    def _of_links(self) -> list[pb.HealthProblem]:
+        return list(link_problems(self._parts.links, self._parts.view.image, monotonic_ms()))
 
     def _of_metadata(self) -> pb.GetHealthResponse:
         image, controller, now_ms = self._parts.view.image, self._parts.controller(), monotonic_ms()
         self._onsets.observe(image, controller, now_ms)
         found, warned = problems(image, controller), [*warnings(image), *unfinished(image)]
         self._onsets.date([*found, *warned], now_ms)
-        found += self._flapping.problems(now_ms)
+        found = [*with_links(found, self._of_links()), *self._flapping.problems(now_ms)]
         return pb.GetHealthResponse(problems=found, warnings=warned, metadata_version=image.version)
 
 

@@ -1,0 +1,37 @@
+"""Puts the link table in words: who cannot connect to whom, and who cannot work. Pure."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+
+from penstock.node.cluster.links.table import LinkTable
+from penstock.raft.metadata.image import MetadataImage
+from penstock.v1.cluster_service_pb2 import HealthProblem
+
+
+def link_problems(table: LinkTable, image: MetadataImage, now_ms: int) -> Iterator[HealthProblem]:
+    """Yield a problem for each unfit node and each broken link. It is about the end that has more broken links."""
+    for node_id, why, age_ms in table.unfit(now_ms):
+        text = f"broker {node_id} cannot work: {why}"
+        yield HealthProblem(reason="BROKER_UNFIT", message=text, metadata={"node_id": str(node_id)}, age_ms=age_ms)
+    links = table.broken(now_ms)
+    counts = Counter(node_id for link in links for node_id in link[:2])
+    for caller, callee, why, age_ms in links:
+        callers = [link.caller for link in links if (link.callee, link.why) == (callee, why)]  # they share a line
+        who = f"brokers {callers}" if len(callers) > 1 else f"broker {caller}"
+        where = f" at {image.nodes[callee].peer_address}" if callee in image.nodes else ""
+        node_id, peer_id = (caller, callee) if counts[caller] > counts[callee] else (callee, caller)
+        text = f"{who} cannot connect to broker {callee}{where}: {why}"
+        names = {"node_id": str(node_id), "peer_id": str(peer_id)}
+        yield HealthProblem(reason="LINK_BROKEN", message=text, metadata=names, age_ms=age_ms)
+
+
+def with_links(of_metadata: Iterable[HealthProblem], of_links: list[HealthProblem]) -> Iterator[HealthProblem]:
+    """Yield both. A fenced node that has a problem in the table is known to run, and is not to be started."""
+    running = {node_id for problem in of_links for node_id in problem.metadata.values()}
+    yield from of_links
+    for one in of_metadata:
+        if one.reason == "BROKER_FENCED" and one.metadata["node_id"] in running:
+            text = f"broker {one.metadata['node_id']} runs, but is fenced"
+            yield HealthProblem(reason="BROKER_CUT_OFF", message=text, metadata=one.metadata, age_ms=one.age_ms)
+        else:
+            yield one
