@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class FaultsServiceStub(object):
-    """Tells another node what has gone wrong on this one, for the health of the cluster.
+    """Only nodes up to 0.12 serve this. Newer ones tell failed coordinators with their conditions.
     """
 
     def __init__(self, channel):
@@ -43,7 +43,7 @@ class FaultsServiceStub(object):
 
 
 class FaultsServiceServicer(object):
-    """Tells another node what has gone wrong on this one, for the health of the cluster.
+    """Only nodes up to 0.12 serve this. Newer ones tell failed coordinators with their conditions.
     """
 
     def ListCoordinatorFaults(self, request, context):
@@ -69,7 +69,7 @@ def add_FaultsServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class FaultsService(object):
-    """Tells another node what has gone wrong on this one, for the health of the cluster.
+    """Only nodes up to 0.12 serve this. Newer ones tell failed coordinators with their conditions.
     """
 
     @staticmethod

@@ -27,7 +27,7 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class FaultsServiceStub:
-    """Tells another node what has gone wrong on this one, for the health of the cluster."""
+    """Only nodes up to 0.12 serve this. Newer ones tell failed coordinators with their conditions."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -37,13 +37,13 @@ class FaultsServiceStub:
 
 @_typing.type_check_only
 class FaultsServiceAsyncStub(FaultsServiceStub):
-    """Tells another node what has gone wrong on this one, for the health of the cluster."""
+    """Only nodes up to 0.12 serve this. Newer ones tell failed coordinators with their conditions."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     ListCoordinatorFaults: _aio.UnaryUnaryMultiCallable[_faults_pb2.ListCoordinatorFaultsRequest, _faults_pb2.ListCoordinatorFaultsResponse]  # type: ignore[assignment]
 
 class FaultsServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Tells another node what has gone wrong on this one, for the health of the cluster."""
+    """Only nodes up to 0.12 serve this. Newer ones tell failed coordinators with their conditions."""
 
     @_abc_1.abstractmethod
     def ListCoordinatorFaults(
