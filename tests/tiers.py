@@ -200,6 +200,7 @@ COMPUTING = (
     "simulation/test_consensus.py",
     "simulation/test_copying.py",
     "simulation/test_frail_and_addresses.py",
+    "simulation/test_lasting.py",
     "simulation/test_publishing.py",
     "simulation/test_python_twins.py",
     "simulation/test_members.py",

@@ -30,6 +30,10 @@ REDIAL_S = 0.1
 DIAL_TIMEOUT_S = 1.0
 
 
+class JournalHangs(BaseException):
+    """Raised by a commit of the journal that never returns: the consensus thread stays in it."""
+
+
 class Streams:
     """What carries a machine's messages: a RaftMessageSender."""
 
@@ -199,6 +203,9 @@ class SimRaft(RaftNode):
         """Messages go through raft.transport and gRPC, as in production; else over plain streams, which are faster."""
         self.after_round: Callable[[SimRaft], None] = lambda _: None
         self.on_send: Callable[[SimRaft, int, Message], None] = lambda _node, _peer, _message: None
+        self.host = host_of(config.node_id)
+        """Where the real transport dials from."""
+        self._hangs = False
         self._network = network
         self._open_journal = open_journal
         self._round_due = False
@@ -232,12 +239,16 @@ class SimRaft(RaftNode):
             return
         self._running = False
         self._servicer.transport = None
+        if self._hangs:
+            await self._loop.create_future()  # it waits for the thread
         self._abandon_waiting("this node is stopping")
         if isinstance(self._transport, RaftTransport):
             self._inbox.room.set()
             await self._transport.stop()
         try:
             self.journal.close()
+        except JournalHangs:
+            await self._loop.create_future()
         except self.lost_power[0]:
             self.lost_power[1]()
         self._network.unlisten(host_of(self.config.node_id), RAFT_PORT)
@@ -253,10 +264,13 @@ class SimRaft(RaftNode):
 
     def _one_round(self) -> None:
         self._round_due = False
-        if not self._running:
+        if not self._running or self._hangs:
             return
         try:
             self._turn(self.raft, self.journal)
+        except JournalHangs:
+            self._hangs = True
+            return
         except self.lost_power[0]:
             self._running = False
             self.lost_power[1]()
@@ -303,7 +317,7 @@ class SimTransport(RaftTransport):
         super().post(batch)
 
     def channel(self, address: str) -> grpc.aio.Channel:
-        return cast("grpc.aio.Channel", SimChannel(self._network, host_of(self.identity.node_id), address))
+        return cast("grpc.aio.Channel", SimChannel(self._network, self._raft.host, address))
 
 
 class _Wake:

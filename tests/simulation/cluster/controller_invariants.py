@@ -21,6 +21,8 @@ class ProcessesRegisterInOrder(Invariant):
             if former is None or former.start_id == node.start_id:
                 continue
             starts = self.checks.world.machines[node_id].starts
+            if former.start_id not in starts:  # it was of another machine with this id
+                continue
             before, now = starts.index(former.start_id), starts.index(node.start_id)
             if now < before:
                 self.breach(f"node {node_id} is registered as its process {now} again, after process {before}")

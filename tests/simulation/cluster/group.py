@@ -63,6 +63,8 @@ class Group:
 
     world: "World"
     members: list[Believer] = field(default_factory=list)
+    skipped: set[str] = field(default_factory=set)
+    """Topics that it does not read."""
     commits: dict[Spot, Committed] = field(default_factory=dict)
     """The latest that is below the high watermark of its partition of __offsets."""
     tenures: dict[tuple[str, Spot], Tenure] = field(default_factory=dict)
@@ -166,7 +168,7 @@ class Group:
     def _left(self) -> Iterator[tuple[Spot, int]]:
         image = self.world.checks.image
         for topic in image.topics.values():
-            for info in () if topic.internal else topic.partitions:
+            for info in () if topic.internal or topic.name in self.skipped else topic.partitions:
                 spot = Spot(topic.topic_id, info.partition)
                 given, committed = self._not_owed(spot), self.commits.get(spot)
                 for offset in self._offsets(spot, info.leader):

@@ -329,8 +329,8 @@ class SessionEnds(Invariant):
     and one that stood still answers itself once more.
     """
 
-    _UNAWARE_S = 1.0
-    """So long a leader of consensus may not know that it is deposed."""
+    _UNAWARE_MS = 100
+    """For an election timeout and so long, a leader of consensus may not know that it is deposed."""
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
         if new.nodes is old.nodes:
@@ -338,7 +338,8 @@ class SessionEnds(Invariant):
         for node_id, node in new.nodes.items():
             known, world = old.nodes.get(node_id), self.checks.world
             if node.fenced and known is not None and not known.fenced:
-                grace_s = self._UNAWARE_S + world.options.session_timeout_ms / 1000
+                unaware_s = (world.options.election_timeout_max_ms + self._UNAWARE_MS) / 1000
+                grace_s = unaware_s + world.options.session_timeout_ms / 1000
                 world.scheduler.after(grace_s, self._look, world.machines[node_id], node.node_epoch)
 
     def _look(self, machine: "Machine", node_epoch: int) -> None:

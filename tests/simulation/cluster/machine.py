@@ -41,8 +41,9 @@ from penstock.storage import (
     Store,
     Write,
 )
-from penstock.storage.durations import SlowCommitStats
+from penstock.storage.durations import DurationHistogram, SlowCommitStats
 from penstock.storage.types import APPEND_TIME
+from penstock.storage.writer import SLOW_S
 from tests.simulation.cluster import cleaning
 from tests.simulation.cluster.consensus import SimRaft, host_of
 from tests.simulation.cluster.late_calls import has_late_calls, repeat_late
@@ -91,9 +92,20 @@ class SimWriter:
         self._busy = False
         self._stopped = False
         self._failed = False
+        self.commits = DurationHistogram()
+        self.slow_s = SLOW_S
+        self._slow = SlowCommitStats()
+        self._began_s = 0.0
 
     def slow_commits(self) -> SlowCommitStats:
-        return SlowCommitStats()
+        waiting_s = self._machine.world.scheduler.now - self._began_s if self._taken else 0.0
+        return self._slow._replace(waiting_s=waiting_s) if waiting_s >= self.slow_s else self._slow
+
+    def _measure(self) -> None:
+        took_s = self._machine.world.scheduler.now - self._began_s
+        self.commits.add(took_s)
+        if took_s >= self.slow_s:
+            self._slow = SlowCommitStats(self._slow.commits + 1, self._slow.total_s + took_s)
 
     def start(self) -> None:
         if self._sync_interval_s:
@@ -135,6 +147,7 @@ class SimWriter:
 
     def _take(self) -> None:
         self._taken, self._queue = self._queue, []
+        self._began_s = self._machine.world.scheduler.now
         self._after(self._machine.commit_s(), self._commit)
 
     def _commit(self) -> None:
@@ -144,6 +157,7 @@ class SimWriter:
         if self._machine.hangs:
             self._after(0.1, self._commit)
             return
+        self._measure()
         writes, self._taken = self._taken, []
         outcomes = self._perform(lambda: self._committer.commit(writes))
         if outcomes is None:
@@ -458,6 +472,8 @@ class Machine:
         self.starts_since_loss: list[bytes] = []
         self._losses = 0
         self.copies_restored = 0
+        self.journal_copies = 0
+        """How often a copy was put in the journal's place."""
         self._copy: tuple[Any, tuple[bytes, ...], bytes] | None = None
 
     # ---- disks
@@ -565,8 +581,8 @@ class Machine:
         limits = NodeLimits(
             session_timeout_ms=options.session_timeout_ms,
             replica_lag_max_ms=options.replica_lag_max_ms,
-            election_timeout_min_ms=450,
-            election_timeout_max_ms=900,
+            election_timeout_min_ms=options.election_timeout_max_ms // 2,
+            election_timeout_max_ms=options.election_timeout_max_ms,
             preferred_leader_delay_ms=2_000,
             produce_timeout_max_ms=4_000,
             compaction_interval_ms=options.compaction_interval_ms,

@@ -125,6 +125,7 @@ class Options:
     slow_share: float = 0.0
     snapshot_entries: int = 8192
     session_timeout_ms: int = 1_500
+    election_timeout_max_ms: int = 900
     replica_lag_max_ms: int = 3_000
     producers: int = 2
     consumers: int = 1

@@ -85,7 +85,7 @@ class TermIsDurable(Invariant):
 
     def __init__(self, checks: Any) -> None:
         super().__init__(checks)
-        self._spoken: dict[bytes, int] = {}
+        self._spoken: dict[tuple[bytes, int], int] = {}
 
     def on_send(self, machine: "Machine", peer: int, message: Message) -> None:
         term = message.get("term")
@@ -94,9 +94,10 @@ class TermIsDurable(Invariant):
         disk = machine.journal_disk
         if term > disk.state.term:
             self.breach(f"node {machine.node_id} speaks in term {term}, on disk is {disk.state.term}")
-        spoken = self._spoken.get(disk.identity.journal_id, 0)
+        journal = disk.identity.journal_id, machine.journal_copies
+        spoken = self._spoken.get(journal, 0)
         if term > spoken:
-            self._spoken[disk.identity.journal_id] = term
+            self._spoken[journal] = term
         elif term < spoken and message["type"] != "response_vote":
             self.breach(f"node {machine.node_id} went back from term {spoken} to {term}")
 

@@ -3,6 +3,8 @@
 A link is open, or cut: then what is sent waits, and goes on with TCP's first retransmission after the link has healed.
 A cut may also reset the connections over it. Connections are ordered in themselves and in no order among each other.
 A host whose process ended answers with a reset. A host without power does not answer, nor does an address that it left.
+A firewall stops what one host sends over the connections that it opens to another. A link may also lose half of its
+packets, or all large ones: a connection then stalls at the first that is lost, until a retransmission passes.
 
 As in Linux, a side gives up only when what it sent is not acknowledged for its `user_timeout_s`. One that sends
 nothing waits for ever.
@@ -20,6 +22,19 @@ FIRST_RTO_S, FIRST_SYN_RTO_S, MAX_RTO_S = 0.2, 1.0, 120.0
 TCP_GIVES_UP_S = 924.6
 """With the default of tcp_retries2, see tcp(7)."""
 MIN_LATENCY_S = 0.0002
+SEGMENT_BYTES = 1_400
+"""What fits into one packet of a link whose MTU is too small."""
+FRAME_BYTES = 30
+"""What a frame takes beside its payload."""
+
+
+@dataclass(frozen=True, slots=True)
+class Firewall:
+    """A rule for the connections that one host opens to another."""
+
+    refuses: bool = False
+    """It answers with a reset; else it drops."""
+    spares_established: bool = False
 
 
 @dataclass
@@ -150,6 +165,12 @@ class Network:
         self.weather = weather or Weather()
         self.cuts: set[tuple[str, str]] = set()
         """(from, to) that let nothing pass."""
+        self.firewalls: dict[tuple[str, str], Firewall] = {}
+        """By (who opens the connection, to whom)."""
+        self.lossy: set[tuple[str, str]] = set()
+        """(from, to) that lose half of the packets."""
+        self.narrow: set[tuple[str, str]] = set()
+        """(from, to) that lose every packet above SEGMENT_BYTES."""
         self.dark: set[str] = set()
         """Hosts without power: they answer nothing, not even with a refusal."""
         self.slow: set[str] = set()
@@ -254,9 +275,11 @@ class Network:
         if dial.given_up or dialing in self.dark:
             return
         accept = self._listeners.get((host, dial.port))
-        if (dialing, host) in self.cuts or (host, dialing) in self.cuts or self._is_silent(host, dial.address):
+        firewall = self.firewalls.get((dialing, host))
+        is_lost = any(way in self.cuts or self._draws_loss(way) for way in ((dialing, host), (host, dialing)))
+        if is_lost or self._is_silent(host, dial.address) or (firewall is not None and not firewall.refuses):
             self._scheduler.after(rto_s, self._send_syn, dial, 2 * rto_s)
-        elif accept is None:
+        elif accept is None or firewall is not None:
             self._scheduler.after(self.latency(host, dialing), self._refuse, dial)
         else:
             connection = Connection(self, dialing, host, dial.port)
@@ -287,20 +310,32 @@ class Network:
     def _depart(self, end: End, number: int, frame: Any) -> None:
         if end.held or (self.cuts and (end.host, end.peer.host) in self.cuts):
             self._hold(end, number, frame)
-            return
+        else:
+            self._travel(end, number, frame, may_be_lost=True)
+
+    def _travel(self, end: End, number: int, frame: Any, *, may_be_lost: bool) -> None:
         arrival = self._scheduler.now + self.latency(end.host, end.peer.host)
         arrival = max(arrival, end.arrival + 1e-6)
         end.arrival = arrival
-        self._scheduler.at(arrival, self._arrive, end, number, frame)
+        is_at_risk = may_be_lost and (self.lossy or self.narrow)
+        self._scheduler.at(arrival, self._arrive_or_not if is_at_risk else self._arrive, end, number, frame)
+
+    def _arrive_or_not(self, end: End, number: int, frame: Any) -> None:
+        if self._passing(end, [(number, frame)]):
+            self._arrive(end, number, frame)
+        else:
+            self._hold(end, number, frame)
 
     def _arrive(self, end: End, number: int, frame: Any) -> None:
         peer = end.peer
-        if self.cuts or self.dark or self._addresses:
+        if self.cuts or self.dark or self._addresses or self.firewalls:
             if not self._reaches(end, peer):
                 self._hold(end, number, frame)
+                self._reject(end)
                 return
-            if (peer.host, end.host) in self.cuts:
+            if self._is_cut(peer):
                 self._miss_acknowledgement(end)
+                self._reject(peer)
         if peer.is_gone:
             self._deliver(end, peer, frame)
         elif number == end.arrived + 1:
@@ -331,7 +366,7 @@ class Network:
     def _reset(self, end: End) -> None:
         """Tell `end` that nobody has the other side any more, but not ahead of what that side sent before."""
         peer = end.peer
-        if (peer.host, end.host) in self.cuts:  # the reset is lost, and a retransmission brings another
+        if self._is_cut(peer):  # the reset is lost, and a retransmission brings another
             self._miss_acknowledgement(end)
             return
         arrival = max(peer.arrival + 1e-6, self._scheduler.now + self.latency(peer.host, end.host))
@@ -350,7 +385,40 @@ class Network:
     # ---- silence
 
     def _reaches(self, end: End, peer: End) -> bool:
-        return (end.host, peer.host) not in self.cuts and not self._is_silent(peer.host, peer.address)
+        return not self._is_cut(end) and not self._is_silent(peer.host, peer.address)
+
+    def _is_cut(self, end: End) -> bool:
+        """Whether nothing that `end` sends passes, acknowledgements included."""
+        return (end.host, end.peer.host) in self.cuts or self._firewall_before(end) is not None
+
+    def _firewall_before(self, end: End) -> Firewall | None:
+        firewall = self.firewalls.get((end.host, end.peer.host)) if end is end.connection.dialed else None
+        return None if firewall is None or firewall.spares_established else firewall
+
+    def _reject(self, end: End) -> None:
+        """A firewall that refuses answers a packet with a reset. The other side hears nothing of that."""
+        firewall = self._firewall_before(end)
+        if firewall is not None and firewall.refuses:
+            self._scheduler.after(self.latency(end.peer.host, end.host), end.connection.ended, end, "connection reset")
+
+    def _draws_loss(self, way: tuple[str, str]) -> bool:
+        return way in self.lossy and self._rng.random() < 0.5
+
+    def _passing(self, end: End, frames: list[tuple[int, Any]]) -> int:
+        """Draw how many of these frames pass before the first is lost. Small ones share a packet."""
+        way, room = (end.host, end.peer.host), 0
+        if way not in self.lossy and way not in self.narrow:
+            return len(frames)
+        for place, (_, frame) in enumerate(frames):
+            size = _size(frame)
+            if size > SEGMENT_BYTES and way in self.narrow:
+                return place
+            room -= size
+            while room < 0:
+                if self._draws_loss(way):
+                    return place
+                room += SEGMENT_BYTES
+        return len(frames)
 
     def _hold(self, end: End, number: int, frame: Any) -> None:
         if not end.is_gone:
@@ -369,14 +437,21 @@ class Network:
             self._forget(end.connection)
             return
         if self._reaches(end, peer):
-            held, end.held = sorted(end.held, key=_number), []
-            for number, frame in held:
-                self._depart(end, number, frame)
-            if (peer.host, end.host) not in self.cuts:
+            held = sorted(end.held, key=_number)
+            passing = self._passing(end, held)
+            end.held = held[passing:]
+            for number, frame in held[:passing]:
+                self._travel(end, number, frame, may_be_lost=False)
+            if end.held:
+                if passing and not self._is_cut(peer):
+                    rto_s, deadline = FIRST_RTO_S / 2, self.now + end.user_timeout_s
+            elif not self._is_cut(peer):
                 end.is_retransmitting = False
                 if peer.is_gone and not held:
                     self._reset(end)
                 return
+        else:
+            self._reject(end)
         rto_s = min(2 * rto_s, MAX_RTO_S)
         self._scheduler.at(min(self.now + rto_s, deadline), self._retransmit, end, rto_s, deadline)
 
@@ -408,13 +483,28 @@ class Network:
                     self._miss_heartbeats(end)
             self._forget(connection)
 
+    def connections(self, dialing: str, serving: str) -> list[Connection]:
+        """Those that one host has opened to another."""
+        return [one for one in self._connections if (one.dialed.host, one.served.host) == (dialing, serving)]
+
     def heal(self, sender: str, receiver: str) -> None:
         """Let messages pass. What was held waits for its next retransmission."""
         self.cuts.discard((sender, receiver))
 
     def heal_all(self) -> None:
         """Open every link."""
-        self.cuts.clear()
+        for faults in (self.cuts, self.firewalls, self.lossy, self.narrow):
+            faults.clear()
+
+
+def _size(frame: Any) -> int:
+    """About how many bytes a frame takes, or a packet of frames."""
+    if isinstance(frame, bytes | str):
+        return len(frame)
+    if isinstance(frame, list):
+        return sum(map(_size, frame))
+    parts = frame if isinstance(frame, tuple) else ()
+    return FRAME_BYTES + sum(_size(part) for part in parts if isinstance(part, bytes | str | tuple))
 
 
 def _number(held: tuple[int, Any]) -> int:

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from tests.simulation.kernel.network import TCP_GIVES_UP_S, End, Network, Weather
+from tests.simulation.kernel.network import SEGMENT_BYTES, TCP_GIVES_UP_S, End, Firewall, Network, Weather
 from tests.simulation.kernel.scheduler import Scheduler
 
 
@@ -178,3 +178,61 @@ def test_what_the_server_sends_first_comes_after_the_answer() -> None:
         network.connect("a", "b", 1, answered)
         scheduler.run_until(scheduler.now + 1.0)
         assert heard == ["hello", "bye"]
+
+
+@pytest.mark.parametrize("refuses", [False, True])
+@pytest.mark.parametrize("spares_established", [False, True])
+def test_a_firewall_stops_only_the_connections_that_one_host_opens(refuses: bool, spares_established: bool) -> None:
+    pair = Pair(1)
+    pair.stand()
+    network, answers, heard = pair.network, [], []
+    network.firewalls["a", "b"] = Firewall(refuses, spares_established)
+    pair.ends["a"].send("old")
+    network.connect("a", "b", 1, answers.append)
+    network.listen("a", 1, lambda end: end.send("back"))
+    network.connect("b", "a", 1, lambda end: setattr(end, "on_frame", heard.append))
+    pair.pass_time(10.0)
+    assert answers == ["refused"] * refuses
+    assert heard == ["back"]
+    assert pair.heard["b"] == ["old"] * spares_established
+    assert pair.closed == {"a": ["connection reset"] * (refuses and not spares_established), "b": []}
+
+
+def test_a_connection_stalls_at_the_first_frame_that_is_too_large_for_its_link() -> None:
+    pair = Pair(1)
+    pair.stand()
+    pair.network.narrow.add(("a", "b"))
+    frames = [b"small", bytes(SEGMENT_BYTES + 1), b"behind it"]
+    for frame in frames:
+        pair.ends["a"].send(frame)
+        pair.ends["b"].send(frame)
+    pair.pass_time(10.0)
+    assert pair.heard == {"a": frames, "b": frames[:1]}
+    pair.network.heal_all()
+    pair.pass_time(20.0)
+    assert pair.heard["b"] == frames
+
+
+def test_a_stalled_connection_ends_after_its_user_timeout() -> None:
+    pair = Pair(1)
+    pair.stand()
+    pair.network.narrow.add(("a", "b"))
+    pair.ends["a"].user_timeout_s = 5.0
+    pair.ends["a"].send(bytes(SEGMENT_BYTES + 1))
+    pair.pass_time(6.0)
+    assert pair.closed["a"] == ["connection timed out"]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_link_that_loses_half_delays_frames_and_keeps_their_order(seed: int) -> None:
+    pair = Pair(seed)
+    pair.stand()
+    pair.network.weather = Weather()
+    pair.network.lossy.add(("a", "b"))
+    frames = [bytes([number]) * 500 for number in range(20)]
+    for frame in frames:
+        pair.ends["a"].send(frame)
+    pair.pass_time(0.1)
+    assert len(pair.heard["b"]) < len(frames)
+    pair.pass_time(600.0)
+    assert pair.heard["b"] == frames

@@ -66,6 +66,7 @@ TABLES = {
     "members": "tests.simulation.members.mutants",
     "store": "tests.simulation.store.mutants",
     "silence": "tests.simulation.silence.mutants",
+    "lasting": "tests.simulation.lasting.mutants",
     "groups": "tests.simulation.cluster.group_mutants",
     "publishing": "tests.simulation.cluster.publishing_mutants",
     "transactions": "tests.simulation.transactions.mutants",

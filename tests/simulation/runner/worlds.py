@@ -81,6 +81,7 @@ KINDS = {
         Kind("frail", "tests.simulation.frail", seeds=200, chunk=10),
         Kind("addresses", "tests.simulation.addresses", seeds=100, chunk=10),
         Kind("silence", "tests.simulation.silence", seeds=80, chunk=8),
+        Kind("lasting", "tests.simulation.lasting", seeds=105, chunk=3),
         Kind("copying", "tests.simulation.copying", seeds=200, chunk=10),
         Kind("consensus", "tests.simulation.consensus", seeds=6000, chunk=100),
         Kind("replication", "tests.simulation.replication", seeds=2000, chunk=100),
@@ -94,6 +95,8 @@ KINDS = {
     )
 }
 ALL = "all"
+ONLY_BY_NAME = {"lasting"}
+"""These are not among `all`."""
 
 
 def kind_of(name: str) -> Kind:
@@ -107,7 +110,8 @@ def kind_of(name: str) -> Kind:
 
 def kinds_of(name: str) -> list[Kind]:
     """As `kind_of`; `all` are those that are there."""
-    return [kind for kind in KINDS.values() if kind.is_there] if name == ALL else [kind_of(name)]
+    every = [kind for kind in KINDS.values() if kind.is_there and kind.name not in ONLY_BY_NAME]
+    return every if name == ALL else [kind_of(name)]
 
 
 def events_of(result: Result) -> int:

@@ -1,0 +1,74 @@
+"""Counts what changes in a cluster, and judges whether it comes to rest."""
+
+import asyncio
+import logging
+from collections import Counter
+
+from tests.simulation.lasting.demands import BOUND_S
+
+WINDOW_S = 120.0
+FEW = {"L2-leaders": 6, "L2-controllers": 3, "L2-isr": 8, "L2-log": 60}
+"""In a window at most: of a partition, of the cluster, of a partition, and of a node."""
+RARE = {"L2-leaders": 2, "L2-controllers": 1, "L2-isr": 4, "L2-log": 20}
+"""More than these must be fewer than in the window before."""
+LINES_PER_START = 20
+"""Each node may log so many more for each start of any node."""
+
+
+class Calm(logging.Handler):
+    """Is told of each image and each line of the log. The first window begins BOUND_S after the faults."""
+
+    def __init__(self, world):
+        super().__init__(logging.INFO)
+        self._world = world
+        self._events = []
+        """Time, demand, of what, and what happened."""
+        self._term = 0
+        world.checks._on_image.append(self._on_image)
+        world.checks._on_round.append(self._on_round)
+
+    def _note(self, demand, subject, what):
+        self._events.append((self._world.scheduler.now, demand, subject, what))
+
+    def emit(self, record):
+        host = getattr(asyncio._get_running_loop(), "name", "")
+        if any(machine.host == host for machine in self._world.all_machines()):
+            self._note("L2-log", host, f"{record.name}: {record.msg}")
+
+    def note_start(self):
+        self._note("start", "", "")
+
+    def _on_round(self, machine, raft):
+        if raft.is_leader and raft.term > self._term:
+            self._term = raft.term
+            self._note("L2-controllers", "the cluster", machine.host)
+
+    def _on_image(self, old, new):
+        for topic_id, topic in new.topics.items():
+            former = old.topics.get(topic_id)
+            if former is None or former is topic:
+                continue
+            for before, info in zip(former.partitions, topic.partitions, strict=True):
+                if info.leader > 0 and info.leader_epoch != before.leader_epoch:
+                    self._note("L2-leaders", f"{topic.name}-{info.partition}", f"n{info.leader}")
+                if set(info.isr) != set(before.isr):
+                    self._note("L2-isr", f"{topic.name}-{info.partition}", str(sorted(info.isr)))
+
+    def judge(self, onset):
+        """Judge each window up to now. The last one may be shorter."""
+        begin, before = onset + BOUND_S, None
+        while begin < self._world.scheduler.now - 1.0:
+            events = [event[1:] for event in self._events if begin <= event[0] < begin + WINDOW_S]
+            counts = Counter(event[:2] for event in events)
+            starts = counts.pop(("start", ""), 0)
+            for (demand, subject), count in counts.items():
+                most = FEW[demand]
+                if before is not None:
+                    most = min(most, max(RARE[demand], before[demand, subject] - 1))
+                if count > most + (LINES_PER_START * starts if demand == "L2-log" else 0):
+                    often = Counter(event[2] for event in events if event[:2] == (demand, subject)).most_common(3)
+                    seconds = min(WINDOW_S, self._world.scheduler.now - begin)
+                    earlier = "" if before is None else f", after {before[demand, subject]} in the window before"
+                    text = f"{count} of {subject} in {seconds:.0f} s from {begin:.0f} on{earlier}; most often {often}"
+                    self._world.demands.breach(demand, text)
+            begin, before = begin + WINDOW_S, counts

@@ -1,0 +1,226 @@
+"""Makes the faults that stay, and lifts them as an operator would."""
+
+from functools import partial
+
+from penstock.raft.metadata.image import OFFSETS_TOPIC, QUEUES_TOPIC, TRANSACTIONS_TOPIC
+from tests.simulation.kernel.network import Firewall
+from tests.simulation.lasting.plan import LINK_KINDS
+
+COORDINATED = {"group": OFFSETS_TOPIC, "queue": QUEUES_TOPIC, "transactions": TRANSACTIONS_TOPIC}
+FIREWALLS = {
+    "firewall_drops": Firewall(),
+    "firewall_refuses": Firewall(refuses=True),
+    "firewall_drops_new": Firewall(spares_established=True),
+    "firewall_refuses_new": Firewall(refuses=True, spares_established=True),
+}
+FREEZES_S = ((0.9, 0.1), (2.5, 0.3), (5.0, 0.5), (12.0, 2.0), (20.0, 5.0), (2.0, -0.1))
+"""How long a node stands still, and how long it then runs. The last one never runs."""
+LIVES_S = ((0.5, 1.0), (3.0, 0.1), (3.0, 2.0), (6.0, 1.0), (12.0, 0.1), (12.0, 4.0))
+"""How long a node runs, and how long it is then down."""
+SKEWS_S = (-86_400.0, -600.0, -20.0, 20.0, 600.0, 86_400.0)
+COPIES = ("old_copy", "twin_copy")
+"""These forget votes and records. The guarantee covers that only while all other nodes have everything."""
+
+
+def _chosen(choices, value):
+    return choices[int(value * len(choices)) % len(choices)]
+
+
+class LastingFaults:
+    """One method for each kind of a node's fault. It returns what it has chosen, in words."""
+
+    def __init__(self, world, faults):
+        self._world = world
+        self._faults = faults
+        self._snapshots = {}
+        self._lifts = []
+        self._taken_over = set()
+        self.victims = {}
+        """The machines outside the core, by `LastingFault.victim`."""
+        self.twins = []
+        self.dead_links = []
+        """Hosts (from, to) between which nothing passes."""
+        self.told = []
+        self.are_on = False
+
+    @property
+    def need_sync(self):
+        return any(fault.kind in COPIES for fault in self._faults)
+
+    def take_snapshots(self):
+        self._snapshots = {node_id: machine.snapshot() for node_id, machine in self._world.nodes.items()}
+
+    def begin(self):
+        self.are_on = True
+        for fault in self._faults:
+            if fault.victim not in self.victims:
+                self.victims[fault.victim] = self._victim(fault)
+        details = {}
+        for fault in self._faults:
+            machine = self.victims[fault.victim]
+            make = partial(self._link, fault) if fault.kind in LINK_KINDS else getattr(self, f"_{fault.kind}")
+            what = f"{machine.host} ({fault.role}) {fault.kind}"
+            details.setdefault(what, []).append(make(machine, fault.value) or "")
+        self.told = [" ".join([what, *more]).strip() for what, more in details.items()]
+        self._world.trace("lasting", self.told)
+        self._world.checks.count(f"lasting: {self._faults[0].kind if self._faults else 'none'}")
+
+    def lift(self):
+        """End what `Faults.heal` does not."""
+        self.are_on = False
+        for lift in self._lifts:
+            lift()
+
+    def _victim(self, fault):
+        world, image = self._world, self._world.checks.image
+        found = world.controller() if fault.role == "controller" else None
+        if fault.role in COORDINATED:
+            found = world.nodes.get(image.topics[image.topic_ids[COORDINATED[fault.role]]].partitions[0].leader)
+        free = [machine for machine in world.nodes.values() if machine not in self.victims.values()]
+        return found if found in free else _chosen(free, 100 * fault.value % 1)
+
+    def _later(self, seconds, function, *arguments):
+        self._world.scheduler.after(seconds, lambda: function(*arguments) if self.are_on else None)
+
+    # ---- links
+
+    def _link(self, fault, machine, value):
+        network = self._world.network
+        others = [other.host for other in self._world.nodes.values() if other is not machine]
+        peer = others[fault.peer % len(others)]
+        way = (peer, machine.host) if fault.way == "in" else (machine.host, peer)
+        firewall = FIREWALLS.get(fault.kind)
+        if firewall is not None:
+            network.firewalls[way] = firewall
+        elif fault.kind == "packets_dropped":
+            network.cut(*way)
+        else:
+            (network.lossy if fault.kind == "half_lost" else network.narrow).add(way)
+        if firewall is not None and firewall.spares_established:
+            if value < 0.8:
+                self._later(10 * value, self._reset_some, way)
+        elif firewall is not None or fault.kind == "packets_dropped":
+            self.dead_links.append(way)
+        return ">".join(way)
+
+    def _reset_some(self, way):
+        """Connections end now and then. Only that shows a firewall which spares them."""
+        rng = self._world.scheduler.rng(f"resets {way}")
+        for connection in self._world.network.connections(*way):
+            if rng.random() < 0.5:
+                self._world.trace("reset", way, connection.port)
+                for end in (connection.dialed, connection.served):
+                    connection.ended(end, "connection reset")
+
+    # ---- processes
+
+    def _frozen(self, machine, value):
+        still_s, runs_s = _chosen(FREEZES_S, value)
+
+        def freeze():
+            if machine.process is not None:
+                machine.process.loop.pause(self._world.scheduler.now + still_s)
+            self._later(still_s + runs_s, freeze)
+
+        freeze()
+        return f"for {still_s} s, then runs for {runs_s} s" if runs_s > 0 else "for good"
+
+    def _crash_loop(self, machine, value):
+        world, (up_s, down_s) = self._world, _chosen(LIVES_S, value)
+
+        def die():
+            world.lose(machine, silently=1000 * value % 1 < 0.3, restart_s=down_s)
+            self._later(down_s + up_s, die)
+
+        die()
+        return f"up for {up_s} s, down for {down_s} s"
+
+    def _wrong_clock(self, machine, value):
+        skews, skew_s = self._world.time.skew_s, _chosen(SKEWS_S, value)
+        skews[machine.host] = machine.clock_skew + skew_s
+        self._lifts.append(lambda: skews.update({machine.host: machine.clock_skew}))
+        return f"by {skew_s} s"
+
+    def _wrong_address(self, machine, value):
+        def advertise(address):
+            machine.advertises, machine.may_be_refused = address, address is not None
+            self._world.lose(machine, silently=False)
+
+        other = _chosen([other for other in self._world.nodes.values() if other is not machine], value)
+        advertise(other.peer_address)
+        self._lifts.append(partial(advertise, None))
+        return f"of {other.host}"
+
+    # ---- disks
+
+    def _disk_full(self, machine, _):
+        machine.disk.full = True
+
+    def _store_hangs(self, machine, _):
+        def go_on():
+            machine.hangs = False
+
+        machine.hangs = True
+        self._lifts.append(go_on)
+
+    def _disks_hang(self, machine, _):
+        def reboot():
+            machine.hangs = machine.journal_disk.hangs = False
+            self._world.lose(machine, silently=True)
+
+        machine.hangs = machine.journal_disk.hangs = True
+        self._lifts.append(reboot)
+
+    def _old_copy(self, machine, value):
+        self._world.lose(machine, silently=True, restart_s=0.1 + 5.0 * value)
+        machine.start_from(self._snapshots[machine.node_id])
+        machine._lost()
+        machine.may_be_refused = True
+        self._world.checks._on_image.insert(0, partial(self._distrust, machine))
+        self._lifts.append(partial(self._format, machine))
+
+    def _distrust(self, machine, *_):
+        """A copy from within one start registers like a sound disk. It may be electable, but must do no harm."""
+        if self.are_on:
+            self._world.checks.unsafe_disks.add(machine.node_id)
+
+    def _format(self, machine):
+        """As `penstockd format --join` does."""
+        self._world.lose(machine, silently=False)
+        machine.wipe(journal=True)
+        machine.may_be_refused = False
+
+    # ---- twins
+
+    def _twin_empty(self, machine, _):
+        self._start_twin(machine, machine.twin())
+
+    def _twin_copy(self, machine, value):
+        twin = machine.twin()
+        twin.start_from(self._snapshots[machine.node_id] if value < 0.5 else machine.snapshot())
+        self._start_twin(machine, twin)
+        return "that is old" if value < 0.5 else "that is new"
+
+    def _start_twin(self, machine, twin):
+        self.twins.append(twin)
+        self._world.checks._on_image.insert(0, partial(self._follow_registration, machine, twin))
+        self._world.start(twin)
+        self._lifts.append(partial(self._stop_twin, machine, twin))
+
+    def _follow_registration(self, machine, twin, _, image):
+        """The invariants look at the disk of the one that is registered."""
+        world, node_id = self._world, machine.node_id
+        registered = twin if image.nodes[node_id].start_id in twin.starts else machine
+        if self.are_on and world.machines[node_id] is not registered:
+            world.trace("registered", registered.host)
+            world.machines[node_id] = registered
+            self._taken_over.add(node_id)
+
+    def _stop_twin(self, machine, twin):
+        """A node whose place the twin has taken has to join anew."""
+        twin.is_out = True
+        self._world.lose(twin, silently=False)
+        self._world.machines[machine.node_id] = machine
+        if machine.node_id in self._taken_over:
+            self._world.checks.count("twins that took over")
+            self._format(machine)
