@@ -44,6 +44,7 @@ A read has one line, of type `ok`, when it is complete. `began` is the time when
 | `describe_topic` | topic, exists, topic_id, partitions (their number): an answer to a client of the API |
 | `view` | node, version, hash, controller, partitions: [[topic, topic_id, partition, leader, leader_epoch, |
 | | partition_epoch, isr, elr, replicas], …]: the metadata that this node itself has; leader null: there is none |
+| `health` | node, healthy, reasons (of its problems), named (the nodes that its problems and warnings name) |
 | `remade` | topic, written (a number of records), unread: {group: [value, …]}: a topic of this name was made |
 | | again and written to; these groups had not got these records after a long time in a healthy cluster |
 
@@ -87,7 +88,7 @@ The runner's own actions have type `info` and process `nemesis` or `runner`:
 | f | fields |
 | --- | --- |
 | `phase` | name: `warm-up` (load and faults begin), `healing`, `stopping` (no more operations begin), `final`, |
-| | `end`; healthy, in the last two |
+| | `end`; healthy, in the last two; lasting, in the first: clients must go on while a fault stays |
 | `fault` | id, fault, phase (`inject`, `injected`, `heal`, `healed`, `failed`, `skipped`), params, detail, hit, |
 | | evidence; in `injected`: nodes, majority (do a majority and min_insync replicas of each partition work and |
 | | reach each other?), cut_hosts (client hosts that do not reach them) |

@@ -227,7 +227,7 @@ class Run:
         is_healed = False
         try:
             await workload.prepare()
-            recorder.note("runner", "phase", name="warm-up")
+            recorder.note("runner", "phase", name="warm-up", lasting=self._scenario.lasting)
             workload.start()
             async with _told(self._progress(recorder, workload)):
                 await nemesis.run()

@@ -67,6 +67,8 @@ class Scenario:
     """Whether each node has a machine of its own, which can go silent. Then clients have no proxies either."""
     mirror: MirrorOptions | None = None
     """Set: there are two clusters of `nodes` each, and a mirror between them."""
+    lasting: bool = False
+    """Whether clients must go on while each fault stays."""
 
     @property
     def clients(self) -> list[str]:
@@ -257,7 +259,7 @@ GROUP_FAULTS = [fault.name for fault in registry.GROUPS["group"]]
 CHANGES = [fault.name for fault in registry.GROUPS["change"]]
 """They come one after the other, without other faults: nobody may notice them."""
 _OF_MIRRORS = ("mirror", "mirror-link", "mirror-node")
-_APART = ("change", "address", "machine", "queue", *_OF_MIRRORS)
+_APART = ("change", "address", "machine", "queue", "lasting", *_OF_MIRRORS)
 """Groups of faults that need scenarios of their own."""
 _EVERYTHING = [fault.name for group, faults in registry.GROUPS.items() if group not in _APART for fault in faults]
 
@@ -321,6 +323,26 @@ _LINKS_AND_PAUSES = {
 }
 
 
+_HALF_ALIVE = {"cut-some-links": 8.0, "relapsing": 3.0, "asymmetric": 1.0, "hung-disk": 1.0, "disk-full": 1.0}
+_STEADY = Members(count=2, at_first=2, commits=("manual",), static=0, every_s=None, paces_s=(0.3,))
+LASTING = WorkloadOptions(
+    topics=(TopicPlan(ORDERS, 6), TopicPlan(JOBS, 3), TopicPlan(DEAD_JOBS, 1)),
+    senders=(Senders(count=1, rate=30.0), Senders(count=1, rate=10.0, topics=(JOBS,))),
+    kafka_senders=KafkaSenders(count=1, rate=20.0, delivery_timeout_ms=300_000),
+    members=(_STEADY, replace(KAFKA_MEMBERS, count=2, at_first=2, static=0, every_s=None, paces_s=(0.3,))),
+    workers=(Workers(processes=2, per_process=4, clients=("stub", KAFKA_WORKER), every_s=24 * HOUR_S),),
+).only("senders", "members", "workers")
+"""Producers, a group and workers of both protocols. Nothing happens to them, so each has to make progress. No record
+of librdkafka times out: it would send the others again under a new producer epoch, as duplicates."""
+
+
+def _of_kafka(name: str, clients: str, workload: WorkloadOptions) -> Scenario:
+    weights = {fault.name: 1.0 for group in ("process", "link") for fault in registry.GROUPS[group]}
+    profile = Profile(weights | {"kill-coordinator": 2.0}, (4.0, 12.0), quiet_s=(8.0, 14.0), warm_up_s=15.0)
+    summary = f"{clients}, under faults of nodes and links"
+    return Scenario(name, summary, profile, 900.0, workload, limits=GROUP_LIMITS, kafka=True)
+
+
 def _of_queues(name: str, summary: str, weights: Mapping[str, float], workload: WorkloadOptions) -> Scenario:
     profile = Profile(weights, (2.0, 8.0), quiet_s=(6.0, 12.0), warm_up_s=10.0, overlap=0.2)
     kafka = any(KAFKA_WORKER in workers.clients for workers in workload.workers)
@@ -361,12 +383,24 @@ _ALL: tuple[Scenario, ...] = (
     Scenario(
         "combined",
         "every fault that this machine can do, also two at once, under every workload",
-        Profile(dict.fromkeys(_EVERYTHING, 1.0), (5.0, 15.0), quiet_s=(30.0, 36.0), overlap=0.2),
+        Profile(dict.fromkeys(_EVERYTHING, 1.0), (3.0, 9.0), quiet_s=(7.0, 11.0), warm_up_s=10.0, overlap=0.4),
         900.0,
         replace(dropping(MIXED), members=GROUPS),
         spare=1,
         disk=DiskKind.EXT4,
         limits=DROPPING_LIMITS | GROUP_LIMITS,
+    ),
+    Scenario(
+        "lasting",
+        "one node stays half alive for 90 s: clients must go on, the cluster must come to rest, health must name it",
+        Profile(_HALF_ALIVE, (90.0, 90.0), quiet_s=(125.0, 125.0), warm_up_s=20.0),
+        1_800.0,
+        LASTING,
+        disk=DiskKind.EXT4,
+        limits=QUEUE_LIMITS,
+        tail_s=125.0,
+        lasting=True,
+        kafka=True,
     ),
     _long("processes", "nodes are killed, frozen, restarted", ["process"]),
     _long("links", "links are cut, slow, broken again and again", ["link"]),
@@ -454,40 +488,8 @@ _ALL: tuple[Scenario, ...] = (
         TRANSACTIONS,
         limits=GROUP_LIMITS,
     ),
-    Scenario(
-        "kafka",
-        "producers, groups and transactions of confluent-kafka, under faults of nodes and links",
-        Profile(
-            {
-                "kill-coordinator": 2.0,
-                **{fault.name: 1.0 for group in ("process", "link") for fault in registry.GROUPS[group]},
-            },
-            (4.0, 12.0),
-            quiet_s=(8.0, 14.0),
-            warm_up_s=15.0,
-        ),
-        900.0,
-        KAFKA,
-        limits=GROUP_LIMITS,
-        kafka=True,
-    ),
-    Scenario(
-        "clients",
-        "Kafka's Java client, librdkafka, franz-go and aiokafka together, under faults of nodes and links",
-        Profile(
-            {
-                "kill-coordinator": 2.0,
-                **{fault.name: 1.0 for group in ("process", "link") for fault in registry.GROUPS[group]},
-            },
-            (4.0, 12.0),
-            quiet_s=(8.0, 14.0),
-            warm_up_s=15.0,
-        ),
-        900.0,
-        CLIENTS,
-        limits=GROUP_LIMITS,
-        kafka=True,
-    ),
+    _of_kafka("kafka", "producers, groups and transactions of confluent-kafka", KAFKA),
+    _of_kafka("clients", "Kafka's Java client, librdkafka, franz-go and aiokafka together", CLIENTS),
     _of_queues(
         "queues",
         "100 workers of both protocols on one queue while nodes and workers are killed",

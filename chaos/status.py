@@ -19,6 +19,7 @@ def summary(verdict: Json, run: Json, folder: Path | None = None) -> str:
         *_shares(verdict),
         *_latency(verdict),
         *_queues(verdict),
+        *(_wrapped(f"Health: {health}", 2) if (health := words.health_line(verdict)) else ()),
         *_aims(verdict),
         *_faults(verdict),
         *_anomalies(verdict),

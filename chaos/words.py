@@ -90,6 +90,11 @@ def queue_line(queue: Json) -> str:
     )
 
 
+def health_line(verdict: Json) -> str:
+    """Return how often nodes gave each answer about their health; "" if they were not asked."""
+    return ", ".join(f"{count} {said}" for said, count in verdict.get("measures", {}).get("health", {}).items())
+
+
 def anomaly_line(anomaly: Json) -> str:
     """Describe an anomaly in one line."""
     place = [str(part) for part in (anomaly.get("topic"), anomaly.get("partition")) if part is not None]

@@ -7,7 +7,7 @@ passes them to the client library.
 
 - Data: `data`, `missing`, `torn`. Deleted records: `starts`, `keys`. Order: `polling`, `sending`. Watermarks:
   `watermarks`. Leader epochs: `epochs`. Metadata: `elections`, `changes`. Groups: `groups`, `group_offsets`.
-  Transactions: `transactions`. Queues: `jobs`, `leases`.
+  Transactions: `transactions`. Queues: `jobs`, `leases`. Health and lasting faults: `liveness`.
 - To add an anomaly, write a class and add it to `registry`. To read a new function of the history, add a handler to
   `ingest._handlers`.
 """

@@ -43,15 +43,10 @@ class MetadataBack:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        metadata = facts.metadata
-        return _anomalies(
-            self.kind,
-            (
-                one
-                for one in metadata.versions_back
-                if not metadata.may_have_restarted(one.later.node, one.former.began, one.later.ended)
-            ),
-        )
+        for one in facts.metadata.versions_back:
+            of_node = (fault for fault in facts.course.faults.result() if one.later.node in fault.nodes)
+            if not any(fault.inject <= one.later.ended and fault.healed >= one.former.began for fault in of_node):
+                yield from _anomalies(self.kind, [one])
 
 
 def _anomalies(kind: str, found: Iterable[Disagreement]) -> Iterator[Anomaly]:

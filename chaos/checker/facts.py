@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from penstock.chaos.checker.atomic import Transactions
 from penstock.chaos.checker.compacted import CompactedLog
+from penstock.chaos.checker.course import Course
 from penstock.chaos.checker.ends import End
 from penstock.chaos.checker.memberships import Memberships
 from penstock.chaos.checker.metadata import Metadata
@@ -72,7 +73,7 @@ class Facts:
         """Positions before and after each poll of the final reading, by spot and isolation level."""
         self.metadata = Metadata()
         self.groups, self.queues = Memberships(), Queues()
-        self.transactions = Transactions()
+        self.transactions, self.course = Transactions(), Course()
         self.counts: dict[str, Counter[str]] = defaultdict(Counter)
         self.line = 0
         """Number of the line being read."""

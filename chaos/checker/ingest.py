@@ -60,6 +60,7 @@ def _read(lines: Iterable[str], facts: Facts, handlers: dict[str, Handler]) -> N
             raise Malformed(f"its time is {time!r}, but that of the line before is {last}")
         last = time
         handlers[entry["f"]](entry)
+        facts.course.feed(entry, number)
 
 
 def _handlers(facts: Facts, reads: ReadsReader, groups: GroupsReader, queues: QueuesReader) -> dict[str, Handler]:
@@ -81,7 +82,7 @@ def _handlers(facts: Facts, reads: ReadsReader, groups: GroupsReader, queues: Qu
     transactions = TransactionsReader(facts, writes)
     own: dict[str, Handler]
     own = {"trim": TrimsReader(facts).trim, "poll": poll, "remade": remade, "remade_told": lambda _: None}
-    own |= {"send": send, **queues.handlers}
+    own |= {"send": send, "health": lambda _: None, **queues.handlers}
     return {**writes.handlers, **reads.handlers, **metadata.handlers, **groups.handlers, **transactions.handlers, **own}
 
 

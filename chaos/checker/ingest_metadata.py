@@ -1,8 +1,8 @@
-"""Reads topic changes, descriptions, nodes' views and faults into Facts."""
+"""Reads topic changes, descriptions and nodes' views into Facts."""
 
 from penstock.chaos.checker.facts import Facts
 from penstock.chaos.checker.malformed import Malformed, moment, natural, text
-from penstock.chaos.checker.metadata import Change, Description, Disagreement, PartitionKey, View, Window
+from penstock.chaos.checker.metadata import Change, Description, Disagreement, PartitionKey, View
 from penstock.chaos.checker.writes import FAIL, INFO, OK
 from penstock.chaos.history import Entry
 
@@ -10,7 +10,7 @@ _ENDS = {"ok": OK, "fail": FAIL, "info": INFO}
 
 
 class MetadataReader:
-    """Handles changes of topics, `describe_topic`, `view`, `fault`, and `phase`, which is ignored."""
+    """Handles changes of topics, `describe_topic`, and `view`. `Course` reads `fault` and `phase`."""
 
     def __init__(self, facts: Facts) -> None:
         self._facts = facts
@@ -30,7 +30,7 @@ class MetadataReader:
         self.handlers = dict.fromkeys(changes, self.change) | {
             "describe_topic": self.describe_topic,
             "view": self.view,
-            "fault": self.fault,
+            "fault": lambda _entry: None,
             "phase": lambda _entry: None,
         }
 
@@ -92,15 +92,6 @@ class MetadataReader:
             if leader is not None:
                 self._lead(view, (topic_id, partition, leader_epoch), leader, topic)
         self._succeed(view, epochs, names)
-
-    def fault(self, entry: Entry) -> None:
-        """Handle a fault."""
-        faults, phase = self._metadata.faults, entry["phase"]
-        window = faults.setdefault(entry["id"], Window(entry["time"]))
-        if entry.get("nodes"):
-            window.nodes |= frozenset(entry["nodes"])
-        if phase in ("healed", "skipped"):
-            window.ended = entry["time"]
 
     def _lead(self, view: View, key: tuple[str, int, int], leader: int, topic: str) -> None:
         former, seen = self._leaders.setdefault(key, (leader, view))

@@ -70,23 +70,12 @@ PartitionKey = tuple[str, int]
 
 
 @dataclass(slots=True)
-class Window:
-    """The time of a fault, from its injection to the end of its healing."""
-
-    began: float
-    ended: float = NEVER
-    nodes: frozenset[int] = frozenset()
-
-
-@dataclass(slots=True)
 class Metadata:
     """See the module."""
 
     changes: list[Change] = field(default_factory=list)
     """In the order of invocation."""
     descriptions: list[Description] = field(default_factory=list)
-    faults: dict[Any, Window] = field(default_factory=dict)
-    """By the fault's id."""
     last_epochs: dict[tuple[str, int], int] = field(default_factory=dict)
     """The highest leader epoch in any view, by topic name and partition."""
     two_leaders: list[Disagreement] = field(default_factory=list)
@@ -115,9 +104,3 @@ class Metadata:
     def deletable(self) -> set[str]:
         """Return topics that may have been deleted."""
         return {change.topic for change in self.changes if change.f == "delete_topic" and change.outcome != FAIL}
-
-    def may_have_restarted(self, node: int, after: float, before: float) -> bool:
-        """Whether a fault that affects the node was active at some time in between."""
-        return any(
-            node in window.nodes and window.began <= before and window.ended >= after for window in self.faults.values()
-        )

@@ -27,6 +27,7 @@ from penstock.chaos.checker.leases import (
     SettledJobReturns,
     TooManyDeliveries,
 )
+from penstock.chaos.checker.liveness import FalseGreen, FalseRed, FaultNotNamed, NoProgress, NoRest, NoReturn
 from penstock.chaos.checker.missing import (
     AckedPastFinalLog,
     Compacted,
@@ -108,6 +109,12 @@ CHECKS: tuple[type[Check], ...] = (
     GroupStalled,
     GenerationBack,
     RemadeUnread,
+    FalseGreen,
+    FalseRed,
+    NoProgress,
+    NoRest,
+    FaultNotNamed,
+    NoReturn,
     JobLost,
     JobHeldTwice,
     SettledJobReturns,

@@ -4,8 +4,9 @@ Pure: it computes numbers from the entries of a history. `chaos.checker` checks 
 numbers.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from math import isinf
 from typing import Any
 
@@ -68,6 +69,8 @@ class Measures:
     """Of sends."""
     queues: tuple[dict[str, Any], ...] = ()
     """See `jobs`."""
+    health: dict[str, int] = field(default_factory=dict)
+    """How many answers of nodes said `healthy`, and how many had each reason of a problem."""
 
     def to_json(self) -> dict[str, Any]:
         """Return everything except the aims, which the verdict has separately."""
@@ -86,6 +89,7 @@ class Measures:
             "series": self.series.to_json(),
             "latency": self.latency.to_json(),
             "queues": list(self.queues),
+            "health": self.health,
         }
 
 
@@ -105,6 +109,7 @@ class _Gathered:
         self.reads = Reads()
         self.faults = Faults()
         self.jobs = Jobs()
+        self.health: Counter[str] = Counter()
         self.phases: list[tuple[str, float]] = []
         self.end = 0.0
 
@@ -118,6 +123,8 @@ class _Gathered:
             self.jobs.feed(entry)
         elif f == "fault":
             self.faults.feed(entry)
+        elif f == "health":
+            self.health.update(["healthy"] if entry["healthy"] else entry["reasons"])
         elif f == "phase":
             self.phases.append((entry["name"], self.end))
 
@@ -147,6 +154,7 @@ class _Gathered:
             series=series,
             latency=latency_of(self.writes, load, faults),
             queues=self.jobs.result(load, series.bin_s, len(series.records_read)),
+            health=dict(self.health.most_common()),
         )
 
     def _load(self) -> tuple[float, float]:

@@ -33,6 +33,7 @@ from penstock.chaos.nemesis import Nemesis
 from penstock.chaos.plan import Plan, waves
 from penstock.chaos.scenario import Scenario
 from penstock.chaos.testbed import Testbed
+from penstock.chaos.workload.observers import HealthObserver
 from penstock.chaos.workload.options import ORDERS, Members, WorkloadOptions
 from penstock.chaos.workload.preparing import Preparer
 from penstock.chaos.workload.process import Common, Process, Progress
@@ -121,6 +122,9 @@ class MirrorSteps:
         writers = self._at(SOURCE, "writers")
         await Preparer(writers.common, SOURCE, self._access[SOURCE]).prepare(PATIENCE_S)
         self._phase("warm-up")
+        for name, bed in self._beds.items():
+            asking, nodes = self._at(name, "health"), bed.cluster
+            asking.start(HealthObserver(asking.common, one, nodes.client_address(one), name) for one in nodes.node_ids)
         writers.start(self._writers(SOURCE, writers.common))
         for members in self._load.members:
             self._start_member(SOURCE, members)

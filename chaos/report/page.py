@@ -70,6 +70,7 @@ def _facts(verdict: Json, run: Json) -> list[tuple[str, str]]:
         ("Recorded", words.seconds(verdict["measures"]["duration_s"])),
         ("Started", run.get("started")),
         ("Nodes", _listed(run.get("nodes"))),
+        ("Health", words.health_line(verdict)),
         ("Versions", _listed(run.get("versions"))),
         ("Notes", "; ".join(map(str, run.get("notes", ())))),
     ]

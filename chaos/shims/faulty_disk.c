@@ -73,9 +73,11 @@ static int fails(void) {
         return 0;
     atomic_fetch_add(&control->calls, 1);
     int64_t delay_us = atomic_load(&control->delay_us);
-    if (delay_us > 0) {
-        struct timespec left = {delay_us / 1000000, delay_us % 1000000 * 1000};
+    if (delay_us > 0)
         atomic_fetch_add(&control->delayed, 1);
+    /* It sleeps a second at a time, so that a repair ends a sync that hangs. */
+    for (; delay_us > 0 && atomic_load(&control->delay_us) > 0; delay_us -= 1000000) {
+        struct timespec left = {delay_us >= 1000000, delay_us >= 1000000 ? 0 : delay_us * 1000};
         while (nanosleep(&left, &left) < 0 && errno == EINTR)
             ;
     }

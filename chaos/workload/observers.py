@@ -1,11 +1,13 @@
-"""Observers: each connects directly to one node and records the node's metadata whenever it changes.
+"""Observers: each connects directly to one node and records the node's metadata whenever it changes, or its health.
 
 The hash covers everything that is replicated, so not the version and the controller, which each node knows by itself.
 If two nodes have the same version with different hashes, they have diverged.
 """
 
 import asyncio
+import contextlib
 import hashlib
+import re
 from typing import Any
 
 import grpc
@@ -18,6 +20,8 @@ from penstock.v1 import cluster_service_pb2 as pb
 from penstock.v1 import cluster_service_pb2_grpc, topic_service_pb2
 
 RETRY_S = 0.25
+HEALTH_EVERY_S = 1.5
+HEALTH_TIMEOUT_S = 8.0
 SILENT_S = 30.0
 """A stream without messages for this long is opened again: the node may have been frozen or replaced."""
 CHANNEL_OPTIONS = (
@@ -81,6 +85,33 @@ class Observer(Process):
             controller=controller,
             partitions=[_row(topic, partition) for topic in metadata.topics for partition in topic.partitions],
         )
+
+
+class HealthObserver(Process):
+    """Asks one node for the cluster's health, again and again. A node that does not answer has said nothing."""
+
+    def __init__(self, common: Common, node_id: int, address: str, host: str = "observer") -> None:
+        super().__init__(common, host, "health", node_id, Access(address))
+        self._node_id = node_id
+
+    async def run(self) -> None:
+        """See Process."""
+        async with grpc.aio.insecure_channel(self.access.bootstrap, CHANNEL_OPTIONS) as channel:
+            stub: Any = cluster_service_pb2_grpc.ClusterServiceStub(channel)
+            while await self.pause(HEALTH_EVERY_S):
+                began = self.recorder.now()
+                with contextlib.suppress(grpc.aio.AioRpcError):
+                    report = await stub.GetHealth(pb.GetHealthRequest(), timeout=HEALTH_TIMEOUT_S)
+                    self.recorder.read(self.name, "health", began, node=self._node_id, **said_in(report))
+
+
+def said_in(report: pb.GetHealthResponse) -> dict[str, Any]:
+    """Return what the history keeps of a health report."""
+    found = (*report.problems, *report.warnings)
+    named = {one.metadata.get(key, "") for one in found for key in ("node_id", "peer_id")}
+    named.update(node for one in found for node in re.findall(r"\bbroker (\d+)", one.message))
+    reasons = sorted({one.reason for one in report.problems})
+    return {"healthy": report.healthy, "reasons": reasons, "named": sorted(map(int, filter(str.isdecimal, named)))}
 
 
 def content_hash(metadata: pb.ClusterMetadata) -> str:

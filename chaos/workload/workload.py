@@ -15,7 +15,7 @@ from penstock.chaos.workload.crews import DRAIN_PATIENCE_S, Crew
 from penstock.chaos.workload.ends import EndWatcher
 from penstock.chaos.workload.final import FinalReading
 from penstock.chaos.workload.kafka_senders import KafkaSender
-from penstock.chaos.workload.observers import Observer
+from penstock.chaos.workload.observers import HealthObserver, Observer
 from penstock.chaos.workload.options import Access, WorkloadOptions
 from penstock.chaos.workload.pools import Pool
 from penstock.chaos.workload.preparing import Preparer
@@ -91,6 +91,7 @@ class Workload:
     def observe(self, node_id: int, address: str) -> None:
         """Observe another node from now on."""
         self._begin(Observer(self._common, node_id, address))
+        self._begin(HealthObserver(self._common, node_id, address))
 
     async def stop(self, patience_s: float, *, is_sound: bool = False) -> None:
         """Begin no more operations, and wait until all are complete, for about `patience_s`. The rest is then unknown.

@@ -13,6 +13,7 @@ import pytest
 from penstock.chaos import links as links_module
 from penstock.chaos.faults import evidence
 from penstock.chaos.faults.base import Fault, FaultError, Injected, Params, Shape, Site
+from penstock.chaos.faults.lasting import CutSomeLinks
 from penstock.chaos.faults.links import ASYMMETRIES, FAULTS, _Flaps, ring_cuts
 from penstock.chaos.faults.reach import reach
 from penstock.chaos.links import Link, Links
@@ -27,7 +28,7 @@ NODES, HOSTS = (1, 2, 3), ("c1", "c2")
 SHAPE = Shape(nodes=NODES, voters=NODES, hosts=HOSTS)
 PEERS = tuple(Link(a, b) for a, b in permutations(NODES, 2))
 CLIENTS = tuple(Link(host, node) for host in HOSTS for node in NODES)
-BY_NAME: dict[str, Fault] = {fault.name: fault for fault in FAULTS}
+BY_NAME: dict[str, Fault] = {fault.name: fault for fault in (*FAULTS, CutSomeLinks())}
 UP, DOWN = frozenset({("timeout", "upstream")}), frozenset({("timeout", "downstream")})
 DROP = UP | DOWN
 FIRST = {"role": "leader", "order": [1, 2, 3]}
@@ -88,7 +89,7 @@ def test_what_is_drawn_depends_on_seed_and_shape_alone_and_is_json(fault: Fault)
 
 
 def test_each_fault_has_a_name_of_its_own() -> None:
-    assert len(BY_NAME) == len(FAULTS) == 15
+    assert len(BY_NAME) == len(FAULTS) + 1 == 16
 
 
 def test_every_asymmetry_is_drawn() -> None:
@@ -161,6 +162,11 @@ CASES = [
         **dict.fromkeys(OUT, UP), **dict.fromkeys(IN, DOWN)}),
     Case("cut-client", {"host": "c1", "nodes": [1, 3]}, dict.fromkeys((Link("c1", 1), Link("c1", 3)), DROP), (),
          cut_hosts=("c1",)),
+    Case("cut-some-links", {**FIRST, "way": "to", "loss": "refused", "one_peer": False}, dict.fromkeys(IN, "refuse")),
+    Case("cut-some-links", {**FIRST, "way": "from", "loss": "no responses", "one_peer": False},
+         dict.fromkeys(OUT, DOWN)),
+    Case("cut-some-links", {**FIRST, "way": "to and from", "loss": "silent", "one_peer": True},
+         dict.fromkeys((Link(1, 2), Link(2, 1)), DROP), (1, 2)),
     Case("cut-all-peers", {}, dict.fromkeys(PEERS, DROP), NODES, majority=False),
 ]  # fmt: skip
 

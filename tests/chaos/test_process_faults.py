@@ -12,6 +12,7 @@ import pytest
 from penstock.chaos.cluster import Action, ClusterError
 from penstock.chaos.faults import groups, restarts
 from penstock.chaos.faults.base import Effect, Fault, FaultError, Group, Hit, Injected, Shape, Site
+from penstock.chaos.faults.lasting import Relapsing
 from penstock.chaos.faults.process import FAULTS, _Frozen
 from penstock.chaos.faults.targets import majority_without, until_healthy
 from penstock.chaos.roles import Roles
@@ -19,6 +20,7 @@ from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.chaos.processes import ProcessCluster, create_topic, running_cluster, site_of
+from tests.chaos.workload.running import until
 
 SHAPE = Shape(nodes=(1, 2, 3), voters=(1, 2, 3), hosts=("c1",))
 BY_NAME: dict[str, Fault] = {fault.name: fault for fault in (*FAULTS, *groups.FAULTS)}
@@ -72,6 +74,17 @@ async def test_whom_a_fault_ends_is_gone_until_it_is_healed(site: Site, name: st
     assert (len(injected.effect.nodes), injected.effect.majority) == (count, majority)
     assert await who_runs(site) == [n for n in site.cluster.node_ids if n not in injected.effect.nodes]
     assert await injected.heal() == Hit(hit=True, evidence=f"{count} of {count} nodes were running and were gone")
+    assert await who_runs(site) == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("kills", "steps"), [(True, (Action.KILL, Action.START)), (False, (Action.PAUSE, Action.RESUME))]
+)
+async def test_a_node_relapses_until_it_is_healed(site: Site, kills: bool, steps: tuple[Action, Action]) -> None:
+    injected = await Relapsing().inject(site, {"order": [2, 1, 3], "kills": kills, "away_s": 0.05, "back_s": 0.05})
+    await until(lambda: len(actions(site)) >= 3)
+    assert (await injected.heal()).hit
+    assert actions(site) == [(step, 2) for step in steps] * (len(actions(site)) // 2)
     assert await who_runs(site) == [1, 2, 3]
 
 

@@ -7,7 +7,8 @@ import pytest
 
 from penstock.chaos.faults.base import Fault, Shape
 from penstock.chaos.faults.registry import FAULTS, GROUPS
-from penstock.chaos.plan import LENGTHS_S, STEPWISE
+from penstock.chaos.plan import LENGTHS_S, STEPWISE, make_plan
+from penstock.chaos.scenario import SCENARIOS
 
 SHAPES = (
     Shape(nodes=(1,), voters=(1,), hosts=("c1",)),
@@ -19,6 +20,14 @@ SHAPES = (
 
 def test_no_name_is_given_twice() -> None:
     assert len(FAULTS) == sum(len(faults) for faults in GROUPS.values())
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_combined_plays_many_faults_in_two_minutes_and_all_in_its_own_time(seed: int) -> None:
+    combined = SCENARIOS["combined"]
+    assert len(make_plan(seed, 120.0, combined.profile, SHAPES[2], GROUPS)) >= 7
+    plan = make_plan(seed, combined.duration_s, combined.profile, SHAPES[2], GROUPS)
+    assert {planned.fault for planned in plan} == combined.profile.weights.keys()
 
 
 def test_special_lengths_and_steps_are_those_of_faults_that_exist() -> None:

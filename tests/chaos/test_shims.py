@@ -1,5 +1,6 @@
 """The failing disk: a real process, loaded with the compiled shim, whose syncs are steered while it runs."""
 
+import asyncio
 import shutil
 import subprocess
 import sys
@@ -12,6 +13,7 @@ from penstock.chaos.shims import preload
 from penstock.chaos.shims.compiling import ShimError, compile_shim
 from penstock.chaos.shims.faulty_disk import SOURCE, FaultyDisk, SyncCounts
 from penstock.chaos.shims.preload import Preload, Preloads
+from tests.chaos.workload.running import until
 
 CHILD = """
 import fcntl, lmdb, os, sys
@@ -98,6 +100,15 @@ def test_slow_syncs_are_counted_and_succeed(do: Do, disk: FaultyDisk) -> None:
     disk.heal()
     assert do("fsync") == "done"
     assert disk.counts().delayed == 3
+
+
+async def test_a_sync_hangs_until_the_repair(do: Do, disk: FaultyDisk) -> None:
+    disk.delay(24 * 3_600_000)
+    syncing = asyncio.create_task(asyncio.to_thread(do, "fsync"))
+    await until(lambda: disk.counts().delayed == 1)
+    assert not syncing.done()
+    disk.heal()
+    assert await syncing == "done"
 
 
 def test_a_disk_with_a_cache_has_no_direct_writes(do: Do, disk: FaultyDisk) -> None:

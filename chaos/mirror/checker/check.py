@@ -7,8 +7,10 @@ from pathlib import Path
 from typing import Protocol
 
 from penstock.chaos.checker.check import EXAMPLES
+from penstock.chaos.checker.facts import Facts
+from penstock.chaos.checker.liveness import FalseGreen, FalseRed
 from penstock.chaos.checker.verdict import Anomaly, Verdict
-from penstock.chaos.history import entries
+from penstock.chaos.history import entries, host_of
 from penstock.chaos.mirror.checker import groups, promotion, records
 from penstock.chaos.mirror.checker.facts import MirrorFacts, facts_of
 from penstock.chaos.mirror_options import SOURCE, TARGET
@@ -52,6 +54,8 @@ def check(history: Path) -> Verdict:
     """Check a run by its history. Raises HistoryError if the file is not a history, OSError."""
     facts = facts_of(entries(history))
     found = {one.kind: anomalies for one in CHECKS if (anomalies := list(one.find(facts)))}
+    for anomaly in _of_health(history):
+        found.setdefault(anomaly.kind, []).append(anomaly)
     reasons = tuple(_reasons(facts))
     return Verdict(
         False if found else None if reasons else True,
@@ -61,6 +65,16 @@ def check(history: Path) -> Verdict:
         facts.counts(),
         reasons,
     )
+
+
+def _of_health(history: Path) -> Iterator[Anomaly]:
+    """Judge the health of each cluster by the lines that are not the other one's."""
+    for other in (SOURCE, TARGET):
+        facts = Facts()
+        for line, entry in enumerate(entries(history), 1):
+            if host_of(entry["process"]) != other and entry["f"] in ("send", "fault", "health"):
+                facts.course.feed(entry, line)
+        yield from (*FalseGreen().find(facts), *FalseRed().find(facts))
 
 
 def _reasons(facts: MirrorFacts) -> Iterator[str]:

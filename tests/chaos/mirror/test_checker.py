@@ -251,6 +251,15 @@ def test_a_history_has_exactly_its_anomalies(change, start, kinds, tmp_path):
     assert verdict.valid is (not kinds), verdict.reasons
 
 
+@pytest.mark.parametrize(("cluster", "kinds"), [("source", {"false-green"}), ("target", set())])
+def test_the_health_of_each_cluster_is_held_against_its_own_clients(cluster, kinds, tmp_path):
+    history = History()
+    for at in range(7, 48):
+        history.send(at, "source", ORDERS, 1_000 + at, None, "fail")
+        history.line(at, f"{cluster}/health1.0", "health", node=1, healthy=True, reasons=[], named=[])
+    assert set(history.verdict(tmp_path).found) == kinds
+
+
 def test_each_anomaly_has_a_history():
     assert set().union(*(case.values[2] for case in BROKEN)) == set(KINDS)
 

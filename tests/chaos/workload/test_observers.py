@@ -7,7 +7,7 @@ import pytest
 
 from penstock.chaos.history import Recorder, entries
 from penstock.chaos.workload import Access, Workload, WorkloadOptions
-from penstock.chaos.workload.observers import Observer, content_hash
+from penstock.chaos.workload.observers import Observer, content_hash, said_in
 from penstock.chaos.workload.process import Common
 from penstock.client import Admin
 from penstock.client.local.cluster import DevCluster
@@ -49,10 +49,11 @@ async def test_every_node_shows_each_version_alike(cluster: DevCluster, tmp_path
         async with Admin(cluster.bootstrap) as admin:
             created = [await admin.create_topic(f"seen-{number}", 2, 3) for number in range(3)]
         await until(lambda: _shown(recorder, path) == {1, 2, 3}, workload)
+        await until(lambda: _healthy(recorder, path) == {1, 2, 3}, workload)
         await workload.stop(10)
     hashes = defaultdict(set)
     seen: dict[int, list[object]] = defaultdict(list)
-    for entry in entries(path):
+    for entry in (entry for entry in entries(path) if entry["f"] != "health"):
         assert (entry["f"], entry["process"]) == ("view", f"observer/node{entry['node']}.0")
         hashes[entry["version"]].add(entry["hash"])
         seen[entry["node"]].append((entry["version"], entry["hash"], entry["controller"]))
@@ -68,6 +69,20 @@ async def test_every_node_shows_each_version_alike(cluster: DevCluster, tmp_path
             assert leader in isr
             assert epoch >= 0
             assert sorted(replicas) == [1, 2, 3]
+
+
+def _healthy(recorder: Recorder, path: Path) -> set[int]:
+    """Nodes that have said healthy."""
+    recorder.flush()
+    return {entry["node"] for entry in entries(path) if entry["f"] == "health" and entry["healthy"]}
+
+
+def test_a_report_names_nodes_in_the_metadata_and_the_text_of_problems_and_warnings() -> None:
+    report = pb.GetHealthResponse()
+    report.problems.add(reason="B", message="broker 12 and partition 7", metadata={"partition": "7"})
+    report.problems.add(reason="A", metadata={"node_id": "2"})
+    report.warnings.add(reason="C", metadata={"peer_id": "3"})
+    assert said_in(report) == {"healthy": False, "reasons": ["A", "B"], "named": [2, 3, 12]}
 
 
 def _shown(recorder: Recorder, path: Path) -> set[int]:

@@ -1,0 +1,83 @@
+"""The course of a run: when writers waited in vain, when leaders changed, and what nodes said of their health. Pure."""
+
+from collections import Counter
+from math import inf
+
+from penstock.chaos.history import Entry
+from penstock.chaos.measure.windows import Faults
+from penstock.chaos.measure.writes import REFUSALS
+
+BOUND_S = 30.0
+"""After this time clients go on despite a fault of one node, or health says that they do not."""
+GAP_S = 5.0
+"""A client without a request for this long waits no more. A history without a line for this long has stood still."""
+
+
+class Course:
+    """See the module. Feed it the lines of one cluster's history, in order."""
+
+    def __init__(self) -> None:
+        self.answers: list[Entry] = []
+        self.faults = Faults()
+        self.repairs: dict[int, float] = {}
+        """When the healing of each lasting fault began."""
+        self.pauses: list[float] = []
+        """When the history went on after it had stood still."""
+        self.changes: list[tuple[float, str]] = []
+        """Each new controller, and each change of a partition's leader or ISR."""
+        self.short: list[tuple[float, set[int]]] = []
+        """From each time on: the nodes that are missing from an ISR, or do not lead where they are preferred."""
+        self.stalls: dict[tuple[str, float], float] = {}
+        """Until when a client wrote to a partition in vain, by both their names and the start, if above BOUND_S."""
+        self._waits: dict[str, tuple[float, float]] = {}
+        """Since when each has waited, and when its latest write ended."""
+        self._writers: dict[int, str] = {}
+        self._pending: Counter[str] = Counter()
+        self._epochs: dict[tuple[str, int], int] = {}
+        self._now, self._version, self._controller, self._is_lasting = 0.0, -1, None, False
+
+    def feed(self, entry: Entry, line: int) -> None:
+        """Add a line."""
+        f, now = entry["f"], entry["time"]
+        if now - self._now > GAP_S:
+            self.pauses.append(now)
+        self._now = now
+        if f in ("send", "append"):
+            self._write(entry, now)
+        elif f == "view" and entry["version"] > self._version:
+            self._view(entry, now)
+        elif f == "health":
+            self.answers.append(entry | {"line": line})
+        elif f == "phase":
+            self._is_lasting |= entry.get("lasting", False)
+        elif f == "fault":
+            self.faults.feed(entry)
+            if self._is_lasting and entry["phase"] == "heal":
+                self.repairs[entry["id"]] = now
+
+    def _write(self, entry: Entry, now: float) -> None:
+        if entry["type"] == "invoke" and entry.get("acks") != "none":
+            who = f"{entry['process'].rpartition('.')[0]} on {entry['topic']}-{entry['partition']}"
+            if not self._pending[who] and now - self._waits.get(who, (0, -inf))[1] >= GAP_S:
+                self._waits[who] = now, now
+            self._writers[entry["op"]] = who
+            self._pending[who] += 1
+        elif who := self._writers.pop(entry["op"], ""):
+            self._pending[who] -= 1
+            since = self._waits[who][0]
+            if now - since > BOUND_S:
+                self.stalls[who, since] = now
+            is_served = entry["type"] == "ok" or (entry["f"] == "append" and entry.get("error") in REFUSALS)
+            self._waits[who] = now if is_served else since, now
+
+    def _view(self, entry: Entry, now: float) -> None:
+        self._version, short = entry["version"], set()
+        if entry["controller"] not in (None, self._controller):
+            self._controller = entry["controller"]
+            self.changes.append((now, "the controller"))
+        for topic, topic_id, partition, leader, _, epoch, isr, _, replicas in entry["partitions"]:
+            count = epoch - self._epochs.get((topic_id, partition), epoch)
+            self._epochs[topic_id, partition] = epoch
+            self.changes += [(now, f"the leader or ISR of {topic}-{partition}")] * count
+            short |= (set(replicas) - set(isr)) | (set(replicas[:1]) - {leader})
+        self.short.append((now, short))

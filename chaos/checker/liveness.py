@@ -1,0 +1,154 @@
+"""Anomalies of health, in every run, and of a cluster in which a fault lasts."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from itertools import groupby, pairwise
+from math import inf
+from typing import ClassVar
+
+from penstock.chaos.checker.course import BOUND_S, GAP_S
+from penstock.chaos.checker.facts import Facts
+from penstock.chaos.checker.verdict import Anomaly, Operation
+from penstock.chaos.checker.writes import OK
+from penstock.chaos.history import Entry, host_of
+from penstock.chaos.measure.windows import Fault
+
+CALM_S, RED_S, RETURN_S = 60.0, 10.0, 120.0
+CHANGES_A_MINUTE = 6
+
+
+class FalseGreen:
+    """A node says healthy although a client has written to a partition in vain for BOUND_S, and goes on so for GAP_S.
+
+    The time counts anew after the client's host was cut off, and after the runner itself has stood still.
+    """
+
+    kind: ClassVar[str] = "false-green"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        course = facts.course
+        for (who, began), ended in course.stalls.items():
+            own = [(fault.inject, fault.healed) for fault in course.faults.result() if host_of(who) in fault.cut_hosts]
+            own += [(at - GAP_S, at) for at in course.pauses]
+            for one in (one for one in course.answers if one["healthy"] and one["time"] + GAP_S <= ended):
+                since = max([began, *(end for start, end in own if start <= one["time"] + GAP_S)])
+                if (waited_s := one["began"] - since) >= BOUND_S:
+                    yield _said(self.kind, one, f"healthy when {who} had waited for {waited_s:.0f} s")
+                    break
+
+
+class FalseRed:
+    """A node says unhealthy for RED_S, after CALM_S without a fault. A change of a leader or an ISR counts as one."""
+
+    kind: ClassVar[str] = "false-red"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        course = facts.course
+        upsets = [(fault.inject, fault.healed) for fault in course.faults.result()]
+        upsets += [(at, at) for at in {0.0, *course.pauses, *(at for at, _ in course.changes)}]
+
+        def judged(one: Entry) -> tuple[int, bool]:
+            is_calm = (end + CALM_S < one["began"] or one["time"] < start for start, end in upsets)
+            return one["node"], not one["healthy"] and all(is_calm)
+
+        for (_, is_false), alike in groupby(sorted(course.answers, key=lambda one: one["node"]), judged):
+            first, *later = alike
+            if is_false and later and (red_s := later[-1]["began"] - first["time"]) >= RED_S:
+                yield _said(self.kind, first, f"{', '.join(first['reasons'])} for {red_s:.0f} s in a calm cluster")
+
+
+class NoProgress:
+    """Under a lasting fault, a writer, a group or a queue's workers make no progress for more than BOUND_S."""
+
+    kind: ClassVar[str] = "no-progress"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for fault, began, ended in _lasting(facts):
+            for (who, since), until in (*facts.course.stalls.items(), *_between_steps(facts)):
+                if (waited_s := min(until, ended) - max(since, began)) > BOUND_S:
+                    yield _under(self.kind, fault, f"{who} made no progress for {waited_s:.0f} s")
+
+
+class NoRest:
+    """From BOUND_S into a lasting fault on, a partition or the controller has more than CHANGES_A_MINUTE."""
+
+    kind: ClassVar[str] = "no-rest"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for fault, began, ended in _lasting(facts):
+            judged_s = ended - began - BOUND_S
+            for what, count in Counter(
+                what for at, what in facts.course.changes if 0 <= ended - at <= judged_s
+            ).items():
+                if count > CHANGES_A_MINUTE * max(1.0, judged_s / 60):
+                    yield _under(self.kind, fault, f"{what} changed {count} times in the last {judged_s:.0f} s")
+
+
+class FaultNotNamed:
+    """From BOUND_S into a lasting fault on, a sound node never tells its health, or once names no node at fault."""
+
+    kind: ClassVar[str] = "fault-not-named"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        for fault, began, ended in _lasting(facts):
+            due = [one for one in facts.course.answers if began + BOUND_S <= one["began"] and one["time"] <= ended]
+            for node in sorted({one["node"] for one in facts.course.answers}.difference(fault.nodes)):
+                named = [not set(one["named"]).isdisjoint(fault.nodes) for one in due if one["node"] == node]
+                if not named or not all(named):
+                    yield _under(self.kind, fault, f"node {node} named it in {sum(named)} of {len(named)} answers")
+
+
+class NoReturn:
+    """In RETURN_S without faults after a lasting one, its nodes are never in all their ISRs and leading their share."""
+
+    kind: ClassVar[str] = "no-return"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        course = facts.course
+        for fault, _, ended in _lasting(facts):
+            due = fault.healed + RETURN_S
+            is_calm = not any(ended < other.inject < due for other in course.faults.result())
+            states = [short for at, short in course.short if at <= ended][-1:]
+            states += [short for at, short in course.short if ended < at <= due]
+            is_back = any(short.isdisjoint(fault.nodes) for short in states)
+            if is_calm and not is_back and any(one["time"] >= due for one in course.answers):
+                yield _under(self.kind, fault, f"the node lacked its share for {RETURN_S:.0f} s after the repair")
+
+
+def _lasting(facts: Facts) -> Iterator[tuple[Fault, float, float]]:
+    """Return each lasting fault that had an effect, and from when until when."""
+    for fault in facts.course.faults.result():
+        began, ended = fault.injected or inf, facts.course.repairs.get(fault.id, 0.0)
+        if ended - began > BOUND_S + RED_S and fault.hit and fault.no_majority_from is None:
+            yield fault, began, ended
+
+
+def _between_steps(facts: Facts) -> Iterator[tuple[tuple[str, float], float]]:
+    """Return the times in which groups committed nothing new and workers settled nothing, as in `Course.stalls`."""
+    steps: dict[str, dict[object, float]] = defaultdict(dict)
+    for commit in (commit for commit in facts.groups.commits if commit.outcome == OK):
+        who = f"group {facts.groups.groups[commit.share.group]} on {facts.spots[commit.share.spot]}"
+        steps[who].setdefault(commit.offset, commit.completed)
+    for queue in facts.queues:
+        for one in (one for deliveries in queue.deliveries.values() for one in deliveries):
+            for where in (facts.spots[one.job.spot], f"host {host_of(one.worker)}"):
+                steps[f"queue {queue.name} on {where}"] |= {
+                    s.op: s.answered for s in one.settlements if s.result == "ok"
+                }
+    return (((who, a), b) for who, times in steps.items() for a, b in pairwise([0.0, *sorted(times.values()), inf]))
+
+
+def _said(kind: str, answer: Entry, what: str) -> Anomaly:
+    operation = Operation(f"line {answer['line']}: health", answer["began"], answer["time"])
+    return Anomaly(kind, f"node {answer['node']} said {what}", operations=(operation,))
+
+
+def _under(kind: str, fault: Fault, what: str) -> Anomaly:
+    operation = Operation(f"fault {fault.id}: {fault.fault}", fault.inject, fault.healed)
+    return Anomaly(kind, f"{fault.detail}; {what}", operations=(operation,))

@@ -1,0 +1,98 @@
+"""Faults that leave one node half alive, for the scenario `lasting`."""
+
+import asyncio
+import random
+from typing import ClassVar
+
+from penstock.chaos.faults.base import Fault, Hit, Injected, Params, Shape, Site
+from penstock.chaos.faults.disks import SlowDisk
+from penstock.chaos.faults.disturbed import CutFault, Cutting, draw_target, links_of, target
+from penstock.chaos.faults.process import KillNode, PauseNode
+from penstock.chaos.faults.targets import draw_order, named
+from penstock.chaos.links import Cut
+from penstock.chaos.toxics import BOTH, Stream
+
+LOSSES = {"refused": BOTH, "silent": BOTH, "no requests": (Stream.UPSTREAM,), "no responses": (Stream.DOWNSTREAM,)}
+
+
+class CutSomeLinks(CutFault):
+    """Some links of one node are dead. If all lead to one peer, nobody can tell which of the two is at fault."""
+
+    name = "cut-some-links"
+    summary = "connections to or from one node, with one peer or all, are refused or lose one direction or both"
+
+    def draw(self, rng: random.Random, shape: Shape) -> Params:
+        """As Fault."""
+        way, loss = rng.choice(("to", "from", "to and from")), rng.choice(list(LOSSES))
+        return {**draw_target(rng, shape), "way": way, "loss": loss, "one_peer": rng.random() < 0.5}
+
+    async def cutting(self, site: Site, params: Params) -> Cutting:
+        """As CutFault."""
+        node, why = await target(site, params)
+        links, way, loss = links_of(site), params["way"], params["loss"]
+        peers = [peer for peer in params["order"] if peer != node][: 1 if params["one_peer"] else None]
+        cut = links.select(peers, [node]) if way != "from" else ()
+        cut += links.select([node], peers) if way != "to" else ()
+        detail = f"connections {way} node {node} ({why}) with {named(peers)}: {loss}"
+        nodes = (node, *peers) if params["one_peer"] else (node,)
+        return Cutting(dict.fromkeys(cut, LOSSES[loss]), detail, nodes, Cut.REFUSE if loss == "refused" else Cut.DROP)
+
+
+class Relapsing:
+    """A fault of one process that comes again and again."""
+
+    name: ClassVar[str] = "relapsing"
+    summary: ClassVar[str] = "one node is frozen most of the time, or is killed every few seconds"
+
+    def missing(self, site: Site) -> str | None:
+        """As Fault."""
+        return PauseNode().missing(site) or KillNode().missing(site)
+
+    def draw(self, rng: random.Random, shape: Shape) -> Params:
+        """As Fault."""
+        kills, brief_s, long_s = rng.random() < 0.5, rng.choice((0.3, 1.0, 2.0)), rng.randint(4, 10)
+        away_s, back_s = (brief_s, long_s) if kills else (long_s, brief_s)
+        return {**draw_order(rng, shape), "kills": kills, "away_s": away_s, "back_s": back_s}
+
+    async def inject(self, site: Site, params: Params) -> Injected:
+        """As Fault."""
+        fault = KillNode() if params["kills"] else PauseNode()
+        return _Relapses(site, fault, await fault.inject(site, params), params)
+
+
+class _Relapses:
+    """A fault that a task heals and injects in turn."""
+
+    def __init__(self, site: Site, fault: Fault, first: Injected, params: Params) -> None:
+        self.effect = first.effect
+        self._ending: asyncio.Future[None] = asyncio.Future()
+        self._work = asyncio.create_task(self._repeat(site, fault, first, params))
+
+    async def _repeat(self, site: Site, fault: Fault, injected: Injected, params: Params) -> Hit:
+        hits = 0
+        while True:
+            await asyncio.wait([self._ending], timeout=params["away_s"])
+            hits += (await injected.heal()).hit
+            await asyncio.wait([self._ending], timeout=params["back_s"])
+            if self._ending.done():
+                return Hit(hits > 0, f"{fault.name} hit {hits} times")
+            injected = await fault.inject(site, {"order": self.effect.nodes})
+
+    async def heal(self) -> Hit:
+        """As Injected."""
+        self._ending.set_result(None)
+        return await self._work
+
+
+class HungDisk(SlowDisk):
+    """One node's disk hangs."""
+
+    name = "hung-disk"
+    summary = "no sync of one node returns"
+
+    def draw(self, rng: random.Random, shape: Shape) -> Params:
+        """As Fault."""
+        return {**super().draw(rng, shape), "delay_ms": 24 * 3_600_000}
+
+
+FAULTS: tuple[Fault, ...] = (CutSomeLinks(), Relapsing(), HungDisk())
