@@ -24,6 +24,7 @@ from benchmarks.drive import tune_process
 from benchmarks.wired_nodes import NODES, TOPIC, image_of
 from penstock.client.bench.machine import interpreter
 from penstock.internal.v1 import forward_pb2
+from penstock.node.cluster.forwarding import Forwarder
 from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.listeners.kafka.api import HandlerDependencies, HandlerState
@@ -111,17 +112,16 @@ class Channel:
 def by_publish(logs: Logs, senders: int) -> list[Send]:
     """Return senders that call Publish, spread evenly over the nodes."""
 
-    async def channel_to(node_id: int) -> Any:
-        return channels[node_id]
-
     def sender(publisher: PublishHandler) -> Send:
         async def send() -> bytes:
             return (await publisher.publish(pb.PublishRequest.FromString(request), None)).SerializeToString()
 
         return send
 
-    publishers = [PublishHandler(node_id, logs.locator(node_id), channel_to, NodeLimits()) for node_id in NODES]
-    channels = dict(zip(NODES, map(Channel, publishers), strict=True))
+    channels: dict[int, Any] = {}
+    forwarder = Forwarder(channels.get, lambda _: None)
+    publishers = [PublishHandler(node_id, logs.locator(node_id), forwarder, NodeLimits()) for node_id in NODES]
+    channels.update(zip(NODES, map(Channel, publishers), strict=True))
     name = logs.view.image.topics[TOPIC].name
     request = pb.PublishRequest(topic=name, records=[pb.PublishRecord(value=VALUE)]).SerializeToString()
     return [sender(publishers[number % len(NODES)]) for number in range(senders)]

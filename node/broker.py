@@ -17,6 +17,7 @@ from penstock import __version__
 from penstock.internal.v1 import metadata_pb2
 from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.cluster.controller import Controller, ControllerClient
+from penstock.node.cluster.forwarding import Forwarder
 from penstock.node.cluster.links.shell import LinkProber
 from penstock.node.cluster.links.table import LinkTable
 from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
@@ -245,6 +246,7 @@ class Broker:
         config, limits, platform = self.config, self.config.limits, self._platform
         self._peers, writing, reading = (self._new_channels(stack, options) for options in ((), FOR_RECORDS, ()))
         self._links = LinkProber(LinkTable(config.node_id, limits.session_timeout_ms, monotonic_ms()), self._peers.dial)
+        forwarder, reader = self._new_forwarder(self._peers), self._new_forwarder(reading)
         self._controller = Controller(self._raft, self._view, limits, self._refuses, platform.secret_rng)
         self._controller.links = self._links.table
         self._client = self._new_controller_client(self._peers)
@@ -252,7 +254,7 @@ class Broker:
         self._own_client = self._new_controller_client(self._new_channels(stack, ()))
         self._session = BrokerLifecycleManager(self._registration, self._own_client, self._view, limits)
         self._session.store_state = lambda: STORE_STATES[self._store.room.state]
-        self._transactions = TransactionSubsystem(config, self._view, self._peers.to)
+        self._transactions = TransactionSubsystem(config, self._view, forwarder)
         self._replicas = ReplicaManager(
             (self._store.identity.cluster_id, config.node_id),
             self._store,
@@ -300,12 +302,12 @@ class Broker:
         self._locator.counters = self._replicas.counters
         self._locator.owners = self._transactions.owners
         stack.push_async_callback(self._locator.late_schemas.close)
-        self._publisher = PublishHandler(config.node_id, self._locator, writing.to, limits)
+        self._publisher = PublishHandler(config.node_id, self._locator, self._new_forwarder(writing), limits)
         stack.push_async_callback(self._publisher.close)
         self._quotas = QuotaManager(lambda: self._view.image.quotas)
         self._consumer = ConsumerService(self._locator, limits, self._quotas)
-        self._reads = ForwardingPartitionReader(config.node_id, self._locator, self._consumer.converted, reading.to)
-        self._subscriptions = SubscriptionService(config, self._locator, self._quotas, reading)
+        self._reads = ForwardingPartitionReader(config.node_id, self._locator, self._consumer.converted, reader)
+        self._subscriptions = SubscriptionService(config, self._locator, self._quotas, reading, reader)
         parts = GroupSubsystemDependencies(
             config,
             self._view,
@@ -315,7 +317,7 @@ class Broker:
             wall,
             self._transactions.registrar,
         )
-        self._groups = ConsumerGroupSubsystem(parts, self._peers.to)
+        self._groups = ConsumerGroupSubsystem(parts, forwarder)
         stack.callback(self._groups.coordinators.close)
         self._producer_ids = ProducerIdManager(self._client.allocate_producer_ids)
         self._transactions.connect(
@@ -330,7 +332,7 @@ class Broker:
             )
         )
         stack.callback(self._transactions.close)
-        self._queues = self._new_queues(reading)
+        self._queues = self._new_queues(reader)
         stack.callback(self._queues.close)
 
     def _new_controller_client(self, channels: PeerChannelPool) -> ControllerClient:
@@ -338,13 +340,13 @@ class Broker:
             self.config.node_id,
             self._controller,
             lambda: self._raft.leader,
-            channels.to,
+            self._new_forwarder(channels),
             lambda: f"internal-{self._platform.unique_name()}",
         )
         self._raft.on_leadership.append(client.on_leadership)
         return client
 
-    def _new_queues(self, channels: PeerChannelPool) -> QueueSubsystem:
+    def _new_queues(self, forwarder: Forwarder) -> QueueSubsystem:
         parts = QueueSubsystemDependencies(
             config=self.config,
             view=self._view,
@@ -356,7 +358,7 @@ class Broker:
             publisher=self._publisher,
             wall=self._wall,
             authorizer=lambda: self._access.authorizer if self._access.is_on else None,
-            channel_to=channels.to,
+            forwarder=forwarder,
         )
         return QueueSubsystem(parts)
 
@@ -369,6 +371,11 @@ class Broker:
         channels = PeerChannelPool(self._find_peer, self._raft.addressee, open_channel, self._peer_credentials)
         stack.push_async_callback(channels.close)
         return channels
+
+    def _new_forwarder(self, channels: PeerChannelPool) -> Forwarder:
+        forwarder = Forwarder(channels.present, self._find_peer)
+        self._view.subscribe(forwarder.on_image)
+        return forwarder
 
     def _report_unreachable(self, node_id: int) -> None:
         self._spawn(self._send_unreachable(node_id))
@@ -506,9 +513,8 @@ class Broker:
 
     def _on_view(self, old: MetadataImage, image: MetadataImage) -> None:
         self._replicas.apply(image, self._session.node_epoch, self._view.take_deleted())
-        for local in (self._groups, self._transactions):
+        for local in (self._groups, self._transactions, self._queues):
             local.coordinators.on_image(old, image)  # after the replicas, so that it sees which leaderships ended
-        self._queues.on_image(old, image)
 
     def _on_session(self, node_epoch: int | None, serving: bool) -> None:
         trouble = "" if serving else self._session.trouble

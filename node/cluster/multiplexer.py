@@ -14,11 +14,9 @@ import grpc
 
 from penstock.internal.v1 import multiplex_pb2 as pb
 from penstock.internal.v1 import multiplex_pb2_grpc as services
-from penstock.node.cluster.peers import CONNECT_MS, is_connected
 from penstock.node.process.wakeup import Wakeup
 from penstock.protocol.errors import PenstockError, from_status, to_status
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import MetadataImage
 
 _log = logging.getLogger("penstock.node.cluster.multiplexer")
 
@@ -27,7 +25,6 @@ MESSAGE_BYTES = 1024 * 1024
 MAX_CALLS = 200_000
 """Unanswered calls of one stream. Further ones are refused."""
 
-ChannelTo: TypeAlias = Callable[[int], Awaitable[grpc.aio.Channel | None]]
 MultiplexedHandler: TypeAlias = Callable[[bytes, float], Awaitable[bytes]]
 """Takes a request and the seconds that its caller waits. Raises PenstockError."""
 LateAnswer: TypeAlias = Callable[[bytes], None]
@@ -37,8 +34,7 @@ LateAnswer: TypeAlias = Callable[[bytes], None]
 class _ClientStream:
     """One stream to another node, from its first call until it breaks."""
 
-    def __init__(self, node_id: int, channel_to: ChannelTo) -> None:
-        self._node_id = node_id
+    def __init__(self, channel: grpc.aio.Channel) -> None:
         self._unsent: dict[int, tuple[str, bytes, float]] = {}
         self._unanswered: dict[int, asyncio.Future[bytes]] = {}
         """Has the unsent ones too."""
@@ -48,7 +44,7 @@ class _ClientStream:
         self._last_number = 0
         self._changed = Wakeup()
         self.is_broken = False
-        self._task = asyncio.get_running_loop().create_task(self._run(channel_to))
+        self._task = asyncio.get_running_loop().create_task(self._run(channel))
 
     async def call(self, method: str, request: bytes, timeout_s: float, on_late: LateAnswer | None) -> bytes:
         self._last_number += 1
@@ -59,7 +55,7 @@ class _ClientStream:
         if on_late is not None:
             self._late[number] = on_late
         self._changed.set()
-        timer = loop.call_later(timeout_s, self._fail, number, "did not answer in time")
+        timer = loop.call_later(timeout_s, self._fail, number, "the other node did not answer in time")
         try:
             return await future
         except asyncio.CancelledError:
@@ -78,7 +74,7 @@ class _ClientStream:
         future = self._unanswered.get(number)
         if future is not None and not future.done():
             reason = Reason.OUTCOME_UNKNOWN if self._unsent.pop(number, None) is None else Reason.LEADER_NOT_AVAILABLE
-            future.set_exception(PenstockError(reason, f"node {self._node_id} {text}"))
+            future.set_exception(PenstockError(reason, text))
 
     def abort(self, text: str) -> None:
         """End the stream and all its calls."""
@@ -88,18 +84,13 @@ class _ClientStream:
         for number in list(self._unanswered):
             self._fail(number, text)
 
-    async def _run(self, channel_to: ChannelTo) -> None:
-        text = "has broken the connection"
+    async def _run(self, channel: grpc.aio.Channel) -> None:
         try:
-            channel = await channel_to(self._node_id)
-            if channel is not None and await is_connected(channel, CONNECT_MS / 1000):
-                await self._exchange(services.MultiplexServiceStub(channel).Multiplex())
-            else:
-                text = "cannot be reached"
+            await self._exchange(services.MultiplexServiceStub(channel).Multiplex())
         except (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError):
             pass  # the latter two: the channel or the call had ended
         finally:
-            self.abort(text)
+            self.abort("the connection to the other node has broken")
 
     async def _exchange(self, call: Any) -> None:
         writer = asyncio.create_task(self._write(call))
@@ -139,38 +130,37 @@ class _ClientStream:
 
 
 class MultiplexClient:
-    """The client of the other nodes' MultiplexService. `channel_to` opens a node's peer listener."""
+    """The client of the other nodes' MultiplexService. It has one stream on each channel."""
 
-    def __init__(self, channel_to: ChannelTo) -> None:
-        self._channel_to = channel_to
-        self._streams: dict[int, _ClientStream] = {}
+    def __init__(self) -> None:
+        self._streams: dict[grpc.aio.Channel, _ClientStream] = {}
         self._is_closed = False
 
-    async def call(
-        self, node_id: int, method: str, request: bytes, timeout_s: float, on_late: LateAnswer | None = None
-    ) -> bytes:
-        """Make one attempt. Raises the handler's error, OUTCOME_UNKNOWN, or LEADER_NOT_AVAILABLE if it was not sent."""
+    def call(
+        self,
+        method: str,
+        request: bytes,
+        channel: grpc.aio.Channel,
+        timeout_s: float,
+        on_late: LateAnswer | None = None,
+    ) -> Awaitable[bytes]:
+        """Send a call for a Forwarder.
+
+        Raises the handler's error, OUTCOME_UNKNOWN, or LEADER_NOT_AVAILABLE if it was not sent.
+        """
         if self._is_closed:
             raise PenstockError(Reason.NOT_SERVING, "this node is stopping; try another one")
-        stream = self._streams.get(node_id)
+        stream = self._streams.get(channel)
         if stream is None or stream.is_broken:
-            stream = self._streams[node_id] = _ClientStream(node_id, self._channel_to)
-        return await stream.call(method, request, max(0.001, timeout_s), on_late)
-
-    def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
-        """End the calls to nodes that were fenced. A silent one would keep them until the keepalive notices it."""
-        if old.nodes is new.nodes:
-            return
-        for node_id, stream in self._streams.items():
-            before, now = old.nodes.get(node_id), new.nodes.get(node_id)
-            if (now is None or now.fenced) and before is not None and not before.fenced:
-                stream.abort("has lost its session")
+            self._streams = {other: known for other, known in self._streams.items() if not known.is_broken}
+            stream = self._streams[channel] = _ClientStream(channel)
+        return stream.call(method, request, timeout_s, on_late)
 
     def close(self) -> None:
         """The node stops."""
         self._is_closed = True
         for stream in self._streams.values():
-            stream.abort("is no longer called, because this node stops")
+            stream.abort("the calling node stops")
 
 
 class MultiplexService(services.MultiplexServiceServicer):

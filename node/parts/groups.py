@@ -3,7 +3,7 @@
 Contains no other logic.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -11,6 +11,7 @@ import grpc
 
 from penstock.internal.v1 import controller_pb2, metadata_pb2
 from penstock.node.cluster.controller import ControllerClient
+from penstock.node.cluster.forwarding import Forwarder
 from penstock.node.cluster.vitals.conditions import of_groups
 from penstock.node.coordinators.group.coordinator import GroupCoordinator, GroupCoordinatorDependencies
 from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators
@@ -63,19 +64,17 @@ class GroupSubsystemDependencies:
 class ConsumerGroupSubsystem:
     """The group coordinators and group services of one node, connected.
 
-    The broker passes metadata, sessions and time to `coordinators`. `channel_to` opens a node's peer listener.
+    The broker passes metadata, sessions and time to `coordinators`.
     """
 
-    def __init__(
-        self, dependencies: GroupSubsystemDependencies, channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]]
-    ) -> None:
+    def __init__(self, dependencies: GroupSubsystemDependencies, forwarder: Forwarder) -> None:
         self._dependencies = dependencies
-        self._channel_to = channel_to
+        self._forwarder = forwarder
         self._catalogs, self._pauses = SubscribableTopicsCache(), ProcessPauseLogger()
         self._differences, self._pace = GroupMetadataDeltaCache(), LoopWorkBudget()
         node_id, limits = dependencies.config.node_id, dependencies.config.limits
         self.leaders = LeaderOffsetFetcher(
-            node_id, dependencies.locator, LocalOffsetLookup(dependencies.locator), channel_to
+            node_id, dependencies.locator, LocalOffsetLookup(dependencies.locator), forwarder
         )
         """Looks up offsets in any partition."""
         coordinator_dependencies = GroupCoordinatorDependencies(
@@ -135,7 +134,7 @@ class ConsumerGroupSubsystem:
 
     def service(self, reader: MetadataReader) -> GroupService:
         """Return the service for callers who may be at any node."""
-        calls = GroupRequestRouter(self.coordinators, self._channel_to)
+        calls = GroupRequestRouter(self.coordinators, self._forwarder)
         return GroupService(self.coordinators, calls, reader, self.leaders, self._dependencies.locator.owners)
 
     def handlers(self, reader: MetadataReader) -> tuple[grpc.GenericRpcHandler, grpc.GenericRpcHandler]:
@@ -146,7 +145,7 @@ class ConsumerGroupSubsystem:
     def mirror_service(self, reader: MetadataReader, *, forwards: bool = True) -> MirrorService:
         """Return the service for mirrors, whose offsets and states these coordinators keep."""
         batches = CopiedBatchWriter(self._dependencies.locator)
-        return MirrorService(batches, self.coordinators, reader, self._channel_to if forwards else None)
+        return MirrorService(batches, self.coordinators, reader, self._forwarder if forwards else None)
 
     def _high_watermark(self, partition: GroupPartition) -> int:
         replica = self._dependencies.replicas.find(PartitionKey(partition.topic_id, partition.partition))

@@ -3,7 +3,7 @@
 Contains no other logic.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
@@ -11,6 +11,7 @@ import grpc
 
 from penstock.internal.v1.multiplex_pb2_grpc import add_MultiplexServiceServicer_to_server
 from penstock.node.cluster.controller import ControllerClient
+from penstock.node.cluster.forwarding import Forwarder
 from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
 from penstock.node.cluster.multiplexer import MultiplexClient, MultiplexService
 from penstock.node.coordinators.internal_log.local_coordinators import (
@@ -35,7 +36,6 @@ from penstock.node.services.coordination.queue_service import QueueService
 from penstock.node.services.records.publish import PublishHandler
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.settings.config import NodeConfig
-from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.queues import QueueInfo
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1.access_service_pb2 import OPERATION_READ, OPERATION_WRITE, RESOURCE_TYPE_TOPIC
@@ -58,8 +58,8 @@ class QueueSubsystemDependencies:
     wall: RetentionClock
     authorizer: Callable[[], Authorizer | None]
     """None: access control is off."""
-    channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]]
-    """Opens a node's peer listener, for calls that carry records."""
+    forwarder: Forwarder
+    """For calls that carry records."""
 
 
 class QueueSubsystem:
@@ -71,8 +71,8 @@ class QueueSubsystem:
     def __init__(self, parts: QueueSubsystemDependencies) -> None:
         self._parts = parts
         node_id, limits, view = parts.config.node_id, parts.config.limits, parts.view
-        self._peers = MultiplexClient(parts.channel_to)
-        self._reads = LeaderReads(node_id, parts.locator, self._peers)
+        self._peers = MultiplexClient()
+        self._reads = LeaderReads(node_id, parts.locator, parts.forwarder, self._peers)
         create_topic = partial(create_internal_topic, parts.controller, view)
         host = CoordinatorHostNode(
             node_id, lambda: view.image, parts.replicas, parts.locator.check_serving, create_topic
@@ -89,7 +89,7 @@ class QueueSubsystem:
             open_jobs=limits.queue_open_jobs,
         )
         self.coordinators = LocalQueueCoordinators(host, dependencies)
-        self.router = QueueRouter(node_id, view, self.coordinators, self._peers)
+        self.router = QueueRouter(node_id, view, self.coordinators, parts.forwarder, self._peers)
         self.changes = QueueChanges(view, parts.controller, parts.others, self.coordinators, self.router)
 
     def add_services(
@@ -100,11 +100,6 @@ class QueueSubsystem:
         clients.add_generic_rpc_handlers((service.handler(),))
         handlers = self.router.handlers() | {leader_reads.METHOD: self._reads.answer}
         add_MultiplexServiceServicer_to_server(MultiplexService(handlers), peers)
-
-    def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
-        """The metadata changed. Called after this node's replicas have processed the change."""
-        self.coordinators.on_image(old, new)
-        self._peers.on_image(old, new)
 
     def close(self) -> None:
         """The node stops."""

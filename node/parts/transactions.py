@@ -6,10 +6,13 @@ Contains no other logic.
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from typing import Any
 
 import grpc
+from google.protobuf.message import Message
 
 from penstock.internal.v1 import transactions_pb2, transactions_pb2_grpc
+from penstock.node.cluster.forwarding import Effect, Forwarder, Owner, coordinator_of
 from penstock.node.cluster.producer_ids import ProducerIdManager
 from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators
 from penstock.node.coordinators.internal_log.local_coordinators import CoordinatorHostNode, LocalReplicaLookup
@@ -31,6 +34,7 @@ from penstock.node.partitions.transaction_ports import (
     TransactionKey,
     TransactionRegistrationStatus,
 )
+from penstock.node.process.clock import loop_s
 from penstock.node.requests.closed_topics import ends_without_marker
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.coordination.router import CoordinatorRequestRouter
@@ -40,7 +44,6 @@ from penstock.node.services.coordination.transaction_service import (
     stuck_transactions,
 )
 from penstock.node.settings.config import NodeConfig
-from penstock.protocol.calls import answer_of
 from penstock.protocol.count_limits import Count
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -53,7 +56,6 @@ VIEW_WAIT_S = 5.0
 FIND_TIMEOUT_S = 5.0
 OWNER_TIMEOUT_S = 1.0
 """A Produce stream is not read for so long."""
-ChannelTo = Callable[[int], Awaitable[grpc.aio.Channel | None]]
 
 
 class MetadataTransactionNodeLookup:
@@ -99,7 +101,7 @@ class TransactionSubsystemDependencies:
 class TransactionSubsystem:
     """The transaction coordinators, participants and services of one node, connected.
 
-    The broker passes metadata, sessions and time to `coordinators`. `channel_to` opens a node's peer listener.
+    The broker passes metadata, sessions and time to `coordinators`.
 
     Partitions and groups need the `registrar` before they exist; `connect` follows when they do.
     """
@@ -107,12 +109,12 @@ class TransactionSubsystem:
     coordinators: LocalTransactionCoordinators
     _parts: TransactionSubsystemDependencies
 
-    def __init__(self, config: NodeConfig, view: MetadataCache, channel_to: ChannelTo) -> None:
+    def __init__(self, config: NodeConfig, view: MetadataCache, forwarder: Forwarder) -> None:
         self._config = config
         self._view = view
-        self._channel_to = channel_to
+        self._forwarder = forwarder
         nodes = MetadataTransactionNodeLookup(config.node_id, view)
-        self.registrar = TransactionRequestRouter(nodes, TransactionPeerClient(channel_to), self._ask, self._end)
+        self.registrar = TransactionRequestRouter(nodes, TransactionPeerClient(forwarder), self._ask, self._end)
         self._peers = TransactionPeerService(self._ask, self._end, self._find_here, self._owner_here)
         self._nodes = nodes
         self.owners = ProducerIdOwnerCache(self._owner)
@@ -143,16 +145,16 @@ class TransactionSubsystem:
 
     def add_services(self, clients: grpc.aio.Server, peers: grpc.aio.Server) -> None:
         """Add the public service to the client listener, and the calls of other nodes to the peer listener."""
-        for server, channel_to in ((clients, self._channel_to), (peers, None)):
+        for server, forwarder in ((clients, self._forwarder), (peers, None)):
             calls = CoordinatorRequestRouter(
-                self.coordinators, lambda request: request.transactional_id, TransactionServiceStub, channel_to
+                self.coordinators, lambda request: request.transactional_id, TransactionServiceStub, forwarder
             )
-            service = TransactionService(calls, self._list(channel_to))
+            service = TransactionService(calls, self._list(forwarder))
             server.add_generic_rpc_handlers((service.handler(),))
         transactions_pb2_grpc.add_TransactionPeerServiceServicer_to_server(self._peers, peers)
 
-    def _list(self, channel_to: ChannelTo | None) -> TransactionLister:
-        return TransactionLister(self._config.node_id, self.coordinators, channel_to)
+    def _list(self, forwarder: Forwarder | None) -> TransactionLister:
+        return TransactionLister(self._config.node_id, self.coordinators, forwarder)
 
     def counts(self) -> list[Count]:
         """Return how many ids each coordinator of this node has."""
@@ -160,26 +162,19 @@ class TransactionSubsystem:
 
     async def problems(self) -> list[cluster_service_pb2.HealthProblem]:
         """Return the partitions and groups that hold up transactions, anywhere in the cluster."""
-        return await stuck_transactions(self._list(self._channel_to))
+        return await stuck_transactions(self._list(self._forwarder))
 
     async def find_present(self, transactional_id: str, kept: TransactionKey) -> CurrentTransaction:
         """Return the present transaction of a producer that keeps its epoch, from the coordinator.
 
         Raises the errors of TransactionCoordinator.present, and LEADER_NOT_AVAILABLE.
         """
-        try:
-            return await self._find_here(transactional_id, kept)
-        except PenstockError as error:
-            node_id = error.metadata.get("coordinator")
-            if error.reason is not Reason.NOT_COORDINATOR or node_id is None:
-                raise
-        channel = await self._channel_to(int(node_id))
-        if channel is None:
-            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"node {node_id} has no known address; try again")
+        owner = coordinator_of(lambda: self.coordinators.find(transactional_id))
+        if not isinstance(owner, Owner):
+            return await owner.find_present(transactional_id, kept)
         request = transactions_pb2.FindTransactionRequest(transactional_id=transactional_id)
         request.producer_id, request.producer_epoch = kept
-        stub = transactions_pb2_grpc.TransactionPeerServiceStub(channel)
-        found = await answer_of(stub.FindTransaction(request, timeout=FIND_TIMEOUT_S))
+        found = await self._read(owner, "FindTransaction", request, FIND_TIMEOUT_S)
         return CurrentTransaction(TransactionKey(found.producer_id, found.producer_epoch), found.committed_since)
 
     async def _owner(self, producer_id: int) -> str:
@@ -189,17 +184,22 @@ class TransactionSubsystem:
         node_id = self._nodes.coordinating(TransactionKey(producer_id, 0))
         if node_id == self._config.node_id:
             return self._owner_here(producer_id)
-        channel = None if node_id == NO_LEADER else await self._channel_to(node_id)
-        if channel is None:
-            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the coordinator cannot be reached; try again")
-        stub = transactions_pb2_grpc.TransactionPeerServiceStub(channel)
+        if node_id == NO_LEADER:
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the producer id has no coordinator now; try again")
         request = transactions_pb2.FindOwnerRequest(producer_id=producer_id)
         try:
-            return (await answer_of(stub.FindOwner(request, timeout=OWNER_TIMEOUT_S))).transactional_id
+            found = await self._read(Owner(node_id, "the coordinator"), "FindOwner", request, OWNER_TIMEOUT_S)
         except PenstockError as error:
             if error.reason is Reason.UNSUPPORTED:  # a node of an older version cannot say
                 return NOBODY
             raise
+        return str(found.transactional_id)
+
+    async def _read(self, owner: Owner, method: str, request: Message, timeout_s: float) -> Any:
+        def send(channel: grpc.aio.Channel, left_s: float) -> Any:
+            return getattr(transactions_pb2_grpc.TransactionPeerServiceStub(channel), method)(request, timeout=left_s)
+
+        return await self._forwarder.call(owner, send, loop_s() + timeout_s, Effect.NONE)
 
     def tick(self, now_ms: int) -> None:
         """Called every few hundred ms. `now_ms`: monotonic time."""

@@ -2,22 +2,20 @@
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Sequence
 
 import grpc
 
+from penstock.node.cluster.forwarding import RETRIABLE, Effect, Forwarder, Owner, leader_of
 from penstock.node.partitions import Partition, TimestampAndOffset
 from penstock.node.process.clock import loop_s
 from penstock.node.requests.locator import PartitionLocator
-from penstock.protocol.calls import answer_of
 from penstock.protocol.errors import PenstockError, from_status, to_status
 from penstock.protocol.reasons import Outcome, Reason
-from penstock.raft.metadata.image import NO_LEADER
 from penstock.v1 import common_pb2
 from penstock.v1 import consumer_service_pb2 as pb
 from penstock.v1 import consumer_service_pb2_grpc as services
 
-RETRY_S = 0.05
 UNCOMMITTED = common_pb2.ISOLATION_READ_UNCOMMITTED
 COMMITTED = common_pb2.ISOLATION_READ_COMMITTED
 QUERIES = 1_000
@@ -86,19 +84,13 @@ async def _wait(progress: asyncio.Event, timeout_s: float) -> None:
 
 
 class LeaderOffsetFetcher:
-    """The lookup of offsets of any partitions, by asking their leaders. `channel_to` opens a node's peer listener."""
+    """The lookup of offsets of any partitions, by asking their leaders."""
 
-    def __init__(
-        self,
-        node_id: int,
-        locator: PartitionLocator,
-        local: LocalOffsetLookup,
-        channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]],
-    ) -> None:
+    def __init__(self, node_id: int, locator: PartitionLocator, local: LocalOffsetLookup, forwarder: Forwarder) -> None:
         self._node_id = node_id
         self._locator = locator
         self._local = local
-        self._channel_to = channel_to
+        self._forwarder = forwarder
 
     async def find(
         self,
@@ -108,14 +100,18 @@ class LeaderOffsetFetcher:
     ) -> list[OffsetOrError]:
         """Return one answer for each query, in order. Retriable errors are retried until the timeout."""
         deadline = loop_s() + timeout_s
-        answers = await self.ask(queries, timeout_s, isolation)
-        while again := [at for at, answer in enumerate(answers) if _may_succeed(answer)]:
-            if loop_s() + RETRY_S >= deadline:
-                break
-            await asyncio.sleep(RETRY_S)
+        answers: list[OffsetOrError] = [PenstockError(Reason.LEADER_NOT_AVAILABLE, "not asked")] * len(queries)
+
+        async def once(_: bool) -> None:
+            again = [at for at, answer in enumerate(answers) if _may_succeed(answer)]
             found = await self.ask([queries[at] for at in again], deadline - loop_s(), isolation)
             for at, answer in zip(again, found, strict=True):
                 answers[at] = answer
+            if any(map(_may_succeed, found)):
+                raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "some queries are left")
+
+        with contextlib.suppress(PenstockError):  # each query has its own error
+            await self._forwarder.retry(once, deadline, RETRIABLE, Effect.NONE)
         return answers
 
     async def ask(
@@ -129,7 +125,7 @@ class LeaderOffsetFetcher:
         by_leader: dict[int, list[int]] = {}
         for at, query in enumerate(queries):
             try:
-                by_leader.setdefault(self._leader_of(query), []).append(at)
+                by_leader.setdefault(self._leader_of(query).node_id, []).append(at)
             except PenstockError as error:
                 answers[at] = error
         calls = [
@@ -145,12 +141,8 @@ class LeaderOffsetFetcher:
                 answers[at] = answer
         return answers
 
-    def _leader_of(self, query: pb.OffsetQuery) -> int:
-        topic, info = self._locator.known(query.topic_id, query.partition)
-        if info.leader == NO_LEADER:
-            text = f"partition {info.partition} of {topic.name!r} has no leader now"
-            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
-        return info.leader
+    def _leader_of(self, query: pb.OffsetQuery) -> Owner:
+        return leader_of(*self._locator.known(query.topic_id, query.partition), lambda: self._locator.image)
 
     async def _ask_node(
         self, node_id: int, queries: list[pb.OffsetQuery], timeout_s: float, isolation: "common_pb2.Isolation.ValueType"
@@ -163,20 +155,17 @@ class LeaderOffsetFetcher:
         return [result.found if result.HasField("found") else from_status(result.error) for result in response.results]
 
     async def _call(self, node_id: int, request: pb.ListOffsetsRequest, timeout_s: float) -> pb.ListOffsetsResponse:
+        def send(channel: grpc.aio.Channel, left_s: float) -> Awaitable[pb.ListOffsetsResponse]:
+            return services.ConsumerServiceStub(channel).ListOffsets(request, timeout=left_s)
+
+        def leads_any() -> bool:
+            infos = (self._locator.image.partition(query.topic_id, query.partition) for query in request.queries)
+            return any(info is not None and info.leader == node_id for info in infos)
+
         if node_id == self._node_id:
             return await self._local.answer(request, timeout_s)
-        channel = await self._channel_to(node_id)
-        if channel is None:
-            raise PenstockError(
-                Reason.LEADER_NOT_AVAILABLE, f"the address of node {node_id}, the partition's leader, is unknown"
-            )
-        try:
-            return await answer_of(services.ConsumerServiceStub(channel).ListOffsets(request, timeout=timeout_s))
-        except PenstockError as error:
-            if error.reason is not Reason.OUTCOME_UNKNOWN:
-                raise
-            text = f"node {node_id}, the partition's leader, did not answer: {error.message}"
-            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text) from error
+        owner = Owner(node_id, "the partition's leader", leads_any)
+        return await self._forwarder.call(owner, send, loop_s() + timeout_s, Effect.NONE)
 
 
 def query_of(topic_id: bytes, partition: int, **position: object) -> pb.OffsetQuery:

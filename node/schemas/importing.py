@@ -12,6 +12,7 @@ from typing import Protocol
 
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1 import metadata_pb2 as metadata
+from penstock.node.cluster.forwarding import after_write
 from penstock.node.schemas.checking import fingerprint
 from penstock.node.schemas.errors import RegistryErrorKind, SchemaRegistryError
 from penstock.node.schemas.formats import NAMES
@@ -120,12 +121,13 @@ class SchemaImporter:
         if request.validate_only:
             outcomes = await self._add_all(TrialRegistry(self._registrar.image, change), request, None)
         else:
-            await self._change(change, timeout_s)
-            await self._set_levels(request.compatibility, timeout_s)
-            outcomes = await self._add_all(ClusterRegistry(self._registrar, timeout_s), request, timeout_s)
-            for version, imported in reversed(list(zip(request.versions, outcomes, strict=True))):
-                if imported.outcome == _PRESENT and self._registrar.registry.locked:
-                    await self._follow_deletion(version, timeout_s)
+            with after_write(may_have_written=True):
+                await self._change(change, timeout_s)
+                await self._set_levels(request.compatibility, timeout_s)
+                outcomes = await self._add_all(ClusterRegistry(self._registrar, timeout_s), request, timeout_s)
+                for version, imported in reversed(list(zip(request.versions, outcomes, strict=True))):
+                    if imported.outcome == _PRESENT and self._registrar.registry.locked:
+                        await self._follow_deletion(version, timeout_s)
         registry = self._registrar.registry
         return pb.ImportSchemasResponse(
             versions=outcomes,

@@ -15,6 +15,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from penstock.internal.v1 import controller_pb2, schemas_pb2
 from penstock.internal.v1 import metadata_pb2 as metadata
+from penstock.node.cluster.forwarding import after_write
 from penstock.node.schemas.checker import SchemaChecker
 from penstock.node.schemas.checking import fingerprint
 from penstock.node.schemas.errors import RegistryErrorKind, SchemaRegistryError
@@ -255,8 +256,9 @@ class SchemaRegistrar:
     async def register(self, asked: SchemaRegistration, timeout_s: float) -> VersionedSchema:
         """Add a version to a subject, unless it has the schema. It may be repeated. Raises SchemaRegistryError."""
         check_subject(asked.subject)
-        for _ in range(ATTEMPTS):
-            found = await self._propose(asked, timeout_s)
+        for attempt in range(ATTEMPTS):
+            with after_write(may_have_written=attempt > 0):  # STALE may be the answer to a repetition
+                found = await self._propose(asked, timeout_s)
             if found is not None and asked.schema_id not in {0, found.version.schema_id}:
                 text = f"subject {asked.subject!r} has the schema with id {found.version.schema_id}"
                 raise SchemaRegistryError(RegistryErrorKind.ID_TAKEN, text)

@@ -3,17 +3,13 @@
 A new call needs its rpc in internal/v1/controller.proto, its handler in `Controller`, and a row in the table at the top
 of `ControllerClient`. The client's method with its types, and that of the service, follow from the row.
 
-The client calls a local controller directly, and another by gRPC at its peer listener. A request is sent again only if
-it certainly had no effect (NO_CONTROLLER, or there was no connection), or if repeating it does no harm. Otherwise it
-fails with OUTCOME_UNKNOWN. Every call ends by its deadline.
+The client calls a local controller directly, and another through a `Forwarder`, which decides by the row's `Effect`
+what is sent again. Every call ends by its deadline.
 """
 
 import asyncio
-import contextlib
-import itertools
 import uuid
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, Generic, Protocol, TypeVar, cast
@@ -23,18 +19,17 @@ from google.protobuf.message import Message
 
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import controller_pb2_grpc as services
+from penstock.internal.v1.metadata_pb2 import REFUSAL_STALE, REFUSAL_UNSPECIFIED
 from penstock.node.cluster.controller.shell import Controller
-from penstock.node.cluster.peers import is_connected
-from penstock.protocol.calls import from_call
+from penstock.node.cluster.forwarding import Effect, Forwarder, Owner
+from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.reasons import Outcome, Reason
-from penstock.raft.addressee import WRONG_ADDRESSEE
+from penstock.protocol.reasons import Reason
 from penstock.v1 import topic_service_pb2 as v1
 
-RETRY_S = 0.02
-"""Wait between two attempts, unless a new controller is reported earlier."""
 DEFAULT_TIMEOUT_S = 30.0
 """The longest that the service works on a call, also on one without a deadline."""
+_MOVES = frozenset({Reason.NO_CONTROLLER, Reason.OVERLOADED})
 
 Request = TypeVar("Request", bound=Message)
 Response = TypeVar("Response", bound=Message)
@@ -56,27 +51,29 @@ class ControllerRpc(Generic[Request, Response]):
     def __init__(
         self,
         handler: Callable[[Controller, Request, float], Coroutine[Any, Any, Response]],
+        effect: Effect | Callable[[Request], Effect],
         *,
-        repeatable: bool | Callable[[Request], bool],
+        is_refused: Callable[[Response], bool] = lambda _: False,
         one_attempt: bool = False,
     ) -> None:
         """`handler` gives the call its name and its types.
 
-        `repeatable`: whether a second copy of the request does no harm, by compare-and-set or because it has the same
-        effect. `one_attempt`: the client leaves all retries to its caller.
+        `is_refused`: whether a response holds a refusal that clients get as an error. `one_attempt`: the client leaves
+        all retries to its caller.
         """
         self.name = handler.__name__
         self.grpc_name = self.name.title().replace("_", "")
-        self._repeatable = repeatable
+        self._effect = effect
+        self.is_refused = is_refused
         self.one_attempt = one_attempt
 
     def __get__(self, client: "ControllerClient", owner: type) -> ControllerClientMethod[Request, Response]:
         """Return the method of this client."""
         return partial(ControllerClient.call, client, self)
 
-    def is_repeatable(self, request: Request) -> bool:
-        """Whether this request may be sent again after an unknown outcome."""
-        return self._repeatable if isinstance(self._repeatable, bool) else self._repeatable(request)
+    def effect_of(self, request: Request) -> Effect:
+        """Return what this request changes."""
+        return self._effect if isinstance(self._effect, Effect) else self._effect(request)
 
     async def handle(self, controller: Controller, request: Request, timeout_s: float) -> Response:
         """Let this node's controller answer."""
@@ -84,17 +81,12 @@ class ControllerRpc(Generic[Request, Response]):
         return response
 
 
-@dataclass(slots=True)
-class _ControllerRpcAttempt:
-    """One attempt of a call, to one node."""
-
-    rpc: ControllerRpc[Any, Any]
-    request: Message
-    sent: bool = False
+def _unless_validating(wrapped: pb.AlterTopicRequest | pb.AddPartitionsRequest | pb.DeleteTopicRequest) -> Effect:
+    return Effect.NONE if wrapped.request.validate_only else Effect.UNREPEATABLE
 
 
-def _only_validates(wrapped: pb.AlterTopicRequest | pb.AddPartitionsRequest | pb.DeleteTopicRequest) -> bool:
-    return wrapped.request.validate_only
+def _has_refusal(response: pb.AlterSchemasResponse | pb.AlterAccessResponse | pb.ChangeQueueResponse) -> bool:
+    return response.result.refusal not in {REFUSAL_UNSPECIFIED, REFUSAL_STALE}
 
 
 class ControllerClient:
@@ -102,66 +94,68 @@ class ControllerClient:
 
     Loop thread only. Every method raises PenstockError; timeouts are in seconds.
 
-    `leader` returns the node that leads consensus, as far as this node knows. `channel_to` opens a node's peer
-    listener. Add `on_leadership` to the callbacks of the RaftNode, so that calls follow a new controller.
+    `leader` returns the node that leads consensus, as far as this node knows. Add `on_leadership` to the callbacks of
+    the RaftNode, so that calls follow a new controller.
     """
 
     # ---- the table of calls. The handlers say what they do. Private rows have a more convenient method below.
 
     # One attempt each, so that the session knows when the answered request was sent.
-    register = ControllerRpc(Controller.register, repeatable=True, one_attempt=True)
-    heartbeat = ControllerRpc(Controller.heartbeat, repeatable=True, one_attempt=True)
+    register = ControllerRpc(Controller.register, Effect.IDEMPOTENT, one_attempt=True)
+    heartbeat = ControllerRpc(Controller.heartbeat, Effect.IDEMPOTENT, one_attempt=True)
 
-    _leave = ControllerRpc(Controller.leave, repeatable=True)
-    _report_unreachable = ControllerRpc(Controller.report_unreachable, repeatable=True)
-    retire_node = ControllerRpc(Controller.retire_node, repeatable=False)
-    change_voters = ControllerRpc(Controller.change_voters, repeatable=True)
-    _require_level = ControllerRpc(Controller.require_level, repeatable=True)
+    _leave = ControllerRpc(Controller.leave, Effect.IDEMPOTENT)
+    _report_unreachable = ControllerRpc(Controller.report_unreachable, Effect.NONE)
+    retire_node = ControllerRpc(Controller.retire_node, Effect.UNREPEATABLE)
+    change_voters = ControllerRpc(Controller.change_voters, Effect.IDEMPOTENT)
+    _require_level = ControllerRpc(Controller.require_level, Effect.NONE)
 
-    alter_partitions = ControllerRpc(Controller.alter_partitions, repeatable=True)
+    alter_partitions = ControllerRpc(Controller.alter_partitions, Effect.IDEMPOTENT)
     """OUTCOME_UNKNOWN: see rule 5."""
-    reassign_partitions = ControllerRpc(Controller.reassign_partitions, repeatable=False)
+    reassign_partitions = ControllerRpc(Controller.reassign_partitions, Effect.UNREPEATABLE)
     """A repetition could undo a later request of another caller."""
-    elect_preferred_leaders = ControllerRpc(Controller.elect_preferred_leaders, repeatable=True)
-    _allocate_producer_ids = ControllerRpc(Controller.allocate_producer_ids, repeatable=True)
+    elect_preferred_leaders = ControllerRpc(
+        Controller.elect_preferred_leaders,
+        Effect.IDEMPOTENT,
+        is_refused=lambda response: any(one.refusal for one in response.changes),
+    )
+    _allocate_producer_ids = ControllerRpc(Controller.allocate_producer_ids, Effect.NONE)
 
-    alter_groups = ControllerRpc(Controller.alter_groups, repeatable=True)
+    alter_groups = ControllerRpc(Controller.alter_groups, Effect.IDEMPOTENT)
     """The request may have been sent twice. So STALE means that the group has changed since the decision, possibly by
     this very change. Look at the image of `metadata_version`, which includes it, and decide again."""
-    alter_schemas = ControllerRpc(Controller.alter_schemas, repeatable=True)
-    alter_access = ControllerRpc(Controller.alter_access, repeatable=True)
-    change_queue = ControllerRpc(Controller.change_queue, repeatable=True)
+    alter_schemas = ControllerRpc(Controller.alter_schemas, Effect.IDEMPOTENT, is_refused=_has_refusal)
+    alter_access = ControllerRpc(Controller.alter_access, Effect.IDEMPOTENT, is_refused=_has_refusal)
+    change_queue = ControllerRpc(Controller.change_queue, Effect.IDEMPOTENT, is_refused=_has_refusal)
     """As with groups, STALE may be the work of this very change."""
 
-    _ensure_internal_topic = ControllerRpc(Controller.ensure_internal_topic, repeatable=True)
-    _create_topic = ControllerRpc(Controller.create_topic, repeatable=True)  # by its request_id
-    _alter_topic = ControllerRpc(Controller.alter_topic, repeatable=_only_validates)
-    _add_partitions = ControllerRpc(Controller.add_partitions, repeatable=_only_validates)
-    _delete_topic = ControllerRpc(Controller.delete_topic, repeatable=_only_validates)
+    _ensure_internal_topic = ControllerRpc(Controller.ensure_internal_topic, Effect.NONE)
+    _create_topic = ControllerRpc(Controller.create_topic, Effect.IDEMPOTENT)  # by its request_id
+    _alter_topic = ControllerRpc(Controller.alter_topic, _unless_validating)
+    _add_partitions = ControllerRpc(Controller.add_partitions, _unless_validating)
+    _delete_topic = ControllerRpc(Controller.delete_topic, _unless_validating)
 
     def __init__(
         self,
         node_id: int,
         local: Controller,
         leader: Callable[[], int | None],
-        channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]],
+        forwarder: Forwarder,
         new_id: Callable[[], str] = lambda: f"internal-{uuid.uuid4()}",
     ) -> None:
         """`new_id` returns an unused request_id."""
         self._node_id = node_id
         self._local = local
         self._leader = leader
-        self._channel_to = channel_to
+        self._forwarder = forwarder
         self._new_id = new_id
-        self._moved = asyncio.Event()
         self.until_usable: Callable[[bytes, int, float], Awaitable[None]] = _at_once
         """Called with a topic that has new partitions, the metadata version that has them, and the seconds left."""
 
     def on_leadership(self, leader: int | None, term: int) -> None:
         """Another node leads consensus, or none."""
         del leader, term
-        self._moved.set()
-        self._moved = asyncio.Event()
+        self._forwarder.recheck()
 
     # ---- topics
 
@@ -235,100 +229,42 @@ class ControllerClient:
 
     async def call(self, rpc: ControllerRpc[Request, Response], request: Request, timeout_s: float) -> Response:
         """Make a call. Retry until there is an answer, the deadline has passed, or a retry could do harm."""
-        if rpc.one_attempt:
-            return await self._once(rpc, request, timeout_s)
-        clock = asyncio.get_running_loop().time
-        deadline = clock() + timeout_s
-        for attempt in itertools.count():
-            moved = self._moved
-            try:
-                return await self._once(rpc, request, max(0.0, deadline - clock()))
-            except PenstockError as error:
-                if not _worth_repeating(error, repeatable=rpc.is_repeatable(request)) or clock() + RETRY_S >= deadline:
-                    raise
-            await _wait(moved, min(RETRY_S * (attempt + 1), deadline - clock()))
-        raise AssertionError  # count() does not end
+        deadline_s = loop_s() + timeout_s
+        attempt = partial(self._once, rpc, request, deadline_s)
+        return await self._forwarder.retry(
+            attempt, loop_s() if rpc.one_attempt else deadline_s, _MOVES, rpc.effect_of(request)
+        )
 
-    async def _once(self, rpc: ControllerRpc[Request, Response], request: Request, timeout_s: float) -> Response:
+    async def _once(
+        self, rpc: ControllerRpc[Request, Response], request: Request, deadline_s: float, is_in_doubt: bool
+    ) -> Response:
+        def send(channel: grpc.aio.Channel, timeout_s: float) -> Any:
+            return getattr(services.ControllerServiceStub(channel), rpc.grpc_name)(request, timeout=timeout_s)
+
         leader = self._leader()
         if leader is None:
-            raise _no_controller("this node does not know a controller: none is elected, or this node is cut off")
+            text = "this node does not know a controller: none is elected, or this node is cut off"
+            raise PenstockError(Reason.NO_CONTROLLER, text)
         if leader == self._node_id:
-            return await self._local_call(rpc, request, timeout_s)
-        return await self._remote_call(rpc, request, leader, timeout_s)
+            response = await self._local_call(rpc, request, max(0.0, deadline_s - loop_s()))
+        else:
+            owner = Owner(leader, "the controller", lambda: self._leader() == leader, Reason.NO_CONTROLLER)
+            response = await self._forwarder.call(owner, send, deadline_s, rpc.effect_of(request))
+        if is_in_doubt and rpc.is_refused(response):  # the forwarder reports this as an unknown outcome
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"the controller has refused a repetition of {rpc.name}")
+        return response
 
     async def _local_call(self, rpc: ControllerRpc[Request, Response], request: Request, timeout_s: float) -> Response:
         try:
             async with asyncio.timeout(timeout_s):
                 return await rpc.handle(self._local, request, timeout_s)
         except TimeoutError:
-            raise _unknown(f"the controller did not finish {rpc.name} within {timeout_s:.1f} s") from None
-
-    async def _remote_call(
-        self, rpc: ControllerRpc[Request, Response], request: Request, leader: int, timeout_s: float
-    ) -> Response:
-        """Send a request to another node.
-
-        Raises NO_CONTROLLER if it was certainly not sent, OUTCOME_UNKNOWN if it may have been.
-        """
-        attempt = _ControllerRpcAttempt(rpc, request)
-        answer: asyncio.Task[Response] = asyncio.ensure_future(self._send(attempt, leader, timeout_s))
-        moved = asyncio.ensure_future(self._moved.wait())
-        either: set[asyncio.Task[Any]] = {answer, moved}
-        try:
-            await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
-            if attempt.sent and not rpc.is_repeatable(request):
-                await asyncio.wait({answer})
-        finally:  # do not wait for a controller that hangs if there is a new one
-            moved.cancel()
-            answer.cancel()
-        if answer.done() and not answer.cancelled():
-            return answer.result()
-        if attempt.sent:
-            raise _unknown(f"the connection to the controller, node {leader}, was lost during {rpc.name}")
-        raise _no_controller(f"node {leader} is no longer the controller")
-
-    async def _send(self, attempt: _ControllerRpcAttempt, leader: int, timeout_s: float) -> Any:
-        clock = asyncio.get_running_loop().time
-        deadline = clock() + timeout_s
-        channel = await self._channel_to(leader)
-        if channel is None:
-            raise _no_controller(f"the address of the controller, node {leader}, is unknown")
-        if not await is_connected(channel, timeout_s):
-            raise _no_controller(f"the controller, node {leader}, cannot be reached")
-        method = getattr(services.ControllerServiceStub(channel), attempt.rpc.grpc_name)
-        attempt.sent = True
-        try:
-            return await method(attempt.request, timeout=max(0.001, deadline - clock()))
-        except grpc.RpcError as error:
-            failure = from_call(error)
-            if WRONG_ADDRESSEE in failure.metadata:
-                raise _no_controller(f"the controller, node {leader}, cannot be reached: {failure.message}") from error
-            raise failure from error
+            text = f"the controller did not finish {rpc.name} within {timeout_s:.1f} s"
+            raise PenstockError(Reason.OUTCOME_UNKNOWN, text) from None
 
 
 async def _at_once(topic_id: bytes, version: int, timeout_s: float) -> None:
     """Wait for nothing."""
-
-
-def _worth_repeating(error: PenstockError, *, repeatable: bool) -> bool:
-    if error.reason in {Reason.NO_CONTROLLER, Reason.OVERLOADED}:
-        return True
-    return error.outcome is Outcome.UNKNOWN and error.reason is not Reason.INTERNAL and repeatable
-
-
-async def _wait(event: asyncio.Event, timeout_s: float) -> None:
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            await event.wait()
-
-
-def _no_controller(text: str) -> PenstockError:
-    return PenstockError(Reason.NO_CONTROLLER, text)
-
-
-def _unknown(text: str) -> PenstockError:
-    return PenstockError(Reason.OUTCOME_UNKNOWN, text)
 
 
 # ---- the service

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from penstock.internal.v1 import queues_pb2 as pb
+from penstock.node.cluster.forwarding import after_write
 from penstock.node.coordinators.queue import operations
 from penstock.node.coordinators.queue.contents import key_hash
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
@@ -218,10 +219,11 @@ async def retry(at: QueueCoordinator, request: v1.RetryJobsRequest, timeout_s: f
             if loop_s() >= deadline_s:
                 response.more = True
                 return response
-            letters, next_offset = await _letters(at, place, position, end)
-            most = (request.max_jobs or MAX_OPEN_JOBS) - response.retried
-            piece = RetryPiece(place, None if request.validate_only else stored, letters, next_offset, most)
-            done = await at.operate(info, partial(operations.retry, piece))
+            with after_write(may_have_written=response.retried > 0 and not request.validate_only):
+                letters, next_offset = await _letters(at, place, position, end)
+                most = (request.max_jobs or MAX_OPEN_JOBS) - response.retried
+                piece = RetryPiece(place, None if request.validate_only else stored, letters, next_offset, most)
+                done = await at.operate(info, partial(operations.retry, piece))
             response.retried += done.retried
             response.skipped += done.skipped
             stored = position = done.position

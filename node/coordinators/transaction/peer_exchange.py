@@ -15,7 +15,7 @@ import grpc
 from penstock.internal.v1 import transactions_pb2 as pb
 from penstock.internal.v1 import transactions_pb2_grpc as services
 from penstock.internal.v1.transactions_pb2_grpc import TransactionPeerServiceServicer
-from penstock.node.cluster.peers import is_connected
+from penstock.node.cluster.forwarding import Forwarder, Owner
 from penstock.node.coordinators.transaction.records import participant_message, participant_of
 from penstock.node.partitions.transaction_ports import (
     CurrentTransaction,
@@ -130,7 +130,7 @@ ITEMS_PER_MESSAGE = 1_000
 PATIENCE_S = 10.0
 """After this time without an answer, an item fails."""
 CHECK_S = 1.0
-"""How often that is checked."""
+"""How often that is checked, and whether another node is in charge of the item."""
 
 Message = pb.TransactionQuestion | pb.ParticipantEnd
 Answer = pb.TransactionAnswer | pb.ParticipantEnded
@@ -138,18 +138,19 @@ Answered = Callable[[Answer | PenstockError], None]
 
 
 class _InFlightPeerRequest(NamedTuple):
-    """An item that awaits its answer: when it was sent, and its callback."""
+    """An item that awaits its answer: when it was sent, to whom, and its callback."""
 
     sent_s: float
+    owner: Owner
     answered: Answered
 
 
 class _TransactionPeerClientStream:
     """The stream to one node, and the items for it."""
 
-    def __init__(self, node_id: int, channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]]) -> None:
+    def __init__(self, node_id: int, forwarder: Forwarder) -> None:
         self._node_id = node_id
-        self._channel_to = channel_to
+        self._forwarder = forwarder
         self._waiting: list[Message] = []
         self._unanswered: dict[int, _InFlightPeerRequest] = {}
         """By number, in the order of sending. Has those that wait, too."""
@@ -158,17 +159,17 @@ class _TransactionPeerClientStream:
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
 
-    def send(self, message: Message, answered: Answered) -> None:
+    def send(self, owner: Owner, message: Message, answered: Answered) -> None:
         """`answered` is called once, later."""
         self._last_number += 1
         message.number = self._last_number
-        self._unanswered[self._last_number] = _InFlightPeerRequest(loop_s(), answered)
+        self._unanswered[self._last_number] = _InFlightPeerRequest(loop_s(), owner, answered)
         self._waiting.append(message)
         self._changed.set()
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._expire)
         if self._task is None:
-            self._task = asyncio.get_running_loop().create_task(self._run())
+            self._task = asyncio.get_running_loop().create_task(self._run(owner))
 
     def close(self) -> None:
         if self._task is not None:
@@ -176,11 +177,12 @@ class _TransactionPeerClientStream:
         if self._timer is not None:
             self._timer.cancel()
 
-    async def _run(self) -> None:
+    async def _run(self, owner: Owner) -> None:
         """Use one stream until it breaks. The next item opens another one."""
         error = self._failure("has broken the connection")
         try:
-            await self._exchange(services.TransactionPeerServiceStub(await self._channel()).ExchangeTransactions())
+            channel = await self._forwarder.connect(owner, loop_s() + PATIENCE_S)
+            await self._exchange(services.TransactionPeerServiceStub(channel).ExchangeTransactions())
         except PenstockError as failure:
             error = failure
         except (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError):
@@ -193,14 +195,6 @@ class _TransactionPeerClientStream:
         unanswered, self._unanswered, self._waiting = self._unanswered, {}, []
         for sent in unanswered.values():
             sent.answered(error)
-
-    async def _channel(self) -> grpc.aio.Channel:
-        channel = await self._channel_to(self._node_id)
-        if channel is None:
-            raise self._failure("has no known address")
-        if not await is_connected(channel, PATIENCE_S):
-            raise self._failure("cannot be reached")
-        return channel
 
     async def _exchange(self, call: Any) -> None:
         writer = asyncio.create_task(self._write(call))
@@ -228,9 +222,10 @@ class _TransactionPeerClientStream:
     def _expire(self) -> None:
         self._timer = None
         until_s = loop_s() - PATIENCE_S
-        late = [number for number, sent in self._unanswered.items() if sent.sent_s <= until_s]
-        for number in late:
-            self._unanswered.pop(number).answered(self._failure(f"did not finish within {PATIENCE_S:.0f} s"))
+        for number, sent in list(self._unanswered.items()):
+            if sent.sent_s <= until_s or not sent.owner.is_current():
+                text = f"did not finish within {PATIENCE_S:.0f} s" if sent.sent_s <= until_s else "was replaced"
+                self._unanswered.pop(number).answered(self._failure(text))
         if self._unanswered and self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._expire)
 
@@ -241,15 +236,15 @@ class _TransactionPeerClientStream:
 class TransactionPeerClient:
     """The client of the other nodes' TransactionPeerService.
 
-    `channel_to` opens a node's peer listener. Callbacks are called once, later, on the event loop.
+    Callbacks are called once, later, on the event loop.
     """
 
-    def __init__(self, channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]]) -> None:
-        self._channel_to = channel_to
+    def __init__(self, forwarder: Forwarder) -> None:
+        self._forwarder = forwarder
         self._streams: dict[int, _TransactionPeerClientStream] = {}
 
     def ask(
-        self, node_id: int, question: TransactionStatusQuery, answered: Callable[[TransactionRegistrationStatus], None]
+        self, owner: Owner, question: TransactionStatusQuery, answered: Callable[[TransactionRegistrationStatus], None]
     ) -> None:
         """Ask the coordinator of a transaction. UNKNOWN: ask again."""
 
@@ -260,20 +255,20 @@ class TransactionPeerClient:
                 else TransactionRegistrationStatus.UNKNOWN
             )
 
-        self._stream_to(node_id).send(question_message(question), on_answer)
+        self._stream_to(owner.node_id).send(owner, question_message(question), on_answer)
 
-    def end(self, node_id: int, end: TransactionMarkerRequest, done: Callable[[PenstockError | None], None]) -> None:
+    def end(self, owner: Owner, end: TransactionMarkerRequest, done: Callable[[PenstockError | None], None]) -> None:
         """Tell a participant how its transaction ended. After an error, tell it again."""
 
         def on_answer(answer: Answer | PenstockError) -> None:
             done(error_of(answer) if isinstance(answer, pb.ParticipantEnded) else _error(answer))
 
-        self._stream_to(node_id).send(end_message(end), on_answer)
+        self._stream_to(owner.node_id).send(owner, end_message(end), on_answer)
 
     def _stream_to(self, node_id: int) -> _TransactionPeerClientStream:
         stream = self._streams.get(node_id)
         if stream is None:
-            stream = self._streams[node_id] = _TransactionPeerClientStream(node_id, self._channel_to)
+            stream = self._streams[node_id] = _TransactionPeerClientStream(node_id, self._forwarder)
         return stream
 
     def close(self) -> None:
@@ -552,7 +547,8 @@ class TransactionRequestRouter(TransactionRegistrar):
                 ),
             )
         else:
-            self._calls.ask(node_id, question, answered)
+            owner = Owner(node_id, "the coordinator", lambda: self._nodes.coordinating(question.transaction) == node_id)
+            self._calls.ask(owner, question, answered)
 
     # ---- for coordinators
 
@@ -573,7 +569,9 @@ class TransactionRequestRouter(TransactionRegistrar):
                 self._end_here(end), lambda result: done(result if isinstance(result, PenstockError) else None)
             )
         else:
-            self._calls.end(node_id, end, done)
+            self._calls.end(
+                Owner(node_id, "the leader", lambda: self._nodes.leading(participant) == node_id), end, done
+            )
 
     # ---- on this node
 

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.controller import ControllerClient
+from penstock.node.cluster.forwarding import after_write
 from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
 from penstock.node.coordinators.queue.local_coordinators import LocalQueueCoordinators
 from penstock.node.guard.access.authorizer import CallerPermissions
@@ -85,8 +86,9 @@ class QueueChanges:
             if validate_only:
                 check_level(self._view.image, QUEUE_LEVEL)
                 return settings
-            await self.prepare(name, deadline_s - loop_s())
-            await self._submit(metadata.AlterQueue(name=name, settings=settings_record(settings)), deadline_s)
+            with after_write(may_have_written=is_attempted):
+                await self.prepare(name, deadline_s - loop_s())
+                await self._submit(metadata.AlterQueue(name=name, settings=settings_record(settings)), deadline_s)
             is_attempted = True
         if not is_attempted or present.settings != settings:  # with the same ones, a refusal may be of a repetition
             raise PenstockError(Reason.QUEUE_EXISTS, f"queue {name!r} already exists", {"queue": name})
@@ -96,19 +98,25 @@ class QueueChanges:
         self, name: str, change: Change, caller: CallerPermissions, timeout_s: float, *, validate_only: bool
     ) -> QueueSettings:
         """Change the settings of a queue, and return them. `change` may be called again. Raises UNKNOWN_QUEUE."""
-        deadline_s = loop_s() + timeout_s
+        deadline_s, is_attempted = loop_s() + timeout_s, False
         while True:
-            info = self._router.info(name)
-            settings = self._checked(change(info.settings), info.settings, caller)
-            target = settings.dead_letter_topic
-            if target and target != info.settings.dead_letter_topic:
-                described = await self._router.describe(name, deadline_s - loop_s())
-                if target in described.summary.topics:
-                    text = f"queue {name!r} takes jobs from topic {target!r}, so that cannot be its dead-letter topic"
-                    raise PenstockError(Reason.INVALID_ARGUMENT, text)
-            altered = metadata.AlterQueue(name=name, queue_epoch=info.queue_epoch, settings=settings_record(settings))
-            if validate_only or await self._submit(altered, deadline_s):
-                return settings
+            with after_write(may_have_written=is_attempted):  # STALE may be the answer to a repetition
+                info = self._router.info(name)
+                settings = self._checked(change(info.settings), info.settings, caller)
+                await self._check_target(info, settings.dead_letter_topic, deadline_s)
+                altered = metadata.AlterQueue(
+                    name=name, queue_epoch=info.queue_epoch, settings=settings_record(settings)
+                )
+                if validate_only or await self._submit(altered, deadline_s):
+                    return settings
+            is_attempted = True
+
+    async def _check_target(self, info: QueueInfo, target: str, deadline_s: float) -> None:
+        if target and target != info.settings.dead_letter_topic:
+            described = await self._router.describe(info.name, deadline_s - loop_s())
+            if target in described.summary.topics:
+                text = f"queue {info.name!r} takes jobs from topic {target!r}, so that cannot be its dead-letter topic"
+                raise PenstockError(Reason.INVALID_ARGUMENT, text)
 
     async def delete(self, name: str, timeout_s: float, *, force: bool, validate_only: bool) -> None:
         """Delete a queue. Raises UNKNOWN_QUEUE, and without `force` QUEUE_IN_USE."""

@@ -1,15 +1,16 @@
 """Reads for a queue's coordinator at a partition's leader, on this node or another. Loop thread only."""
 
 import asyncio
+from functools import partial
 
 from penstock.internal.v1 import queues_pb2 as pb
+from penstock.node.cluster.forwarding import Effect, Forwarder, leader_of
 from penstock.node.cluster.multiplexer import MultiplexClient
 from penstock.node.partitions import Partition, PartitionReadRequest
 from penstock.node.process.clock import loop_s, wait_with_timeout
 from penstock.node.requests.locator import PartitionLocator
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import NO_LEADER
 from penstock.storage import LogBatch, StorageError
 from penstock.v1.common_pb2 import ISOLATION_READ_COMMITTED
 
@@ -23,9 +24,10 @@ PEEK_BYTES = 1
 class LeaderReads:
     """Both ends of a queue's reads. Each is one attempt, and raises PenstockError."""
 
-    def __init__(self, node_id: int, locator: PartitionLocator, peers: MultiplexClient) -> None:
+    def __init__(self, node_id: int, locator: PartitionLocator, forwarder: Forwarder, peers: MultiplexClient) -> None:
         self._node_id = node_id
         self._locator = locator
+        self._forwarder = forwarder
         self._peers = peers
 
     async def ask(self, request: pb.QueueReadRequest) -> pb.QueueReadResponse:
@@ -34,11 +36,11 @@ class LeaderReads:
         request.leader_epoch = max(info.leader_epoch, request.last_fetched_epoch)
         if info.leader == self._node_id:
             return await self._read(request)
-        if info.leader == NO_LEADER or topic.config.restoring:
-            what = "is being restored" if topic.config.restoring else "has no leader now"
-            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"partition {info.partition} of {topic.name!r} {what}")
-        timeout_s = request.wait_ms / 1000 + ANSWER_S
-        answer = await self._peers.call(info.leader, METHOD, request.SerializeToString(), timeout_s)
+        if topic.config.restoring:
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"topic {topic.name!r} is being restored")
+        owner = leader_of(topic, info, lambda: self._locator.image)
+        send = partial(self._peers.call, METHOD, request.SerializeToString())
+        answer = await self._forwarder.call(owner, send, loop_s() + request.wait_ms / 1000 + ANSWER_S, Effect.NONE)
         return pb.QueueReadResponse.FromString(answer)
 
     async def answer(self, request: bytes, timeout_s: float) -> bytes:

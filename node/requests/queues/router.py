@@ -1,7 +1,6 @@
 """Sends the calls of workers and operators to a queue's coordinator, on this node or another. Loop thread only.
 
-Decides what is repeated. A call is forwarded at most once. ACLs and quotas are checked before, by the protocol's own
-handlers.
+A call is forwarded at most once. ACLs and quotas are checked before, by the protocol's own handlers.
 """
 
 import asyncio
@@ -13,6 +12,7 @@ from typing import Any, Generic, TypeVar
 from google.protobuf.message import Message
 
 from penstock.internal.v1 import queues_pb2 as pb
+from penstock.node.cluster.forwarding import COORDINATOR_MOVES, MOVING_S, Effect, Forwarder, Owner
 from penstock.node.cluster.multiplexer import LateAnswer, MultiplexClient, MultiplexedHandler
 from penstock.node.coordinators.queue import administration
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
@@ -30,57 +30,47 @@ from penstock.node.coordinators.queue.messages import (
 from penstock.node.process.clock import loop_s
 from penstock.node.requests.queues.settings import settings_message
 from penstock.protocol.errors import PenstockError, to_status
-from penstock.protocol.reasons import Outcome, Reason
+from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import NO_LEADER, queues_index
 from penstock.raft.metadata.queues import QueueInfo
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import queue_service_pb2 as v1
 
-MOVING_S = 10.0
-"""How long to wait for a coordinator that moves or loads, within the call's timeout."""
-RETRY_S = 0.05
 NEWS_S = 2.0
 """How long to wait for metadata that another node has."""
 WORK, SUMMARIZE = "QueueWork", "SummarizeQueues"
-_MOVING = {
-    Reason.NOT_COORDINATOR,
-    Reason.COORDINATOR_LOADING,
-    Reason.LEADER_NOT_AVAILABLE,
-    Reason.NOT_LEADER,
-    Reason.NOT_SERVING,
-    Reason.METADATA_BEHIND,
-}
+_MOVING = COORDINATOR_MOVES | {Reason.METADATA_BEHIND}
 
 Request = TypeVar("Request", bound=Message)
 Response = TypeVar("Response", bound=Message)
-Result = TypeVar("Result")
 
 
 class QueueMethod(Generic[Request, Response]):
-    """A call for the coordinator of the queue that its request names. `repeatable`: a second copy does no harm."""
+    """A call for the coordinator of the queue that its request names."""
 
     def __init__(
         self,
         types: tuple[type[Request], type[Response]],
         handler: Callable[[QueueCoordinator, Request, float], Awaitable[Response]],
-        *,
-        repeatable: bool = True,
+        effect: Effect = Effect.NONE,
     ) -> None:
         self.request_type, self.response_type = types
         self.name = self.request_type.__name__.removesuffix("Request")
         self.handler = handler
-        self.repeatable = repeatable
+        self.effect = effect
 
 
 DESCRIBE = QueueMethod((v1.DescribeQueueRequest, v1.DescribeQueueResponse), administration.describe)
 LIST_LEASES = QueueMethod((v1.ListLeasesRequest, v1.ListLeasesResponse), administration.list_leases)
-PURGE = QueueMethod((v1.PurgeQueueRequest, v1.PurgeQueueResponse), administration.purge)
-RESET = QueueMethod((v1.ResetQueueRequest, v1.ResetQueueResponse), administration.reset, repeatable=False)
-RETRY = QueueMethod((v1.RetryJobsRequest, v1.RetryJobsResponse), administration.retry, repeatable=False)
+PURGE = QueueMethod((v1.PurgeQueueRequest, v1.PurgeQueueResponse), administration.purge, Effect.IDEMPOTENT)
+RESET = QueueMethod((v1.ResetQueueRequest, v1.ResetQueueResponse), administration.reset, Effect.UNREPEATABLE)
+RETRY = QueueMethod((v1.RetryJobsRequest, v1.RetryJobsResponse), administration.retry, Effect.UNREPEATABLE)
 READ_STATE = QueueMethod((v1.ReadQueueStateRequest, v1.ReadQueueStateResponse), administration.read_state)
-RESTORE_STATE = QueueMethod((v1.RestoreQueueStateRequest, v1.RestoreQueueStateResponse), administration.restore_state)
+RESTORE_STATE = QueueMethod(
+    (v1.RestoreQueueStateRequest, v1.RestoreQueueStateResponse), administration.restore_state, Effect.IDEMPOTENT
+)
 CHECK_UNUSED = QueueMethod((v1.DeleteQueueRequest, v1.DeleteQueueResponse), administration.check_unused)
-ATTACH = QueueMethod((pb.AttachTopicsRequest, pb.AttachTopicsRequest), administration.attach)
+ATTACH = QueueMethod((pb.AttachTopicsRequest, pb.AttachTopicsRequest), administration.attach, Effect.IDEMPOTENT)
 _METHODS: Sequence[QueueMethod[Any, Any]] = (
     *(DESCRIBE, LIST_LEASES, PURGE, RESET, RETRY),
     *(READ_STATE, RESTORE_STATE, CHECK_UNUSED, ATTACH),
@@ -91,11 +81,17 @@ class QueueRouter:
     """The way to the coordinators of queues. Timeouts are in seconds, and every coroutine raises PenstockError."""
 
     def __init__(
-        self, node_id: int, view: MetadataCache, coordinators: LocalQueueCoordinators, peers: MultiplexClient
+        self,
+        node_id: int,
+        view: MetadataCache,
+        coordinators: LocalQueueCoordinators,
+        forwarder: Forwarder,
+        peers: MultiplexClient,
     ) -> None:
         self._node_id = node_id
         self._view = view
         self._coordinators = coordinators
+        self._forwarder = forwarder
         self._peers = peers
         self._putting_back: set[asyncio.Task[None]] = set()
 
@@ -128,21 +124,22 @@ class QueueRouter:
         Cancelling it withdraws the wait. It is repeated while the coordinator moves, also after an unknown outcome.
         """
         began_s = loop_s()
+        deadline_s = began_s + timeout_s
 
-        async def once(left_s: float, is_repeated: bool) -> WorkerResponse:
+        async def once(is_repeated: bool) -> WorkerResponse:
             passed_ms = int(1000 * (loop_s() - began_s))
             own = request._replace(wait_ms=max(0, request.wait_ms - passed_ms)) if passed_ms else request
-            node_id = self._elsewhere(own.queue)
-            if node_id is None:
-                response = await self._coordinators.find(own.queue).work(own, left_s)
+            if (owner := self._elsewhere(own.queue)) is None:
+                response = await self._coordinators.find(own.queue).work(own, deadline_s - loop_s())
             else:
-                answer = await self._forward(node_id, WORK, encode_request(own), left_s, partial(self._put_back, own))
-                response = decode_response(answer)
+                send = self._sender(WORK, encode_request(own), partial(self._put_back, own))
+                response = decode_response(await self._forwarder.call(owner, send, deadline_s, Effect.IDEMPOTENT))
             if passed_ms or is_repeated:
                 return response._replace(waited_ms=response.waited_ms + passed_ms, is_repeated=is_repeated)
             return response
 
-        return await self._persist(once, timeout_s, MOVING_S + request.wait_ms / 1000, repeatable=True)
+        until_s = began_s + min(MOVING_S + request.wait_ms / 1000, 0.9 * timeout_s)
+        return await self._forwarder.retry(once, until_s, _MOVING, Effect.IDEMPOTENT)
 
     def _put_back(self, request: WorkerRequest, answer: bytes) -> None:
         """The caller had left when its jobs arrived, so nobody has them. If this fails, their leases run out."""
@@ -165,15 +162,15 @@ class QueueRouter:
         """Let the coordinator answer an operator. Raises UNKNOWN_QUEUE."""
         name: str = request.queue  # type: ignore[attr-defined]  # each of these requests has it
         self.info(name)
+        deadline_s = loop_s() + timeout_s
 
-        async def once(left_s: float, _: bool) -> Response:
-            node_id = self._elsewhere(name)
-            if node_id is None:
-                return await method.handler(self._coordinators.find(name), request, left_s)
-            answer = await self._forward(node_id, method.name, request.SerializeToString(), left_s)
-            return method.response_type.FromString(answer)
+        async def once(_: bool) -> Response:
+            if (owner := self._elsewhere(name)) is None:
+                return await method.handler(self._coordinators.find(name), request, deadline_s - loop_s())
+            send = self._sender(method.name, request.SerializeToString())
+            return method.response_type.FromString(await self._forwarder.call(owner, send, deadline_s, method.effect))
 
-        return await self._persist(once, timeout_s, MOVING_S, repeatable=method.repeatable)
+        return await self._forwarder.retry(once, loop_s() + min(MOVING_S, 0.9 * timeout_s), _MOVING, method.effect)
 
     async def attach(self, name: str, topic_ids: Iterable[bytes], timeout_s: float) -> None:
         """Let a queue begin in topics now. Otherwise it does so when a worker first asks for them."""
@@ -203,7 +200,8 @@ class QueueRouter:
             if node_id in {self._node_id, NO_LEADER}:
                 answer = await self._summarize(request, timeout_s)
             else:
-                answer = await self._forward(node_id, SUMMARIZE, request, timeout_s)
+                owner, send = Owner(node_id, "the coordinator"), self._sender(SUMMARIZE, request)
+                answer = await self._forwarder.call(owner, send, loop_s() + timeout_s, Effect.NONE)
         except PenstockError as error:
             return [v1.QueueSummary(queue=name, error=to_status(error)) for name in names]
         return v1.ListQueuesResponse.FromString(answer).queues
@@ -214,37 +212,19 @@ class QueueRouter:
         if (node_id := self.coordinator_of(info.name)) != NO_LEADER:
             summary.coordinator = node_id
 
-    def _elsewhere(self, name: str) -> int | None:
+    def _elsewhere(self, name: str) -> Owner | None:
         """Return the other node that coordinates a queue. None: this one does, or says why nobody does."""
         self._coordinators.check_serving()
         node_id = self.coordinator_of(name)
-        return None if node_id in {self._node_id, NO_LEADER} else node_id
+        if node_id in {self._node_id, NO_LEADER}:
+            return None
+        return Owner(node_id, "the queue's coordinator", lambda: self.coordinator_of(name) == node_id)
 
-    async def _forward(
-        self, node_id: int, method: str, request: bytes, timeout_s: float, on_late: LateAnswer | None = None
-    ) -> bytes:
+    def _sender(
+        self, method: str, request: bytes, on_late: LateAnswer | None = None
+    ) -> Callable[..., Awaitable[bytes]]:
         call = pb.QueueCall(metadata_version=self._view.image.version, request=request)
-        return await self._peers.call(node_id, method, call.SerializeToString(), timeout_s, on_late)
-
-    async def _persist(
-        self, once: Callable[[float, bool], Awaitable[Result]], timeout_s: float, patience_s: float, *, repeatable: bool
-    ) -> Result:
-        """Make attempts. After an unknown outcome, a later refusal says nothing about the first one."""
-        deadline_s, is_unknown = loop_s() + timeout_s, False
-        last_s = loop_s() + min(patience_s, 0.9 * timeout_s)
-        while True:
-            try:
-                return await once(deadline_s - loop_s(), is_unknown)
-            except PenstockError as error:
-                is_lost = error.outcome is Outcome.UNKNOWN
-                is_unknown = is_unknown or is_lost
-                again = error.reason in _MOVING or (repeatable and is_lost and error.reason is not Reason.INTERNAL)
-                if not again or loop_s() + RETRY_S >= last_s:
-                    if is_unknown and error.outcome is Outcome.RETRIABLE:
-                        text = f"an earlier attempt was not answered; last error: {error.message}"
-                        raise PenstockError(Reason.OUTCOME_UNKNOWN, text) from error
-                    raise
-            await asyncio.sleep(RETRY_S)
+        return partial(self._peers.call, method, call.SerializeToString(), on_late=on_late)
 
     # ---- for other nodes
 

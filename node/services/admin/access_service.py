@@ -5,6 +5,7 @@ from functools import partial
 
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.access_changes import AccessChangeSubmitter
+from penstock.node.cluster.forwarding import after_write, unknown_outcome
 from penstock.node.guard.access.acl_filters import acl_of_message, matching, message_of_acl
 from penstock.node.guard.access.authorizer import PERMISSIONS, Authorizer, CallerPermissions
 from penstock.node.guard.access.call_rules import CLUSTER_NAME
@@ -100,7 +101,10 @@ class AccessService(services.AccessServiceServicer):
             roles=metadata.RoleNames(names=request.roles.names) if request.HasField("roles") else None,
         )
         await self._changes.alter_user(change, _timeout(context))
-        return pb.AlterUserResponse(user=_user_message(self._user(request.name)), metadata_version=self._version)
+        try:
+            return pb.AlterUserResponse(user=_user_message(self._user(request.name)), metadata_version=self._version)
+        except PenstockError as error:  # this node's metadata is behind, or the user was deleted since
+            raise unknown_outcome(error) from error
 
     async def DeleteUser(self, request: pb.DeleteUserRequest, context: Context) -> pb.DeleteUserResponse:  # noqa: N802
         """Delete a user with its credentials."""
@@ -192,7 +196,8 @@ class AccessService(services.AccessServiceServicer):
         removed = sorted({acl for asked in request.filters for acl in found(asked)})
         if not request.validate_only:
             for start in range(0, len(removed), MAX_ACL_CHANGES):
-                await self._changes.alter_acls((), removed[start : start + MAX_ACL_CHANGES], _timeout(context))
+                with after_write(may_have_written=start > 0):
+                    await self._changes.alter_acls((), removed[start : start + MAX_ACL_CHANGES], _timeout(context))
         return pb.RemoveAclsResponse(removed=map(message_of_acl, removed), metadata_version=self._version)
 
     async def CheckAccess(self, request: pb.CheckAccessRequest, context: Context) -> pb.CheckAccessResponse:  # noqa: N802

@@ -11,6 +11,7 @@ import grpc
 from google.protobuf.message import Message
 
 from penstock.internal.v1 import data_pb2 as twin
+from penstock.node.cluster.forwarding import after_write
 from penstock.node.cluster.metadata_restore import MetadataRestorer
 from penstock.node.partitions import AppendResult, Partition
 from penstock.node.process.clock import monotonic_ms
@@ -61,7 +62,8 @@ class BackupService:
         """Add what is not there yet."""
         await self._reader.at_least(0, context)
         timeout_s = _timeout(context)
-        kept = await self._restorer.restore(request.entries, timeout_s, validate_only=request.validate_only)
+        with after_write(may_have_written=not request.validate_only):
+            kept = await self._restorer.restore(request.entries, timeout_s, validate_only=request.validate_only)
         return pb.RestoreMetadataResponse(kept=kept)
 
     async def restore_batches(self, request: twin.RestoreBatchesRequest, context: Context) -> pb.RestoreBatchesResponse:

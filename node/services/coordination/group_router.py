@@ -1,16 +1,19 @@
 """Sends calls about groups to their coordinators."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Iterable
 
 import grpc
 from google.protobuf.duration_pb2 import Duration
 
+from penstock.node.cluster.forwarding import Effect, Forwarder, Owner
 from penstock.node.coordinators.group.client_assigned.core import ClassicGroupPhase, ClientAssignedGroupCore
 from penstock.node.coordinators.group.coordinator import GroupCoordinator
 from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators
+from penstock.node.process.clock import loop_s
 from penstock.node.services.coordination.group_messages import summary
 from penstock.node.services.coordination.router import CoordinatorRequestRouter
+from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.image import OFFSETS_TOPIC, ConsumerGroupMetadata, MetadataImage
 from penstock.v1 import group_service_pb2 as pb
 from penstock.v1.group_service_pb2 import GroupSummary
@@ -22,7 +25,6 @@ from penstock.v1.group_service_pb2_grpc import GroupServiceStub
 
 TIMEOUT_S = 2.0
 """The groups of a node that does not answer are shown as the metadata has them."""
-ChannelTo = Callable[[int], Awaitable[grpc.aio.Channel | None]]
 
 
 def client_assigned_summary(
@@ -63,24 +65,22 @@ def coordinated(coordinators: LocalGroupCoordinators, image: MetadataImage) -> l
     ]
 
 
-async def elsewhere(node_id: int, image: MetadataImage, channel_to: ChannelTo) -> list[pb.GroupSummary]:
+async def elsewhere(node_id: int, image: MetadataImage, forwarder: Forwarder) -> list[pb.GroupSummary]:
     """Return those with members that other nodes coordinate."""
     topic = image.topics.get(image.topic_ids.get(OFFSETS_TOPIC, b""))
     if topic is None or all(group.members for group in image.groups.values()):
         return []
     others = sorted(({info.leader for info in topic.partitions} & image.nodes.keys()) - {node_id})
-    return [one for answer in await asyncio.gather(*(_ask(each, channel_to) for each in others)) for one in answer]
+    return [one for answer in await asyncio.gather(*(_ask(each, forwarder) for each in others)) for one in answer]
 
 
-async def _ask(node_id: int, channel_to: ChannelTo) -> Iterable[pb.GroupSummary]:
-    channel = await channel_to(node_id)
-    if channel is None:
-        return ()
+async def _ask(node_id: int, forwarder: Forwarder) -> Iterable[pb.GroupSummary]:
+    def send(channel: grpc.aio.Channel, timeout_s: float) -> Awaitable[pb.ListGroupsResponse]:
+        return GroupServiceStub(channel).ListGroups(pb.ListGroupsRequest(), timeout=timeout_s)
+
     try:
-        answer: pb.ListGroupsResponse = await GroupServiceStub(channel).ListGroups(
-            pb.ListGroupsRequest(), timeout=TIMEOUT_S
-        )
-    except grpc.aio.AioRpcError:  # also a version that does not know this
+        answer = await forwarder.call(Owner(node_id, "a coordinator"), send, loop_s() + TIMEOUT_S, Effect.NONE)
+    except PenstockError:  # also a version that does not know this
         return ()
     return answer.groups
 
@@ -91,15 +91,11 @@ async def _ask(node_id: int, channel_to: ChannelTo) -> Iterable[pb.GroupSummary]
 class GroupRequestRouter(CoordinatorRequestRouter[GroupCoordinator]):
     """The router of requests that have a `group_id`."""
 
-    def __init__(
-        self,
-        coordinators: LocalGroupCoordinators,
-        channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]] | None,
-    ) -> None:
-        super().__init__(coordinators, lambda request: request.group_id, GroupServiceStub, channel_to)
+    def __init__(self, coordinators: LocalGroupCoordinators, forwarder: Forwarder | None) -> None:
+        super().__init__(coordinators, lambda request: request.group_id, GroupServiceStub, forwarder)
         self._local = coordinators
 
     async def client_assigned_groups(self, image: MetadataImage) -> dict[str, GroupSummary]:
         """Return the groups whose members assign the work themselves. On the peer listener: those of this node."""
-        others = [] if self._channel_to is None else await elsewhere(self._local.node_id, image, self._channel_to)
+        others = [] if self._forwarder is None else await elsewhere(self._local.node_id, image, self._forwarder)
         return {one.group_id: one for one in (*others, *coordinated(self._local, image))}

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 import grpc
 
+from penstock.node.cluster.forwarding import RETRY_S, Effect
 from penstock.node.coordinators.group.coordinator import GroupCoordinator
 from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators
 from penstock.node.coordinators.group.membership.core import group_state
@@ -41,7 +42,7 @@ from penstock.node.services.coordination.group_router import (
     client_assigned_members,
     client_assigned_summary,
 )
-from penstock.node.services.coordination.router import RETRY_S, CoordinatorRpcSpec
+from penstock.node.services.coordination.router import CoordinatorRpcSpec
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.paging import DEFAULT_PAGE, MAX_PAGE, decode_token, encode_token, page
 from penstock.node.services.rpc.status import Context
@@ -323,13 +324,13 @@ LAG_SHARE = 0.3
 LAG_TIMEOUT_S = 3.0
 SETTLED_SHARE = 0.9
 """Share of a call's time for waiting until a transaction has ended. The rest is for the answer."""
-_COMMIT = CoordinatorRpcSpec("CommitOffsets", repeatable=False, creates=True)
-_STAGE = CoordinatorRpcSpec("StageOffsets", repeatable=False, creates=True)
-_FETCH = CoordinatorRpcSpec("FetchOffsets", repeatable=True)
-_DESCRIBE = CoordinatorRpcSpec("DescribeGroup", repeatable=True)
-_HISTORY = CoordinatorRpcSpec("ListGroupHistory", repeatable=True)
-_RESET = CoordinatorRpcSpec("ResetOffsets", repeatable=False)
-_DELETE = CoordinatorRpcSpec("DeleteGroup", repeatable=False)
+_COMMIT = CoordinatorRpcSpec("CommitOffsets", Effect.UNREPEATABLE, creates=True)
+_STAGE = CoordinatorRpcSpec("StageOffsets", Effect.UNREPEATABLE, creates=True)
+_FETCH = CoordinatorRpcSpec("FetchOffsets", Effect.NONE)
+_DESCRIBE = CoordinatorRpcSpec("DescribeGroup", Effect.NONE)
+_HISTORY = CoordinatorRpcSpec("ListGroupHistory", Effect.NONE)
+_RESET = CoordinatorRpcSpec("ResetOffsets", Effect.UNREPEATABLE)
+_DELETE = CoordinatorRpcSpec("DeleteGroup", Effect.UNREPEATABLE)
 _UNARY = tuple(name for name in DESCRIPTOR.services_by_name["GroupService"].methods_by_name if name != "Join")
 
 
@@ -441,7 +442,7 @@ class GroupService:
         check_transactions(self._image)
         PERMISSIONS.get().check_some(OPERATION_WRITE, RESOURCE_TYPE_TRANSACTIONAL_ID)
         await self._owners.check_transaction(PERMISSIONS.get(), request.producer_id)
-        rpc = _STAGE._replace(repeatable=request.sequence > 0)
+        rpc = _STAGE._replace(effect=Effect.IDEMPOTENT) if request.sequence > 0 else _STAGE
         return await self._calls.answer(rpc, request, context, lambda at, _: at.stage(request))
 
     async def FetchOffsets(self, request: pb.FetchOffsetsRequest, context: Context) -> pb.FetchOffsetsResponse:  # noqa: N802
@@ -539,7 +540,7 @@ class GroupService:
             request.partitions.extend(await self._readable_offsets(request.group_id, context))
             if not request.partitions:
                 return pb.ResetOffsetsResponse()
-        rpc = _RESET._replace(repeatable=request.validate_only)
+        rpc = _RESET._replace(effect=Effect.NONE) if request.validate_only else _RESET
         return await self._calls.answer(rpc, request, context, lambda at, left: self._reset(request, at, left))
 
     async def _readable_offsets(self, group_id: str, context: Context) -> list[common_pb2.TopicPartition]:
@@ -560,7 +561,7 @@ class GroupService:
 
     async def DeleteGroup(self, request: pb.DeleteGroupRequest, context: Context) -> pb.DeleteGroupResponse:  # noqa: N802
         """Delete a group without members, and its offsets."""
-        rpc = _DELETE._replace(repeatable=request.validate_only)
+        rpc = _DELETE._replace(effect=Effect.NONE) if request.validate_only else _DELETE
         response = await self._calls.answer(rpc, request, context, lambda at, _: self._delete(request, at))
         await self._reader.shows(response.metadata_version, context)
         return response

@@ -1,6 +1,6 @@
 """MirrorService: batches go to this node's partitions, offsets and states to their coordinators."""
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import accumulate
 
@@ -8,6 +8,7 @@ import grpc
 from google.protobuf.message import Message
 
 from penstock.internal.v1 import data_pb2 as twin
+from penstock.node.cluster.forwarding import Effect, Forwarder
 from penstock.node.coordinators.group.coordinator import GroupCoordinator
 from penstock.node.coordinators.group.local_coordinators import LocalGroupCoordinators
 from penstock.node.coordinators.group.mirrors.states import MIRRORS_KEY
@@ -33,15 +34,15 @@ WAIT_SHARE = 0.8
 """Share of a call's time for waiting. The rest is for the answer."""
 PAGE_PARTITIONS = 2_000
 """A page with partitions ends before it has more, but not before its first topic."""
-_COPY_OFFSETS = CoordinatorRpcSpec("CopyOffsets", repeatable=False, creates=True)
-_UPDATE = CoordinatorRpcSpec("UpdateMirrorState", repeatable=True, creates=True)
-_LIST = CoordinatorRpcSpec("ListMirrors", repeatable=True)
+_COPY_OFFSETS = CoordinatorRpcSpec("CopyOffsets", Effect.UNREPEATABLE, creates=True)
+_UPDATE = CoordinatorRpcSpec("UpdateMirrorState", Effect.IDEMPOTENT, creates=True)
+_LIST = CoordinatorRpcSpec("ListMirrors", Effect.NONE)
 
 
 class MirrorService:
     """The gRPC handlers for mirrors.
 
-    `channel_to` opens a node's peer listener. None: for the peer listener itself, which forwards nothing.
+    `forwarder` is None for the peer listener itself, which forwards nothing.
     """
 
     def __init__(
@@ -49,13 +50,13 @@ class MirrorService:
         batches: CopiedBatchWriter,
         coordinators: LocalGroupCoordinators,
         reader: MetadataReader,
-        channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]] | None,
+        forwarder: Forwarder | None,
     ) -> None:
         self._batches = batches
         self._coordinators = coordinators
         self._reader = reader
-        self._groups = CoordinatorRequestRouter(coordinators, lambda one: one.group_id, MirrorServiceStub, channel_to)
-        self._states = CoordinatorRequestRouter(coordinators, lambda _: MIRRORS_KEY, MirrorServiceStub, channel_to)
+        self._groups = CoordinatorRequestRouter(coordinators, lambda one: one.group_id, MirrorServiceStub, forwarder)
+        self._states = CoordinatorRequestRouter(coordinators, lambda _: MIRRORS_KEY, MirrorServiceStub, forwarder)
 
     async def copy_batches(self, request: twin.CopyBatchesRequest, context: Context) -> pb.CopyBatchesResponse:
         """Append batches and move starts. Each partition has its own result."""

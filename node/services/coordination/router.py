@@ -1,36 +1,31 @@
 """Sends calls to the coordinator of a group or transaction, on this node or through another node's peer listener.
 
-Decides what is retried. A call is forwarded at most once: a forwarded call is answered by the receiving node or fails.
+A call is forwarded at most once: a forwarded call is answered by the receiving node or fails.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 import grpc
 from google.protobuf.message import Message
 
-from penstock.node.cluster.peers import is_connected
+from penstock.node.cluster.forwarding import (
+    COORDINATOR_MOVES,
+    MOVING_S,
+    Effect,
+    Forwarder,
+    Owner,
+    coordinator_of,
+    unknown_outcome,
+)
 from penstock.node.process.clock import loop_s
 from penstock.node.services.rpc.status import Context
-from penstock.protocol.calls import answer_of
-from penstock.protocol.errors import PenstockError
-from penstock.protocol.reasons import Outcome, Reason
+from penstock.protocol.errors import from_status, to_status
 
 DEFAULT_TIMEOUT_S = 30.0
 """For calls without a deadline."""
-MOVING_S = 10.0
-"""How long to wait for a coordinator that moves or loads, within the call's deadline."""
 NEWS_S = 0.5
 """How long to wait to learn that another node has created the internal topic. Without it, no id is known."""
-RETRY_S = 0.05
-_MOVING = {  # not OVERLOADED: a retry here would only move the waiting
-    Reason.NOT_COORDINATOR,
-    Reason.COORDINATOR_LOADING,
-    Reason.LEADER_NOT_AVAILABLE,
-    Reason.NOT_LEADER,
-    Reason.NOT_SERVING,
-}
 
 Response = TypeVar("Response", bound=Message)
 Coordinator = TypeVar("Coordinator")
@@ -41,8 +36,7 @@ class CoordinatorRpcSpec(NamedTuple):
     """A unary call of the service, and how to treat it."""
 
     name: str
-    repeatable: bool
-    """Repeating it does no harm."""
+    effect: Effect
     creates: bool = False
     """It may be the first one of the cluster, which creates the internal topic."""
 
@@ -71,7 +65,7 @@ class CoordinatorRequestRouter(Generic[Coordinator]):
 
     `id_of` returns the group or transactional id of a request, and `stub_of` the service's stub for a channel.
 
-    `channel_to` opens a node's peer listener. None: for the peer listener itself, which forwards nothing.
+    `forwarder` is None for the peer listener itself, which forwards nothing.
     """
 
     def __init__(
@@ -79,12 +73,12 @@ class CoordinatorRequestRouter(Generic[Coordinator]):
         coordinators: LocalCoordinatorLookup[Coordinator],
         id_of: Callable[[Any], str],
         stub_of: Callable[[grpc.aio.Channel], Any],
-        channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]] | None,
+        forwarder: Forwarder | None,
     ) -> None:
         self._coordinators = coordinators
         self._id_of = id_of
         self._stub_of = stub_of
-        self._channel_to = channel_to
+        self._forwarder = forwarder
 
     async def answer(
         self,
@@ -99,56 +93,26 @@ class CoordinatorRequestRouter(Generic[Coordinator]):
         """
         timeout_s = min(DEFAULT_TIMEOUT_S, context.time_remaining() or DEFAULT_TIMEOUT_S)
         deadline = loop_s() + timeout_s
-        if self._channel_to is None:  # the node that forwards the call knows the topic, so this one will hear of it
+        if (forwarder := self._forwarder) is None:  # the forwarding node knows the topic, so this one will hear of it
             await self._coordinators.await_topic(min(MOVING_S, 0.9 * timeout_s))
             return await here(self._coordinators.find(self._id_of(request)), timeout_s)
         if rpc.creates:
             await self._coordinators.ensure_topic(self._id_of(request), timeout_s)
         else:
             await self._coordinators.await_topic(min(NEWS_S, 0.5 * timeout_s))
-        patience = loop_s() + min(MOVING_S, 0.9 * timeout_s)
-        while True:
-            try:
-                return await self._once(rpc, request, deadline, here)
-            except PenstockError as error:
-                if not _worth_repeating(error, rpc) or loop_s() + RETRY_S >= patience:
-                    raise
-            await asyncio.sleep(RETRY_S)
 
-    async def _once(
-        self,
-        rpc: CoordinatorRpcSpec,
-        request: Any,
-        deadline: float,
-        here: Callable[[Coordinator, float], Awaitable[Response]],
-    ) -> Response:
-        try:
-            coordinator = self._coordinators.find(self._id_of(request))
-        except PenstockError as error:
-            node_id = error.metadata.get("coordinator")
-            if error.reason is not Reason.NOT_COORDINATOR or node_id is None:
-                raise
-            return await self._there(int(node_id), rpc, request, deadline)  # type: ignore[no-any-return]
-        return await here(coordinator, deadline - loop_s())
+        def send(channel: grpc.aio.Channel, left_s: float) -> Any:
+            return getattr(self._stub_of(channel), rpc.name)(request, timeout=left_s)
 
-    async def _there(self, node_id: int, rpc: CoordinatorRpcSpec, request: Any, deadline: float) -> Any:
-        """Call another node. Raises LEADER_NOT_AVAILABLE if the call was certainly not sent."""
-        if self._channel_to is None:
-            raise PenstockError(Reason.NOT_COORDINATOR, "this node is not the coordinator")
-        channel = await self._channel_to(node_id)
-        if channel is None:
-            raise _unreachable(node_id, "its address is unknown")
-        if not await is_connected(channel, deadline - loop_s()):
-            raise _unreachable(node_id, "it cannot be reached")
-        method = getattr(self._stub_of(channel), rpc.name)
-        return await answer_of(method(request, timeout=max(0.001, deadline - loop_s())))
+        async def once(is_in_doubt: bool) -> Response:
+            found = coordinator_of(lambda: self._coordinators.find(self._id_of(request)))
+            if isinstance(found, Owner):
+                response: Response = await forwarder.call(found, send, deadline, rpc.effect)
+            else:
+                response = await here(found, deadline - loop_s())
+            for result in getattr(response, "results", ()) if is_in_doubt else ():
+                if result.HasField("error"):
+                    result.error.CopyFrom(to_status(unknown_outcome(from_status(result.error))))
+            return response
 
-
-def _worth_repeating(error: PenstockError, rpc: CoordinatorRpcSpec) -> bool:
-    if error.reason in _MOVING:
-        return True
-    return error.outcome is Outcome.UNKNOWN and error.reason is not Reason.INTERNAL and rpc.repeatable
-
-
-def _unreachable(node_id: int, text: str) -> PenstockError:
-    return PenstockError(Reason.LEADER_NOT_AVAILABLE, f"the coordinator is node {node_id}, but {text}; try again")
+        return await forwarder.retry(once, loop_s() + min(MOVING_S, 0.9 * timeout_s), COORDINATOR_MOVES, rpc.effect)

@@ -10,15 +10,16 @@ from typing import Any
 
 import grpc
 
+from penstock.node.cluster.forwarding import Effect, Forwarder, Owner
 from penstock.node.coordinators.transaction.coordinator import TransactionCoordinator
 from penstock.node.coordinators.transaction.local_coordinators import LocalTransactionCoordinators
 from penstock.node.coordinators.transaction.messages import TransactionListFilter
 from penstock.node.guard.access.authorizer import PERMISSIONS
+from penstock.node.process.clock import loop_s
 from penstock.node.services.coordination.acl_filter import show_participants
 from penstock.node.services.coordination.router import CoordinatorRequestRouter, CoordinatorRpcSpec
 from penstock.node.services.rpc.paging import DEFAULT_PAGE, MAX_PAGE, decode_token, encode_token, page
 from penstock.node.services.rpc.status import Context
-from penstock.protocol.calls import answer_of
 from penstock.protocol.errors import PenstockError, from_status, to_status
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import NO_LEADER, TRANSACTIONS_TOPIC
@@ -49,18 +50,13 @@ _STATES = {
 class TransactionLister:
     """The lister of transactional ids: each coordinator returns its own, and they are merged by id.
 
-    `channel_to` opens a node's peer listener. None: for the peer listener itself, which lists this node's ids.
+    `forwarder` is None for the peer listener itself, which lists this node's ids.
     """
 
-    def __init__(
-        self,
-        node_id: int,
-        coordinators: LocalTransactionCoordinators,
-        channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]] | None,
-    ) -> None:
+    def __init__(self, node_id: int, coordinators: LocalTransactionCoordinators, forwarder: Forwarder | None) -> None:
         self._node_id = node_id
         self._coordinators = coordinators
-        self._channel_to = channel_to
+        self._forwarder = forwarder
 
     async def answer(
         self, request: pb.ListTransactionsRequest, time_remaining_s: float | None
@@ -68,11 +64,11 @@ class TransactionLister:
         """Answer ListTransactions."""
         own = self._own(request)
         topic = self._coordinators.topic
-        if self._channel_to is None or topic is None:
+        if self._forwarder is None or topic is None:
             return own
         others = sorted({info.leader for info in topic.partitions} - {self._node_id, NO_LEADER})
-        timeout_s = min(LIST_TIMEOUT_S, LIST_SHARE * (time_remaining_s or LIST_TIMEOUT_S))
-        answers = await asyncio.gather(*(self._ask(node_id, request, timeout_s) for node_id in others))
+        deadline_s = loop_s() + min(LIST_TIMEOUT_S, LIST_SHARE * (time_remaining_s or LIST_TIMEOUT_S))
+        answers = await asyncio.gather(*(_ask(self._forwarder, node_id, request, deadline_s) for node_id in others))
         merged = _merged([own, *answers], request.page_size or DEFAULT_PAGE)
         for info in topic.partitions:
             if info.leader == NO_LEADER:
@@ -116,23 +112,20 @@ class TransactionLister:
         response.transactions.extend(found[transactional_id] for transactional_id in shown)
         return response
 
-    async def _ask(
-        self, node_id: int, request: pb.ListTransactionsRequest, timeout_s: float
-    ) -> pb.ListTransactionsResponse:
-        channel = None if self._channel_to is None else await self._channel_to(node_id)
-        if channel is None:
-            return _unanswered(node_id, "its address is unknown")
-        try:
-            return await answer_of(TransactionServiceStub(channel).ListTransactions(request, timeout=timeout_s))
-        except PenstockError as error:
-            if error.reason is Reason.INVALID_ARGUMENT:
-                raise
-            return _unanswered(node_id, error.message)
 
+async def _ask(
+    forwarder: Forwarder, node_id: int, request: pb.ListTransactionsRequest, deadline_s: float
+) -> pb.ListTransactionsResponse:
+    def send(channel: grpc.aio.Channel, timeout_s: float) -> Awaitable[pb.ListTransactionsResponse]:
+        return TransactionServiceStub(channel).ListTransactions(request, timeout=timeout_s)
 
-def _unanswered(node_id: int, why: str) -> pb.ListTransactionsResponse:
-    text = f"node {node_id}, which coordinates transactions, did not answer: {why}"
-    return pb.ListTransactionsResponse(errors=[to_status(PenstockError(Reason.LEADER_NOT_AVAILABLE, text))])
+    try:
+        return await forwarder.call(Owner(node_id, "the coordinator"), send, deadline_s, Effect.NONE)
+    except PenstockError as error:
+        if error.reason is Reason.INVALID_ARGUMENT:
+            raise
+        text = f"node {node_id}, which coordinates transactions, did not answer: {error.message}"
+        return pb.ListTransactionsResponse(errors=[to_status(PenstockError(Reason.LEADER_NOT_AVAILABLE, text))])
 
 
 def _selection(request: pb.ListTransactionsRequest) -> TransactionListFilter:
@@ -156,12 +149,12 @@ def _merged(answers: Sequence[pb.ListTransactionsResponse], size: int) -> pb.Lis
     )
 
 
-_INIT = CoordinatorRpcSpec("InitTransactions", repeatable=True, creates=True)  # the instance_id makes it the same call
-_END = CoordinatorRpcSpec("EndTransaction", repeatable=True, creates=True)
+_INIT = CoordinatorRpcSpec("InitTransactions", Effect.IDEMPOTENT, creates=True)  # by its instance_id
+_END = CoordinatorRpcSpec("EndTransaction", Effect.IDEMPOTENT, creates=True)
 """The first decision stands. `creates`: a node that has not heard of the internal topic yet must not say that the id is
 unknown, because the program would take its transaction for aborted."""
-_DESCRIBE = CoordinatorRpcSpec("DescribeTransaction", repeatable=True)
-_ABORT = CoordinatorRpcSpec("AbortTransaction", repeatable=False)  # a repetition could abort the next transaction
+_DESCRIBE = CoordinatorRpcSpec("DescribeTransaction", Effect.NONE)
+_ABORT = CoordinatorRpcSpec("AbortTransaction", Effect.UNREPEATABLE)  # a repetition could abort the next one
 
 
 class TransactionService:

@@ -5,14 +5,14 @@ A call with a request_id can be repeated safely: partition and producer fields d
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Iterable, Sequence
 from functools import partial
 from typing import Any, Literal
 
 import grpc
 
 from penstock.internal.v1 import forward_pb2, forward_pb2_grpc
-from penstock.node.cluster.peers import is_connected
+from penstock.node.cluster.forwarding import LEADER_MOVES, Effect, Forwarder, leader_of
 from penstock.node.network.in_flight_limit import LITTLE_BYTES, InFlightLimit
 from penstock.node.partitions import AppendRequest, AppendResult
 from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
@@ -23,13 +23,12 @@ from penstock.node.services.records.shared_batches import PublishBatch, PublishB
 from penstock.node.services.rpc.status import Context
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.batch import NOT_STAMPED, NewRecord, build, header_of, request_stamp
-from penstock.protocol.calls import answer_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.keys import partition_of
 from penstock.protocol.limits import MAX_BATCH_RECORDS
 from penstock.protocol.reasons import Outcome, Reason
 from penstock.protocol.tuples import new
-from penstock.raft.metadata.image import TopicInfo
+from penstock.raft.metadata.image import PartitionInfo, TopicInfo
 from penstock.v1 import common_pb2
 from penstock.v1 import producer_service_pb2 as pb
 
@@ -139,11 +138,10 @@ def _error_of_call(failures: list[BaseException], parts: int) -> BaseException:
 
 # ---- The handlers
 
-RETRY_INTERVAL_S = 0.05
 TURN_BYTES = 16 * 1024
 """How much goes to a partition before records without keys go to the next one."""
 _GONE = {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
-_ELSEWHERE = {Reason.NOT_LEADER, Reason.LEADER_NOT_AVAILABLE, Reason.NOT_SERVING, Reason.STALE_LEADER_EPOCH}
+_ELSEWHERE = LEADER_MOVES | {Reason.STALE_LEADER_EPOCH}
 
 
 class PublishHandler:
@@ -153,12 +151,12 @@ class PublishHandler:
         self,
         node_id: int,
         locator: PartitionLocator,
-        channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]],
+        forwarder: Forwarder,
         limits: NodeLimits,
     ) -> None:
         self._node_id = node_id
         self._locator = locator
-        self._channel_to = channel_to
+        self._forwarder = forwarder
         self.limit_s = limits.produce_timeout_max_ms / 1000
         self.unanswered = InFlightLimit(limits.produce_node_bytes)
         """What all clients of this node wait for."""
@@ -260,53 +258,33 @@ class PublishHandler:
             return self._to_leader(own)
         return self._forwarded.publish(own)
 
-    async def _to_leader(self, batch: PublishBatch) -> Published:
-        """Append on the leader.
+    def _to_leader(self, batch: PublishBatch) -> Awaitable[Published]:
+        """Append on the leader. After an unknown outcome, only a call with a request_id is repeated."""
+        effect = Effect.IDEMPOTENT if batch.request.request_id else Effect.UNREPEATABLE
+        attempt = partial(self._once, batch, effect)
+        return self._forwarder.retry(attempt, batch.deadline, _ELSEWHERE, effect, batch.refused)
 
-        Retried if nothing was appended, and after an unknown outcome if the call has a request_id. After an unknown
-        outcome, a later refusal says nothing about the first attempt.
-        """
-        repeatable, unknown = bool(batch.request.request_id), False
-        while True:
-            try:
-                return await self._once(batch)
-            except PenstockError as error:
-                unknown = unknown or error.outcome is Outcome.UNKNOWN
-                again = error.reason in _ELSEWHERE or (repeatable and error.outcome is Outcome.UNKNOWN)
-                if not again or loop_s() + RETRY_INTERVAL_S >= batch.deadline:
-                    if unknown and error.outcome is not Outcome.UNKNOWN:
-                        text = f"an earlier attempt was not answered; last error: {error.message}"
-                        raise PenstockError(Reason.OUTCOME_UNKNOWN, text) from error
-                    raise
-                if not unknown:
-                    batch.refused(error)
-            await asyncio.sleep(RETRY_INTERVAL_S)
-
-    def _once(self, batch: PublishBatch) -> Awaitable[Published]:
+    def _once(self, batch: PublishBatch, effect: Effect, _is_in_doubt: bool) -> Awaitable[Published]:
         """Begin an attempt, with the node that leads the partition now."""
         topic, info = self._locator.known(batch.topic.topic_id, batch.partition)
         if info.leader != self._node_id:
-            return self._pass_on(batch, info.leader)
+            return self._pass_on(batch, effect, info)
         if batch.is_shared:  # it has waited for another leader; in a queue, its callers could not leave it
             return self._append(batch)
         return self._led.publish(PublishBatch(batch.request, batch.take(), batch.size, topic, batch.deadline))
 
-    async def _pass_on(self, batch: PublishBatch, leader: int) -> Published:
-        index, name = batch.partition, batch.topic.name
-        channel = await self._channel_to(leader)
-        if channel is None:
-            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"partition {index} of {name!r} has no leader now")
-        if not await is_connected(channel, batch.deadline - loop_s()):
-            text = f"node {leader}, which leads partition {index} of {name!r}, cannot be reached"
-            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
+    async def _pass_on(self, batch: PublishBatch, effect: Effect, info: PartitionInfo) -> Published:
+        owner = leader_of(batch.topic, info, lambda: self._locator.image)
         try:
-            return await _forward(channel, batch)
+            response = await self._forwarder.call(owner, partial(_forward, batch), batch.deadline, effect)
         except PenstockError as error:
             if error.reason not in _GONE:
                 raise
             # One of the two nodes has old metadata. If it is this one, the next attempt finds nothing here either.
-            text = f"node {leader} does not know partition {index} of {name!r} yet"
+            text = f"node {info.leader} does not know partition {info.partition} of {batch.topic.name!r} yet"
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text) from error
+        first = response.publish.records[0]  # the leader has appended them as one batch
+        return new(Published, (first.offset, first.duplicate))
 
     async def append_here(
         self, request: pb.PublishRequest, topic_id: bytes, time_remaining_s: float | None
@@ -354,7 +332,7 @@ class PublishHandler:
             result = await future
         finally:
             del future  # its error refers to this frame, and the cycle would keep the records until a collection
-        return Published(result.base_offset, result.duplicate)
+        return new(Published, (result.base_offset, result.duplicate))
 
 
 class LeaderForwardService(forward_pb2_grpc.ForwardServiceServicer):
@@ -392,12 +370,11 @@ def _time_left_s(deadline: float) -> float:
     return left_s
 
 
-async def _forward(channel: grpc.aio.Channel, batch: PublishBatch) -> Published:
-    stub, request = forward_pb2_grpc.ForwardServiceStub(channel), part_of(batch.request, batch.partition, batch.take())
+def _forward(batch: PublishBatch, channel: grpc.aio.Channel, _: float) -> Awaitable[forward_pb2.ForwardPublishResponse]:
+    records = batch.take()  # the request of a batch that has waited lacks them
+    request = batch.request if batch.request.records else part_of(batch.request, batch.partition, records)
     forward = forward_pb2.ForwardPublishRequest(publish=request, topic_id=batch.topic.topic_id)
-    response = await answer_of(stub.ForwardPublish(forward, timeout=_time_left_s(batch.deadline)))
-    first = response.publish.records[0]  # the leader has appended them as one batch
-    return Published(first.offset, first.duplicate)
+    return forward_pb2_grpc.ForwardServiceStub(channel).ForwardPublish(forward, timeout=_time_left_s(batch.deadline))
 
 
 def _settle(future: "asyncio.Future[AppendResult]", outcome: AppendResult | PenstockError) -> None:

@@ -10,14 +10,15 @@ import contextlib
 import contextvars
 import logging
 import secrets
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 import grpc
 
-from penstock.node.cluster.peers import PeerChannelPool, is_connected
+from penstock.node.cluster.forwarding import Effect, Forwarder, Owner
+from penstock.node.cluster.peers import PeerChannelPool
 from penstock.node.coordinators.group.membership.subscription import MemberSubscription, SubscribableTopics
 from penstock.node.guard.access.authorizer import PERMISSIONS, CallerPermissions
 from penstock.node.guard.quotas.interceptor import client_id_of, connected
@@ -34,7 +35,6 @@ from penstock.node.services.subscriptions.relayed import path_at_peers
 from penstock.node.services.subscriptions.requests import SubscribeAckToken, SubscribeOptions, options_of, over
 from penstock.node.services.subscriptions.subscription import SubscribeCallContext, SubscribeStreamHandler
 from penstock.node.settings.config import NodeConfig
-from penstock.protocol.calls import answer_of
 from penstock.protocol.count_limits import Count, CountLimit
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_MEMBER_ID
@@ -62,7 +62,6 @@ CLOSING_S = 1.0
 """The same for one that closes."""
 TURN_RESPONSES = 32
 """So many responses are sent in a turn of the event loop."""
-_NO_ANSWER = frozenset({Reason.NOT_SERVING, Reason.OUTCOME_UNKNOWN})
 _log = logging.getLogger("penstock.node.services.subscriptions.service")
 
 
@@ -82,13 +81,19 @@ class SubscriptionService:
     """The gRPC handlers for Subscribe and Acknowledge. Loop thread only."""
 
     def __init__(
-        self, config: NodeConfig, locator: PartitionLocator, quotas: QuotaManager, peers: PeerChannelPool
+        self,
+        config: NodeConfig,
+        locator: PartitionLocator,
+        quotas: QuotaManager,
+        peers: PeerChannelPool,
+        forwarder: Forwarder,
     ) -> None:
-        """`peers`: channels that carry records. Subscribers may have many calls at a time."""
+        """`peers`: channels that carry records, for the consumers. Subscribers may have many calls at a time."""
         self._config = config
         self._locator = locator
         self._quotas = quotas
         self._peers = peers
+        self._forwarder = forwarder
         self._streams: dict[str, _SubscribeStreamSlot] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._is_stopping = False
@@ -257,32 +262,24 @@ class SubscriptionService:
         try:
             return await self._forward(request, position.node_id, timeout_s)
         except PenstockError as error:
-            if error.reason in _NO_ANSWER and self._is_replaced(position.node_id):
+            if error.reason is Reason.NOT_SERVING and self._is_replaced(position.node_id):
                 raise over() from error
             raise
 
     async def _forward(self, request: pb.AcknowledgeRequest, node_id: int, timeout_s: float) -> pb.AcknowledgeResponse:
+        def send(channel: grpc.aio.Channel, left_s: float) -> Awaitable[pb.AcknowledgeResponse]:
+            codec = pb.AcknowledgeRequest.SerializeToString, pb.AcknowledgeResponse.FromString
+            return channel.unary_unary(path_at_peers(f"/{SERVICE}/Acknowledge"), *codec)(request, timeout=left_s)
+
         if self._is_replaced(node_id):
             timeout_s = min(CONNECT_S, timeout_s)
-        channel = await self._ready_channel(node_id, timeout_s)
-        call = channel.unary_unary(
-            path_at_peers(f"/{SERVICE}/Acknowledge"),
-            pb.AcknowledgeRequest.SerializeToString,
-            pb.AcknowledgeResponse.FromString,
-        )
-        return await answer_of(call(request, timeout=timeout_s))
+        owner = Owner(node_id, "the stream's node", lambda: not self._is_replaced(node_id), Reason.NOT_SERVING)
+        return await self._forwarder.call(owner, send, loop_s() + timeout_s, Effect.UNREPEATABLE)
 
     def _is_replaced(self, node_id: int) -> bool:
         """Whether the cluster goes on without this node, and so its groups without the members there."""
         node = self._locator.image.nodes.get(node_id)
         return node is None or node.fenced
-
-    async def _ready_channel(self, node_id: int, timeout_s: float) -> grpc.aio.Channel:
-        channel = self._peers.present(node_id)
-        if channel is not None and await is_connected(channel, timeout_s):
-            return channel
-        text = f"node {node_id}, which serves the stream, cannot be reached: repeat this until it is known whether"
-        raise PenstockError(Reason.NOT_SERVING, f"{text} it has stopped")
 
     async def acknowledge_here(self, request: pb.AcknowledgeRequest, context: Context) -> pb.AcknowledgeResponse:
         """Tell a stream of this node. Answers when the offsets are committed."""

@@ -18,6 +18,7 @@ from penstock.raft.metadata.image import PartitionInfo
 from penstock.raft.metadata.machine import MetadataStateMachine
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import common_pb2 as common
+from tests.node.cluster.forwarders import forwarder_over
 from tests.raft.metadata.metadata_world import CLUSTER, id16
 
 WAIT_S = 60.0
@@ -57,7 +58,9 @@ class MetadataNode:
         await self.raft.start()
         self.peers = PeerChannelPool(lambda node_id: PeerEndpoint(self._address(node_id)), self.raft.addressee)
         self.controller = Controller(self.raft, self.view, LIMITS, lambda node_id: refuses(self._address(node_id)))
-        self.client = ControllerClient(self.node_id, self.controller, lambda: self.raft.leader, self.peers.to)
+        self.client = ControllerClient(
+            self.node_id, self.controller, lambda: self.raft.leader, forwarder_over(self.peers.present)
+        )
         self.raft.on_leadership.append(self.client.on_leadership)
         self.session = BrokerLifecycleManager(self._registration, self.client, self.view, LIMITS)
         self.server = new_server([PeerAddresseeInterceptor(lambda: self.raft.addressee(self.node_id))])

@@ -20,13 +20,9 @@ async def connected(handler):
     await server.start()
     async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel, asyncio.timeout(60):
         await channel.channel_ready()
-
-        async def channel_to(_):
-            return channel
-
-        client = MultiplexClient(channel_to)
+        client = MultiplexClient()
         try:
-            yield client, server
+            yield lambda request, on_late=None: client.call("Call", request, channel, 60, on_late), server
         finally:
             client.close()
             await server.stop(None)
@@ -40,8 +36,8 @@ async def test_more_calls_wait_than_a_connection_has_streams():
         return request
 
     requests = [b"%d" % number for number in range(barrier.parties)]
-    async with connected(echo) as (client, _):
-        assert await asyncio.gather(*(client.call(1, "Call", request, 60) for request in requests)) == requests
+    async with connected(echo) as (call, _):
+        assert await asyncio.gather(*(call(request) for request in requests)) == requests
 
 
 async def test_a_caller_that_leaves_cancels_its_call_and_a_broken_stream_ends_the_others():
@@ -54,8 +50,8 @@ async def test_a_caller_that_leaves_cancels_its_call_and_a_broken_stream_ends_th
         finally:
             ended.put_nowait(request)
 
-    async with connected(wait) as (client, server):
-        leaving, staying = (asyncio.create_task(client.call(1, "Call", name, 60)) for name in (b"leaves", b"stays"))
+    async with connected(wait) as (call, server):
+        leaving, staying = (asyncio.create_task(call(name)) for name in (b"leaves", b"stays"))
         await began.get(), await began.get()
         leaving.cancel()
         assert await ended.get() == b"leaves"
@@ -72,7 +68,7 @@ async def test_an_answer_that_crosses_the_cancellation_is_reported():
         caller.cancel()
         return request
 
-    async with connected(cross) as (client, _):
-        caller = asyncio.create_task(client.call(1, "Call", b"jobs", 60, late.put_nowait))
+    async with connected(cross) as (call, _):
+        caller = asyncio.create_task(call(b"jobs", late.put_nowait))
         assert await late.get() == b"jobs"
         assert caller.cancelled()

@@ -3,7 +3,6 @@
 from types import SimpleNamespace
 from typing import Any
 
-import grpc
 import pytest
 
 from penstock.internal.v1 import controller_pb2 as pb
@@ -12,11 +11,7 @@ from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.view import MetadataCache
-
-
-async def _no_channel(node_id: int) -> grpc.aio.Channel | None:
-    del node_id
-    return None
+from tests.node.cluster.forwarders import forwarder_over
 
 
 async def test_a_topic_of_offsets_that_is_made_and_not_shown_in_time_is_metadata_that_is_behind() -> None:
@@ -33,7 +28,7 @@ async def test_a_topic_of_offsets_that_is_made_and_not_shown_in_time_is_metadata
         wall=None,
         registrar=None,
     )
-    groups = ConsumerGroupSubsystem(parts, _no_channel)
+    groups = ConsumerGroupSubsystem(parts, forwarder_over(lambda _: None))
     with pytest.raises(PenstockError) as caught:
         await groups.coordinators.ensure_topic("g", 0.01)
     assert caught.value.reason is Reason.METADATA_BEHIND

@@ -11,6 +11,7 @@ from penstock.node.services.records.consumer_service import SERVICE
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import consumer_service_pb2 as pb
+from tests.node.cluster.forwarders import forwarder_over
 
 
 async def test_a_connection_that_is_closed_under_a_question_cancels_nobody() -> None:
@@ -28,13 +29,15 @@ async def test_a_connection_that_is_closed_under_a_question_cancels_nobody() -> 
     await server.start()
     channel = grpc.aio.insecure_channel(f"127.0.0.1:{port}")
 
-    async def channel_to(node_id: int) -> grpc.aio.Channel:
+    def channel_to(node_id: int) -> grpc.aio.Channel:
         assert node_id == 2
         return channel
 
-    locator: Any = SimpleNamespace(known=lambda topic_id, index: (None, SimpleNamespace(leader=2)))
+    locator: Any = SimpleNamespace(
+        known=lambda topic_id, index: (SimpleNamespace(name="t"), SimpleNamespace(partition=index, leader=2))
+    )
     local: Any = None
-    leaders = LeaderOffsetFetcher(1, locator, local, channel_to)
+    leaders = LeaderOffsetFetcher(1, locator, local, forwarder_over(channel_to))
     asking = asyncio.create_task(leaders.ask([query_of(bytes(16), 0, latest=pb.LatestOffset())], 60.0))
     try:
         await asked.wait()

@@ -33,7 +33,7 @@ class Node:
         self.others = SimpleNamespace(cached_bytes=0, open_jobs=0)
         """What the other coordinators of the node have."""
         locator = SimpleNamespace(leader_of=world.log_of, topic_of=lambda topic_id: world.audit.image.topics[topic_id])
-        self._leader = LeaderReads(0, locator, None)
+        self._leader = LeaderReads(0, locator, None, None)
         dependencies = QueueCoordinatorDependencies(
             image=lambda: self.image,
             await_metadata=self.await_metadata,

@@ -23,6 +23,7 @@ SHARES = {
     "store": 15,
     "addresses": 5,
     "silence": 4,
+    "outcomes": 6,
     "threads": 12,
     "frail": 10,
     "copying": 12,

@@ -67,6 +67,7 @@ TABLES = {
     "store": "tests.simulation.store.mutants",
     "silence": "tests.simulation.silence.mutants",
     "lasting": "tests.simulation.lasting.mutants",
+    "outcomes": "tests.simulation.outcomes.mutants",
     "groups": "tests.simulation.cluster.group_mutants",
     "publishing": "tests.simulation.cluster.publishing_mutants",
     "transactions": "tests.simulation.transactions.mutants",

@@ -11,12 +11,14 @@ import pytest
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import controller_pb2_grpc as services
 from penstock.internal.v1 import metadata_pb2
+from penstock.node.cluster import forwarding
 from penstock.node.cluster.controller import Controller, ControllerClient, controller_service
 from penstock.node.cluster.controller.calls import RPCS
 from penstock.node.services.rpc.server import new_server
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import topic_service_pb2 as v1
+from tests.node.cluster.forwarders import forwarder_over
 
 WAIT_S = 60.0
 NO_CONTROLLER = PenstockError(Reason.NO_CONTROLLER, "not here")
@@ -42,6 +44,7 @@ class Answers:
             "reassign_partitions": pb.ReassignPartitionsResponse(metadata_version=8),
             "allocate_producer_ids": pb.AllocateProducerIdsResponse(first_producer_id=40, count=10),
             "alter_groups": pb.AlterGroupsResponse(metadata_version=7),
+            "alter_access": pb.AlterAccessResponse(result={"refusal": metadata_pb2.REFUSAL_LIMIT}),
             "ensure_internal_topic": pb.EnsureInternalTopicResponse(topic_id=b"t" * 16, metadata_version=6),
             "require_level": pb.RequireLevelResponse(metadata_version=5),
             "create_topic": pb.CreateTopicResponse(response=v1.CreateTopicResponse(metadata_version=1)),
@@ -72,7 +75,9 @@ class Cluster:
         self.leader: int | None = 2
         self.servers: dict[int, grpc.aio.Server] = {}
         self.channels: dict[int, grpc.aio.Channel] = {}
-        self.client = ControllerClient(1, self.answers[1], lambda: self.leader, self.channel_to, lambda: "drawn")
+        self.client = ControllerClient(
+            1, self.answers[1], lambda: self.leader, forwarder_over(self.channels.get), lambda: "drawn"
+        )
 
     async def start(self) -> None:
         for node_id in (2, 3):
@@ -89,9 +94,6 @@ class Cluster:
             await channel.close()
         for server in self.servers.values():
             await server.stop(None)
-
-    async def channel_to(self, node_id: int) -> grpc.aio.Channel | None:
-        return self.channels.get(node_id)
 
     def move(self, leader: int | None) -> None:
         self.leader = leader
@@ -224,6 +226,13 @@ async def test_creating_a_topic_is_repeated_under_one_request_id(cluster: Cluste
     assert cluster.answers[2].requests[-1].request.request_id == "own"
 
 
+async def test_a_refusal_after_an_unanswered_attempt_is_an_unknown_outcome(cluster: Cluster) -> None:
+    cluster.answers[2].first.extend([UNKNOWN, EXISTS, UNKNOWN])
+    assert await reason(cluster.client.create_topic(create(), WAIT_S)) is Reason.OUTCOME_UNKNOWN
+    assert await reason(cluster.client.alter_access(pb.AlterAccessRequest(), WAIT_S)) is Reason.OUTCOME_UNKNOWN
+    assert (await cluster.client.alter_access(pb.AlterAccessRequest(), WAIT_S)).result.refusal
+
+
 async def test_changes_of_groups_and_the_internal_topic_are_repeated(cluster: Cluster) -> None:
     """Each change names the state it was decided on, so the second of two copies is refused."""
     for leader in (1, 2):
@@ -246,7 +255,10 @@ async def test_a_controller_that_hangs_does_not_hold_up_what_may_be_repeated(clu
     assert cluster.asked()[3] == 1
 
 
-async def test_what_may_not_be_repeated_waits_for_its_answer_though_the_controller_changed(cluster: Cluster) -> None:
+async def test_what_may_not_be_repeated_waits_for_its_answer_though_the_controller_changed(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(forwarding, "LAST_ANSWER_S", WAIT_S)
     held = asyncio.Event()
     cluster.answers[2].first.append(held)
     call = asyncio.ensure_future(cluster.client.delete_topic(delete(), WAIT_S))

@@ -29,6 +29,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import NO_LEADER
 from penstock.storage import PartitionKey
+from tests.node.cluster.forwarders import forwarder_over
 
 PLACE = PartitionKey(b"t" * 16, 3)
 GROUP = TransactionGroupParticipant("g")
@@ -70,9 +71,11 @@ class Pair:
         self.channel = grpc.aio.insecure_channel(f"127.0.0.1:{self.port}")
         self.coordinator = 2
         self.node_id = 1
-        self.registrar = TransactionRequestRouter(self, TransactionPeerClient(self._channel_to), self._ask, self._end)
+        self.registrar = TransactionRequestRouter(
+            self, TransactionPeerClient(forwarder_over(self._channel_to)), self._ask, self._end
+        )
 
-    async def _channel_to(self, node_id: int) -> grpc.aio.Channel:
+    def _channel_to(self, node_id: int) -> grpc.aio.Channel:
         assert node_id == 2
         return self.channel
 
@@ -249,3 +252,13 @@ async def test_a_stream_has_a_limit(pair: Pair, monkeypatch: pytest.MonkeyPatch)
     pair.slow[1].set()
     assert await slow is TransactionRegistrationStatus.REGISTERED
     assert await pair.end(PLACE, committed=True) is None
+
+
+async def test_a_question_does_not_wait_for_a_former_coordinator(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peer_exchange, "CHECK_S", 0.01)
+    monkeypatch.setattr(peer_exchange, "PATIENCE_S", 3_600.0)
+    pair.slow[1] = asyncio.Event()
+    asking = asyncio.create_task(pair.ask(1))
+    await until(lambda: pair.begun[1] == 1 or asking.done())
+    pair.coordinator = 3
+    assert await asyncio.wait_for(asking, 60) is TransactionRegistrationStatus.UNKNOWN

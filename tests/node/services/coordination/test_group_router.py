@@ -5,13 +5,15 @@ from typing import Any
 
 import pytest
 
+from penstock.node.cluster.forwarding import Effect
 from penstock.node.services.coordination.group_router import GroupRequestRouter
 from penstock.node.services.coordination.router import CoordinatorRpcSpec
-from penstock.protocol.errors import PenstockError
+from penstock.protocol.errors import PenstockError, from_status, to_status
 from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb
+from tests.node.cluster.forwarders import forwarder_over
 
-COMMIT = CoordinatorRpcSpec("CommitOffsets", repeatable=False)
+COMMIT = CoordinatorRpcSpec("CommitOffsets", Effect.UNREPEATABLE)
 
 
 class Here:
@@ -21,8 +23,7 @@ class Here:
         self.refusals = list(refusals)
         self.asked = 0
         coordinators: Any = SimpleNamespace(find=lambda group_id: self, await_topic=self._know)
-        channels: Any = None
-        self.calls = GroupRequestRouter(coordinators, lambda node_id: channels)
+        self.calls = GroupRequestRouter(coordinators, forwarder_over(lambda _: None))
 
     async def _know(self, timeout_s: float) -> None:
         """The topic is known."""
@@ -33,11 +34,11 @@ class Here:
         self.asked += 1
         if self.refusals:
             raise PenstockError(self.refusals.pop(0), "no")
-        return pb.CommitOffsetsResponse()
+        return pb.CommitOffsetsResponse(results=[{}, {"error": to_status(PenstockError(Reason.STALE_COMMIT, "no"))}])
 
-    async def ask(self) -> pb.CommitOffsetsResponse:
+    async def ask(self, rpc: CoordinatorRpcSpec = COMMIT) -> pb.CommitOffsetsResponse:
         context: Any = SimpleNamespace(time_remaining=lambda: 60.0)
-        return await self.calls.answer(COMMIT, pb.CommitOffsetsRequest(group_id="g"), context, self.answer)
+        return await self.calls.answer(rpc, pb.CommitOffsetsRequest(group_id="g"), context, self.answer)
 
 
 async def test_a_coordinator_that_moves_is_waited_for() -> None:
@@ -53,3 +54,12 @@ async def test_what_a_repeat_makes_worse_is_told_at_once(reason: Reason) -> None
         await here.ask()
     assert caught.value.reason is reason
     assert here.asked == 1
+
+
+@pytest.mark.parametrize(
+    ("first", "told"), [(Reason.OUTCOME_UNKNOWN, Reason.OUTCOME_UNKNOWN), (Reason.NOT_COORDINATOR, Reason.STALE_COMMIT)]
+)
+async def test_an_item_is_refused_only_if_no_attempt_may_have_had_an_effect(first: Reason, told: Reason) -> None:
+    done, failed = (await Here(first).ask(COMMIT._replace(effect=Effect.IDEMPOTENT))).results
+    assert not done.HasField("error")
+    assert from_status(failed.error).reason is told

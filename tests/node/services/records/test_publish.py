@@ -23,6 +23,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicConfig, TopicInfo
 from penstock.v1 import producer_service_pb2 as pb
+from tests.node.cluster.forwarders import forwarder_over
 
 TOPIC = b"t" * 16
 HERE, LEADER = 1, 2
@@ -64,16 +65,16 @@ async def leader() -> Any:
         view, replicas = SimpleNamespace(image=IMAGE), SimpleNamespace(find=lambda key: None)
         locator = PartitionLocator(HERE, view, replicas, lambda: True)  # type: ignore[arg-type]  # what is asked of them
 
-        async def channel_to(node_id: int) -> grpc.aio.Channel:
+        def channel_to(node_id: int) -> grpc.aio.Channel:
             assert node_id == LEADER
             return channel
 
-        leader.view, leader.publisher = view, PublishHandler(HERE, locator, channel_to, NodeLimits())
+        leader.view, leader.publisher = view, PublishHandler(HERE, locator, forwarder_over(channel_to), NodeLimits())
         yield leader
     await server.stop(None)
 
 
-async def to_nobody(node_id: int) -> None:
+def to_nobody(node_id: int) -> None:
     """There is no other node."""
 
 
@@ -151,16 +152,16 @@ async def test_a_call_waits_for_a_leader_that_cannot_be_reached_yet() -> None:
     forward_pb2_grpc.add_ForwardServiceServicer_to_server(Leader(), server)
     async with channel_to(Endpoint("127.0.0.1", port)) as channel:
 
-        async def to_leader(node_id: int) -> grpc.aio.Channel:
+        def to_leader(node_id: int) -> grpc.aio.Channel:
             assert node_id == LEADER
             tried.put_nowait(None)
             return channel
 
         locator = PartitionLocator(HERE, SimpleNamespace(image=IMAGE), SimpleNamespace(), lambda: True)  # type: ignore[arg-type]
-        leader = SimpleNamespace(publisher=PublishHandler(HERE, locator, to_leader, NodeLimits()))
+        leader = SimpleNamespace(publisher=PublishHandler(HERE, locator, forwarder_over(to_leader), NodeLimits()))
         publishing = asyncio.create_task(publish(leader))
         try:
-            for _ in range(2):
+            for _ in range(3):  # the first attempt asks twice
                 await asyncio.wait_for(tried.get(), 60)
             server.add_insecure_port(f"127.0.0.1:{port}")
             await server.start()
@@ -201,7 +202,7 @@ async def test_calls_of_own_clients_and_of_other_nodes_share_a_batch() -> None:
     partition, image = Led(), replace(IMAGE, topics={TOPIC: replace(IMAGE.topics[TOPIC], partitions=(OWN,))})
     replicas = SimpleNamespace(find=lambda key: partition)
     locator = PartitionLocator(HERE, SimpleNamespace(image=image), replicas, lambda: True)  # type: ignore[arg-type]  # as above
-    leader = SimpleNamespace(publisher=PublishHandler(HERE, locator, to_nobody, NodeLimits()))
+    leader = SimpleNamespace(publisher=PublishHandler(HERE, locator, forwarder_over(to_nobody), NodeLimits()))
     service = LeaderForwardService(leader.publisher, reads=None)  # type: ignore[arg-type]  # it reads nothing
     records = pb.PublishRequest(topic="t", records=[pb.PublishRecord(value=b"v")] * 2)
     passed_on = forward.ForwardPublishRequest(publish=records, topic_id=TOPIC)

@@ -20,6 +20,7 @@ from penstock.protocol.keys import partition_of
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicConfig, TopicInfo
 from penstock.v1 import producer_service_pb2 as pb
+from tests.node.cluster.forwarders import forwarder_over
 from tests.simulation.kernel.loop import SimLoop
 from tests.simulation.kernel.scheduler import Scheduler
 
@@ -40,7 +41,10 @@ class Node:
         self.errors = {}
         replicas = SimpleNamespace(find=self._partition)
         self.publisher = PublishHandler(
-            HERE, PartitionLocator(HERE, self.view, replicas, lambda: True), self._channel_to, NodeLimits()
+            HERE,
+            PartitionLocator(HERE, self.view, replicas, lambda: True),
+            forwarder_over(self._channel_to),
+            NodeLimits(),
         )
 
     def elect(self, leader):
@@ -57,7 +61,7 @@ class Node:
 
         return SimpleNamespace(is_leader=True, append_batch=append_batch)
 
-    async def _channel_to(self, node_id):
+    def _channel_to(self, node_id):
         async def forward(request, **_):
             records = request.publish.records
             self.batches.append([record.value for record in records])

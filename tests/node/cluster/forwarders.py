@@ -1,0 +1,8 @@
+"""Forwarders for tests that open their own channels."""
+
+from penstock.node.cluster.forwarding import Forwarder
+
+
+def forwarder_over(channel_to):
+    """Return a forwarder that knows no addresses."""
+    return Forwarder(channel_to, lambda _: None)

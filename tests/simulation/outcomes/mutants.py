@@ -1,0 +1,62 @@
+"""Deliberate bugs in what a node says of a call's outcome. Worlds of outcomes must show each."""
+
+import contextlib
+
+from penstock.node.cluster import forwarding
+from penstock.node.cluster.controller import calls
+from penstock.node.cluster.forwarding import Effect, Forwarder
+from penstock.node.services.admin import backup_service
+from penstock.node.services.coordination import transaction_service
+from tests.simulation.outcomes import run
+from tests.simulation.transactions.mutants import Mutant
+
+WORLDS = "outcomes"
+_error = Forwarder._error
+
+
+def caught(mutant, seeds):
+    """Return the first of these seeds whose world shows the bug."""
+    with mutant.apply():
+        return next((seed for seed in seeds if "in spite of a refusal" in (run(seed).failure or "")), None)
+
+
+def _always_harmless(self, owner, text, **_):
+    return _error(self, owner, text)
+
+
+def _mutant(name, what, budget, *patches):
+    return Mutant(name, "outcomes", what, patches, budget)
+
+
+MUTANTS = [
+    _mutant(
+        "last error counts",
+        "a call fails with the error of its last attempt, though an earlier one was not answered",
+        30,
+        (forwarding, "unknown_outcome", lambda error: error),
+    ),
+    _mutant(
+        "no answer is no effect",
+        "an attempt that was sent and not answered counts as not sent",
+        30,
+        (Forwarder, "_error", _always_harmless),
+    ),
+    _mutant(
+        "a commit only reads",
+        "EndTransaction is repeated as if it had no effect",
+        150,
+        (transaction_service, "_END", transaction_service._END._replace(effect=Effect.NONE)),
+    ),
+    _mutant(
+        "a change of access only reads",
+        "changes of users, ACLs and quotas are repeated as if they had no effect",
+        60,
+        (vars(calls.ControllerClient)["alter_access"], "_effect", Effect.NONE),
+    ),
+    _mutant(
+        "first step forgotten",
+        "RestoreMetadata fails with the error of its second command, though the first one was applied",
+        400,
+        (backup_service, "after_write", lambda **_: contextlib.nullcontext()),
+    ),
+]
