@@ -334,4 +334,5 @@ class SteadyWorkload(Workload):
         copies, self.counter.copies = self.counter.copies, None
         self._committer.check(copies)
         self.history.changes[:] = [change for change in self.history.changes if change.name != COPIES]
+        self.history.ends[:] = [seen for seen in self.history.ends if seen.topic != COPIES]
         super().check()
