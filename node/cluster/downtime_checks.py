@@ -45,7 +45,7 @@ def objections(image: MetadataImage, *node_ids: int, faults: KnownFaults = NO_FA
     `single_replica_partitions`.
     """
     gone = {*node_ids, *_absent(image), *faults.unfit}
-    needed = _in_sync_on(image, node_ids, or_eligible=faults != NO_FAULTS)
+    needed = _in_sync_on(image, node_ids, elr=faults != NO_FAULTS)
     found = [text for topic, info in needed if (text := _objection(topic, info, gone, node_ids, faults))]
     if len(found) > SHOWN:
         found = [*found[:SHOWN], f"and {len(found) - SHOWN} more partitions"]
@@ -82,11 +82,11 @@ def loss_of_quorum(image: MetadataImage, *node_ids: int) -> list[str]:
 
 
 def _in_sync_on(
-    image: MetadataImage, node_ids: Collection[int], *, or_eligible: bool = False
+    image: MetadataImage, node_ids: Collection[int], *, elr: bool = False
 ) -> Iterator[tuple[TopicInfo, PartitionInfo]]:
     for topic in sorted(image.topics.values(), key=lambda topic: topic.name):
         for info in topic.partitions:
-            if any(member in node_ids for member in (info.isr + info.elr if or_eligible else info.isr)):
+            if any(member in node_ids for member in (info.isr + info.elr if elr else info.isr)):
                 yield topic, info
 
 

@@ -185,11 +185,8 @@ def health(settings: Settings) -> int:
             silent = {used.node_id for used in usage if isinstance(used.error, UnavailableError)}
             missing = without_controller(await admin.list_brokers(), silent)
             document["without_controller"] = missing._asdict()
-            parts += [
-                "",
-                *missing.lines(),
-                *advice_lines(one for one in report.problems if one.reason == "LINK_BROKEN"),
-            ]
+            links = [problem for problem in report.problems if problem.reason == "LINK_BROKEN"]
+            parts += ["", *missing.lines(), *advice_lines(links)]
         else:  # the advice for each problem assumes that the rest of the cluster works
             parts += advice_lines([*report.problems, *report.warnings])
         show(settings, document, *parts)

@@ -4,16 +4,10 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from penstock.client import (
-    BrokerDescription,
-    BrokerUsage,
-    HealthProblem,
-    HealthReport,
-    RequestTimeoutError,
-    UnavailableError,
-)
+from penstock.client import BrokerDescription, BrokerUsage, HealthProblem, HealthReport
 from penstock.client.cli.common.output import OutputTable
 from penstock.client.cli.common.times import duration_text
+from penstock.client.errors import RequestTimeoutError, UnavailableError
 from penstock.client.local.cluster import DevCluster
 from penstock.protocol.address import address_text
 from penstock.protocol.health_advice import ADVICE as ADVICE

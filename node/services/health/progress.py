@@ -6,7 +6,6 @@ is counted for a batch: a round compares what it sees with what the last one saw
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import NamedTuple
 
 from penstock.internal.v1.conditions_pb2 import ListConditionsResponse
 from penstock.node.coordinators.group.client_assigned.core import ClassicGroupPhase
@@ -45,22 +44,15 @@ class ProgressSources:
     """The group of each that has not acknowledged everything, and when its oldest response was sent."""
 
 
-class _Wait(NamedTuple):
-    """Something that was waited for in a round."""
-
-    since_ms: int
-    end_offset: int = 0
-    """In a partition: the wait ends when the high watermark reaches it."""
-
-
 class ProgressMonitor:
     """The monitor of this node's progress."""
 
     def __init__(self, sources: ProgressSources) -> None:
         self._node = sources
         self._rounds = RoundRunner(self._look, ROUND_MS)
-        self._former: dict[Hashable, _Wait] = {}
-        self._present: dict[Hashable, _Wait] = {}
+        self._former: dict[Hashable, tuple[int, int]] = {}
+        """Since when each thing is waited for; in a partition also the offset that the high watermark must reach."""
+        self._present = self._former
         self._next = self._found = ListConditionsResponse()
         self._served_ms: int | None = None
         self.has_members = False
@@ -93,9 +85,8 @@ class ProgressMonitor:
 
     def _waited_ms(self, key: Hashable, end_offset: int = 0) -> int:
         """Note that something is waited for, and return for how long it has been."""
-        now_ms = self._rounds.now_ms
-        wait = self._present[key] = self._former.get(key) or _Wait(now_ms, end_offset)
-        return now_ms - wait.since_ms
+        since_ms, _ = self._present[key] = self._former.get(key) or (self._rounds.now_ms, end_offset)
+        return self._rounds.now_ms - since_ms
 
     def _report(self, reason: str, text: str, age_ms: int, *, is_problem: bool = False, **names: str) -> None:
         found = self._next.problems if is_problem else self._next.warnings
@@ -113,7 +104,7 @@ class ProgressMonitor:
                 replica = self._node.replica(key := PartitionKey(topic.topic_id, index))
                 if (replica is None or not replica.is_all_committed) and (ms := self._stalled_ms(key, replica)):
                     leader = replica and replica.shell.core and replica.shell.core.leader
-                    awaited = leader.lacking(self._present[key].end_offset) if leader else ()
+                    awaited = leader.lacking(self._present[key][1]) if leader else ()
                     stalled.setdefault(awaited, []).append((ms, topic.name, index))
                 yield 2
         for awaited, alike in stalled.items():
@@ -126,7 +117,7 @@ class ProgressMonitor:
         """Return the age of the oldest append that waits, if it is high. Too few replicas are another problem."""
         mark, end = (0, 0) if replica is None else (replica.high_watermark, replica.log_end_offset)
         lacks_replicas = replica is not None and replica.lacks_replicas
-        if key in self._former and mark >= self._former[key].end_offset:
+        if key in self._former and mark >= self._former[key][1]:
             del self._former[key]
         if lacks_replicas and mark >= end:
             return 0

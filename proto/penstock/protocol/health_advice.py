@@ -65,7 +65,7 @@ ADVICE: Mapping[str, Advice] = {
     ),
     "LINK_BROKEN": Advice(
         "leaderships move to nodes that reach each other; one more failure may stop writes",
-        f"check {_NETWORK} between nodes {{node_id}} and {{peer_id}}. Until that is mended, node {{node_id}} may be "
+        f"check {_NETWORK} between node {{node_id}} and the others that are named. Until that is mended, it may be "
         "stopped if `penstock cluster restart-check {node_id}` allows it",
     ),
     "BROKER_UNFIT": Advice(
