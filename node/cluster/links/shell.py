@@ -1,6 +1,7 @@
 """Probes the other nodes, and answers their probes. Loop thread only.
 
-Each probe has a new connection, as a follower's stream and a restarted node need one, and is larger than a packet.
+Each probe has a new connection, as a follower's stream and a restarted node need one. The nodes exchange their
+reports first in small messages, so that a link which passes only those tells that both run, and then in large ones.
 """
 
 import asyncio
@@ -50,7 +51,7 @@ class LinkProber(services.LinkServiceServicer):
         now_ms = monotonic_ms()
         self.table.on_reports(request.reports, now_ms)
         caller = request.reports[0].node_id if request.reports else 0
-        return pb.ProbeResponse(reports=self.table.reports_for(caller, now_ms), padding=PADDING)
+        return pb.ProbeResponse(reports=self.table.reports_for(caller, now_ms), padding=request.padding)
 
     async def _watch(self, peer: int, hurry: asyncio.Event) -> None:
         failure = ""
@@ -69,13 +70,16 @@ class LinkProber(services.LinkServiceServicer):
         channel = self._dial(peer)
         if channel is None:
             return "its address is not known"
+        stub, answers, deadline_ms = services.LinkServiceStub(channel), 0, monotonic_ms() + self.table.timeout_ms
         try:
-            request = pb.ProbeRequest(reports=self.table.reports_for(peer, monotonic_ms()), padding=PADDING)
-            response = await services.LinkServiceStub(channel).Probe(request, timeout=self.table.timeout_ms / 1000)
+            for padding in (b"", PADDING):
+                request = pb.ProbeRequest(reports=self.table.reports_for(peer, monotonic_ms()), padding=padding)
+                response = await stub.Probe(request, timeout=max(0, deadline_ms - monotonic_ms()) / 1000)
+                self.table.on_reports(response.reports, monotonic_ms())
+                answers += 1
         except grpc.aio.AioRpcError as error:
-            is_older = error.code() is grpc.StatusCode.UNIMPLEMENTED
-            return "" if is_older else plain_reason(error.details() or "")
+            if error.code() is not grpc.StatusCode.UNIMPLEMENTED:  # an older version has answered
+                return "only small messages are answered" if answers else plain_reason(error.details() or "")
         finally:
             await channel.close()
-        self.table.on_reports(response.reports, monotonic_ms())
         return ""

@@ -51,6 +51,7 @@ class ProbeResponse(_message.Message):
     REPORTS_FIELD_NUMBER: _builtins.int
     PADDING_FIELD_NUMBER: _builtins.int
     padding: _builtins.bytes
+    """that of the request"""
     @_builtins.property
     def reports(self) -> _containers.RepeatedCompositeFieldContainer[Global___LinkReport]: ...
     def __init__(
