@@ -113,6 +113,7 @@ class _RaftStatus(NamedTuple):
     membership: VoterSet = VoterSet(())
     may_vote: bool = False
     outdated_voters: frozenset[int] = frozenset()
+    at_s: float = 0.0
 
 
 class RaftNode:
@@ -156,6 +157,11 @@ class RaftNode:
     def is_leader(self) -> bool:
         """Whether this node believes that it leads. Call `barrier` before acting on the applied state."""
         return self._status.is_leader
+
+    @property
+    def stalled_s(self) -> float:
+        """For how long no round has ended, as when the journal's disk hangs. The status is that old."""
+        return self._loop.time() - self._status.at_s
 
     @property
     def term(self) -> int:
@@ -355,6 +361,7 @@ class RaftNode:
             machine.membership,
             journal.may_vote,
             machine.outdated_voters,
+            self._loop.time(),
         )
         answers, self._answers = self._answers, []
         changed = (status.leader, status.term) != (self._status.leader, self._status.term)

@@ -175,6 +175,11 @@ class ControllerRaftClient(RaftMembershipClient, Protocol):
         ...
 
     @property
+    def stalled_s(self) -> float:
+        """For how long consensus has stood still on this node."""
+        ...
+
+    @property
     def term(self) -> int:
         """The current term."""
         ...
@@ -486,10 +491,12 @@ class Controller:
         return answer
 
     async def heartbeat(self, request: pb.HeartbeatRequest, timeout_s: float) -> pb.HeartbeatResponse:
-        """Record that a node is alive."""
+        """Record that a node is alive. Raises NO_CONTROLLER also if other voters may have replaced this one unseen."""
         del timeout_s
         core, image = self.active_core(), self.view.image
         answer = core.on_heartbeat(image, request, self.clock())
+        if len(self.raft.voters) > 1 and 1000 * self.raft.stalled_s > self.limits.session_timeout_ms:
+            raise PenstockError(Reason.NO_CONTROLLER, "consensus stands still on this node")
         if request.draining or core.has_store_changes(image):
             self.wake()
         return answer
