@@ -60,6 +60,7 @@ def kafka_context(view: MetadataCache, version: int) -> RequestContext:
 
     class Services(SimpleNamespace):
         image = property(lambda _: view.image)
+        access = SimpleNamespace(authorizer=SimpleNamespace(is_current=lambda: True))
 
     services: Any = Services(view=view, state=HandlerState(), controller_id=lambda: 2, first_served_s=lambda: -1e9)
     connection: Any = None

@@ -485,6 +485,7 @@ class Broker:
         except JwksFileError as error:
             raise BrokerStartError(f"security.jwt.keys: {error}") from error
         stack.callback(access.audit.close)
+        access.authorizer.is_current = lambda: self._first_served_s is not None and not self._session.trouble
         return access
 
     def _store_usage(self) -> StoreUsage:

@@ -413,11 +413,8 @@ class RaftNode:
     def _end_as_twin(self, text: str) -> None:
         if self._running:
             self._running, self._stopping = False, True
-            advice = (
-                f"To add a node, give this one its own node_id, move {self.config.data_dir} away, and run "
-                f"`{self._format_command('ID')}`. To replace the other process, stop that one first"
-            )
-            self._end(TwinError(f"{text}, which is this one. {advice}"))
+            advice = f"give it its own node_id, move its data directory away, and run `{self._format_command('ID')}`"
+            self._end(TwinError(f"{text}, which is this one: {advice}. To replace the other process, stop that first"))
 
     def _format_command(self, node_id: int | str) -> str:
         place, cluster = shlex.quote(str(self.config.data_dir)), shlex.quote(self.cluster_id)

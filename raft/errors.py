@@ -21,8 +21,12 @@ class UnauditedLibraryError(RaftError):
     """The installed pysyncobj is not the version whose bugs RaftMachine fixes."""
 
 
-class TwinError(RaftError):
-    """Another process is this node."""
+class NodeIdTakenError(RaftError):
+    """Another process has streams with this node id."""
+
+
+class TwinError(NodeIdTakenError):
+    """That process lives and is registered, so this one must end."""
 
 
 class JournalError(RaftError):

@@ -35,10 +35,11 @@ from penstock.protocol.connecting import Outage, plain_reason
 from penstock.raft import messages
 from penstock.raft.addressee import NodeAddressee, addressed
 from penstock.raft.cluster_uuid import UNKNOWN, UPGRADED, is_late, may_be_same, shown_journals
+from penstock.raft.errors import NodeIdTakenError, TwinError
 from penstock.raft.journal_records import JournalIdentity
 from penstock.raft.machine import Event, PeerConnected, PeerDisconnected, ReceivedRaftMessage
 from penstock.raft.outbox import Message
-from penstock.raft.twins import NodeIdClaim, NodeIdClaims, NodeIdTakenError
+from penstock.raft.twins import NodeIdClaim, NodeIdClaims
 
 PROTOCOL = 1
 QUEUE_BYTES = 32 * 1024 * 1024  # for each peer, not yet passed to gRPC
@@ -476,15 +477,11 @@ class RaftTransport:
         if any(record.WhichOneof("kind") in _OF_LEADERS_AND_CANDIDATES for record in batch.messages):
             raise HandshakeError("the peer wants to lead, but its log lacks the cluster's UUID")
 
-    def shown_uuid(self, greeting: PeerHandshake) -> str:
-        """Return the `logged_uuid` to send on a stream now."""
-        logged = self.logged_uuid()
-        return logged if logged != greeting.own_uuid and is_late(logged) else UNKNOWN
-
     def batch_fields(self, greeting: PeerHandshake) -> dict[str, Any]:
         """Return what to send on a stream now, beside the messages."""
-        question = greeting.claim and greeting.claim.question
-        return {"logged_uuid": self.shown_uuid(greeting), "question": question, "answer": greeting.question}
+        logged, question = self.logged_uuid(), greeting.claim and greeting.claim.question
+        shown = logged if logged != greeting.own_uuid and is_late(logged) else UNKNOWN
+        return {"logged_uuid": shown, "question": question, "answer": greeting.question}
 
     def opened(self, peer: int, queue: PeerSendQueue) -> None:
         """Send messages to the peer through this queue from now on."""
@@ -542,8 +539,8 @@ class RaftTransport:
                 if str(error) != self._refused:  # who looks for another node here tries it again and again
                     log.log(logging.INFO if is_taken else logging.WARNING, "refused a consensus stream: %s", error)
                     self._refused = str(error)
-                is_twin = isinstance(error, NodeIdTakenError) and error.is_twin
-                await context.abort(_TWIN if is_twin else grpc.StatusCode.FAILED_PRECONDITION, str(error))
+                code = _TWIN if isinstance(error, TwinError) else grpc.StatusCode.FAILED_PRECONDITION
+                await context.abort(code, str(error))
             await self._serve_admitted(InboundPeerStream(first.hello.from_node, greeting), context)
 
     async def _serve_admitted(self, inbound: InboundPeerStream, context: Any) -> None:

@@ -9,42 +9,23 @@ new question, which the present one repeats on its streams. Whoever greets again
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
 from penstock.internal.v1 import raft_pb2
+from penstock.raft.errors import NodeIdTakenError, TwinError
 
 MAX_RIVALS = 16
 """Refused processes that are remembered for each node id."""
-
-
-class PeerProcess(NamedTuple):
-    """A process, as its greeting names it. Versions before 0.14 name only their journal."""
-
-    journal_id: bytes
-    start_id: bytes
-    address: str
-
-
-class NodeIdTakenError(Exception):
-    """Another process has streams with this node id. `is_twin`: it lives and is registered, so this one must end."""
-
-    def __init__(self, text: str, *, is_twin: bool) -> None:
-        super().__init__(text)
-        self.is_twin = is_twin
 
 
 @dataclass(eq=False)
 class NodeIdClaim:
     """The process that counts as a peer, for as long as it has streams."""
 
-    process: PeerProcess
+    hello: raft_pb2.RaftHello  # its first one
     streams: int = 0
-    question: int = 0
-    """The latest one, to be sent on its streams. 0: none."""
-    answered: int = 0
-    """The latest question that it has repeated."""
-    rivals: dict[PeerProcess, int] = field(default_factory=dict)
-    """The processes that were refused, each with the question that its first greeting caused."""
+    question: int = 0  # the latest one, to be sent on its streams
+    answered: int = 0  # the latest question that it has repeated
+    rivals: dict[bytes, int] = field(default_factory=dict)  # by start id: the question that its first greeting caused
 
 
 class NodeIdClaims:
@@ -61,29 +42,29 @@ class NodeIdClaims:
 
     def acquire(self, hello: raft_pb2.RaftHello, origin: str = "") -> NodeIdClaim:
         """Count a new stream of the process that greets, which comes from `origin`. Raises NodeIdTakenError."""
-        peer, process = hello.from_node, PeerProcess(hello.journal_id, hello.start_id, hello.address)
-        claim = self._claims.get(peer)
-        if claim is None or (claim.process != process and self._must_yield(peer, claim, process, origin)):
-            claim = self._claims[peer] = NodeIdClaim(process)
+        claim = self._claims.get(hello.from_node)
+        if claim is None or (_process(claim.hello) != _process(hello) and self._must_yield(claim, hello, origin)):
+            claim = self._claims[hello.from_node] = NodeIdClaim(hello)
         claim.streams += 1
         return claim
 
-    def _must_yield(self, peer: int, claim: NodeIdClaim, rival: PeerProcess, origin: str) -> bool:
+    def _must_yield(self, claim: NodeIdClaim, hello: raft_pb2.RaftHello, origin: str) -> bool:
         """Return True if both live and the rival is the registered one. Otherwise raise NodeIdTakenError."""
+        peer, rival = hello.from_node, hello.start_id
         if rival not in claim.rivals:
             claim.question += 1
             claim.rivals = dict([*claim.rivals.items(), (rival, claim.question)][-MAX_RIVALS:])
         registered = self._registered(peer) if claim.answered >= claim.rivals[rival] else b""
-        if registered and registered == rival.start_id:
+        if registered and registered == rival:
             return True
-        first, second = (one.address or "an unknown address" for one in (claim.process, rival))
-        if not registered or registered != claim.process.start_id:
-            raise NodeIdTakenError(f"another process of node {peer}, at {first}, is still connected", is_twin=False)
+        first, second = (one.address or "an unknown address" for one in (claim.hello, hello))
+        if not registered or registered != claim.hello.start_id:
+            raise NodeIdTakenError(f"another process of node {peer}, at {first}, is still connected")
         if first == second and origin:  # the configuration was copied with its advertised address
             second = origin
         text = f"node {peer} runs at {first}, and a second process with its id was refused at {second}"
         self.on_twin(peer, text)
-        raise NodeIdTakenError(text, is_twin=True)
+        raise TwinError(text)
 
     def holds(self, peer: int, claim: NodeIdClaim | None) -> bool:
         """Whether the messages of this claim's process still count."""
@@ -94,3 +75,7 @@ class NodeIdClaims:
         claim.streams -= 1
         if not claim.streams and self.holds(peer, claim):
             del self._claims[peer]
+
+
+def _process(hello: raft_pb2.RaftHello) -> bytes:
+    return hello.start_id or hello.journal_id  # versions before 0.14 name only their journal

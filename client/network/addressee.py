@@ -1,7 +1,7 @@
 """Whom the client's calls are for. An address may lead to another node by now, also to one of another cluster.
 
 A client stays with its cluster until that is gone. Then it starts afresh: producer ids, offsets and versions mean
-nothing in another one. A client that cannot drop all of them stays for good.
+nothing in another one, nor in one that went back in time. A client that cannot drop all of them stays for good.
 
 Every call names the cluster. Only calls that no other node could answer name a node too. So the metadata can be read at
 any address, however outdated the client's idea of who has it.
@@ -29,6 +29,7 @@ from penstock.protocol.addressee import (
     OTHER_CLUSTER,
     OTHER_NODE,
     UPGRADED,
+    WENT_BACK,
     WRONG_ADDRESSEE,
     other_cluster,
 )
@@ -89,7 +90,8 @@ class ClusterIdentityGuard:
         """Each drops what it has of the former cluster. It gets the error for what was under way."""
         self.may_start_afresh = True
         self._bootstrap = tuple(bootstrap)
-        self._fresh_starts = 0
+        self.fresh_starts = 0
+        self._went_back = False  # that was the cause of the last fresh start
         self._strangers: dict[str, tuple[float, float]] = {}
         """For how long another cluster was seen at an address, and when last, since this one has answered anywhere."""
 
@@ -144,20 +146,30 @@ class ClusterIdentityGuard:
         if not self.may_start_afresh:
             _LOG.error("%s. A producer with transactions or schemas stays with its own: open it again", self._where())
             return
-        error = self._gone()
-        _LOG.warning("%s. The former one was %r (%s)", error.message, self.cluster_id, self.cluster_uuid)
+        self._went_back = False
+        _LOG.warning("%s. The former one was %r (%s)", self._gone().message, self.cluster_id, self.cluster_uuid)
         self.cluster_id, self.cluster_uuid, self.addresses = "", "", ()
         self.named = ((CLUSTER_UUID_KEY, ASKING),)
-        self._fresh_starts += 1
+        self._start_afresh()
+
+    def note_rollback(self, fresh_starts: int, *, is_proved: bool) -> None:
+        """Start afresh if the cluster is proved to have lost what it told this client after so many fresh starts."""
+        if is_proved and fresh_starts == self.fresh_starts:
+            self._went_back = True
+            _LOG.error("%s", self._gone().message)
+            self._start_afresh()
+
+    def _start_afresh(self) -> None:
+        self.fresh_starts += 1
         for drop in self.on_gone:
-            drop(error)
+            drop(self._gone())
 
     def only_here(self, rpc: Callable[[Any], Any]) -> Callable[[Any], Any]:
         """Return `rpc` for the present cluster: it raises ClusterGoneError once the client has started afresh."""
-        fresh_starts = self._fresh_starts
+        fresh_starts = self.fresh_starts
 
         def checked(connection: Any) -> Any:
-            if fresh_starts != self._fresh_starts:
+            if fresh_starts != self.fresh_starts or (self._went_back and not self.may_start_afresh):
                 raise self._gone()
             return rpc(connection)
 
@@ -166,15 +178,19 @@ class ClusterIdentityGuard:
     @contextmanager
     def unchanged(self) -> Iterator[None]:
         """Enclose the reads before a change. Raises ClusterGoneError if the client has started afresh during them."""
-        fresh_starts = self._fresh_starts
+        fresh_starts = self.fresh_starts
         yield
-        if fresh_starts != self._fresh_starts:
+        if fresh_starts != self.fresh_starts:
             raise self._gone()
 
     def _where(self) -> str:
         return f"the client's cluster is not found, and another one answers at {', '.join(self._bootstrap)}"
 
     def _gone(self) -> ClusterGoneError:
+        if self._went_back:
+            advice = "the client starts afresh" if self.may_start_afresh else "open this client again"
+            text = f"the cluster went back in time, as on snapshots of its disks, and has lost later records: {advice}"
+            return ClusterGoneError(Reason.NOT_SERVING, text, {WENT_BACK: "true"})
         return ClusterGoneError(Reason.NOT_SERVING, f"{self._where()}: the client starts afresh with that one")
 
 

@@ -56,19 +56,27 @@ class MetadataCatalog:
         """Names that were asked for, and that no topic had."""
         self.denied: set[str] = set()
         """Names that were asked for, and that this user may not see. There may be such topics."""
+        self._last = cluster_service_pb2.ClusterMetadata()
 
     def clear(self) -> None:
         """Forget the cluster: versions and epochs of the next one begin anew."""
         self.version, self.cluster_id, self.controller = 0, "", None
         self.brokers, self.live, self._fenced = {}, (), frozenset()
         self.topics, self.absent, self.denied = {}, set(), set()
+        self._last = cluster_service_pb2.ClusterMetadata()
         self.changes += 1
+
+    def is_contradicted_by(self, metadata: cluster_service_pb2.ClusterMetadata) -> bool:
+        """Whether metadata that is no older has a lower leader epoch: the cluster went back in time, and on again."""
+        last = {topic.topic_id: topic.partitions for topic in self._last.topics}  # hints may be ahead of any version
+        pairs = (pair for t in metadata.topics for pair in zip(t.partitions, last.get(t.topic_id, ()), strict=False))
+        return metadata.metadata_version >= self.version and any(a.leader_epoch < b.leader_epoch for a, b in pairs)
 
     def learn(self, metadata: cluster_service_pb2.ClusterMetadata, names: Iterable[str] | None) -> bool:
         """Take the metadata of the topics in `names` (None: all topics). Return False if it is outdated."""
         if metadata.metadata_version < self.version:
             return False
-        self.version = metadata.metadata_version
+        self.version, self._last = metadata.metadata_version, metadata
         self.cluster_id = metadata.cluster_id
         self.controller = metadata.controller if metadata.HasField("controller") else None
         self.brokers = {broker.node_id: address_text(broker.host, broker.port) for broker in metadata.brokers}

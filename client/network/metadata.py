@@ -192,6 +192,8 @@ class MetadataUpdater:
         if metadata.denied_topics and not self._user:
             with contextlib.suppress(PenstockError):
                 self._user = await user_of(self._caller, REFRESH_TIMEOUT_MS)
+        cluster = self._connections.cluster
+        cluster.note_rollback(cluster.fresh_starts, is_proved=self.catalog.is_contradicted_by(metadata))
         if self.catalog.learn(metadata, names):
             self._notify()
 

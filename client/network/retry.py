@@ -28,6 +28,7 @@ from penstock.client.network.addressee import ClusterGoneError, is_wrong_address
 from penstock.client.network.connection import BrokerConnection, BrokerConnectionPool
 from penstock.client.network.connection_errors import is_explained, refused
 from penstock.client.network.failures import UnknownCallError, error_of_call
+from penstock.protocol.addressee import WENT_BACK
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
@@ -114,7 +115,7 @@ class RetryingCaller:
         last: PenstockError | None = None
         errors: dict[str, PenstockError] = {}
         unknown = False
-        rpc = self._connections.cluster.only_here(rpc)
+        rpc, fresh_starts = self._connections.cluster.only_here(rpc), self._connections.cluster.fresh_starts
         while True:
             addresses, refusing = self._addresses(), 0
             for address in addresses:
@@ -132,6 +133,7 @@ class RetryingCaller:
                 except grpc.aio.AioRpcError as failure:
                     last = errors[address] = error_of_call(failure, write=policy.write)
                     unknown = unknown or is_unknown(last)
+                    self._connections.cluster.note_rollback(fresh_starts, is_proved=WENT_BACK in last.metadata)
                     if not _is_worth_another(last, policy):
                         raise _final(last, unknown=unknown and policy.write) from None
             else:

@@ -116,6 +116,10 @@ class TransactionManager:
         """Between attempts to abort."""
         self.cluster = session.connections.cluster
         self.cluster.may_start_afresh = False  # in another one, its identity may be somebody else's
+        self.cluster.on_gone.append(self._stop)  # so only one that went back in time calls this
+
+    def _stop(self, why: PenstockError) -> None:
+        self._stopped = why
 
     async def take_over(self) -> None:
         """Take the id from the instance that had it. Returns when that one's transaction has ended everywhere."""

@@ -1,6 +1,7 @@
 """Real nodes: a second process with a node's id, and disks that go back in time."""
 
 import asyncio
+import contextlib
 import os
 import shutil
 import signal
@@ -10,14 +11,18 @@ from pathlib import Path
 
 import pytest
 
-from penstock.client import Admin, HealthProblem
+from penstock.client import Admin, Consumer, HealthProblem, Job, Producer, blocking
+from penstock.client.errors import LogDivergedError, UnavailableError
 from penstock.client.local.cluster import DevCluster
+from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.protocol.health_advice import advice_for
 from penstock.raft.journal import RaftJournal
 from penstock.storage import Store
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import POLL_S, create_topic, healthy
+from tests.cluster.test_wrong_broker import WAIT_MS, values
+from tests.nodes import formatted, running
 from tests.raft.members import until
 
 pytestmark = pytest.mark.long
@@ -116,3 +121,54 @@ async def test_a_voter_on_an_old_disk_ends_and_comes_back_with_a_new_one(nodes: 
         nodes.replace_disk(node_id)
         nodes.start([node_id])
         await healthy(nodes)
+
+
+async def test_running_clients_notice_that_their_cluster_went_back_in_time(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("penstock.client.network.metadata.REFRESH_INTERVAL_MS", 500)
+    limits = CALM | {f"{name}_topic_partitions": 1 for name in ("offsets", "transactions")}
+    cluster = formatted(tmp_path / "cluster", make_plan(free_ports(2), limits=limits))
+    bootstrap, done = cluster.bootstrap, []
+
+    async def work(job: Job) -> None:
+        done.append(job.value)
+
+    async with contextlib.AsyncExitStack() as stack:
+        stack.enter_context(running(cluster))
+        opened = stack.enter_async_context
+        admin = await opened(Admin(bootstrap, timeout_ms=WAIT_MS))
+        await admin.create_topic("t", 1, 1)
+        copy_disk(cluster, 1, tmp_path / "snapshot")
+        for number in range(40):  # more changes than the clients make afterwards
+            await admin.create_topic(f"later-{number}", 1, 1)
+        producer = await opened(Producer(bootstrap, delivery_timeout_ms=WAIT_MS))
+        threaded = stack.enter_context(blocking.Producer(bootstrap, delivery_timeout_ms=WAIT_MS))
+        biller = await opened(Producer(bootstrap, transactional_id="biller", delivery_timeout_ms=WAIT_MS))
+        alone = await opened(Consumer(bootstrap, topics=["t"], start="earliest"))
+        member = await opened(Consumer(bootstrap, group="g", topics=["t"], start="earliest", auto_commit=False))
+        worker = await opened(Consumer(bootstrap, queue="q", topics=["t"]))
+        working = asyncio.create_task(worker.process(work))
+        await producer.send_and_wait("t", b"lost")
+        await asyncio.to_thread(threaded.send_and_wait, "t", b"lost")
+        assert await values(alone, 2) == await values(member, 2) == [b"lost", b"lost"]
+        await until(lambda: len(done) == 2)
+        cluster.kill(1)
+        shutil.rmtree(cluster.data_dir(1))
+        shutil.move(tmp_path / "snapshot", cluster.data_dir(1))
+        cluster.start()
+        assert [topic.name for topic in await admin.list_topics()] == ["t"]
+        await until(lambda: caplog.text.count("has lost later records") >= 7)
+        await producer.send_and_wait("t", b"new")
+        await asyncio.to_thread(threaded.send_and_wait, "t", b"new")
+        async with asyncio.timeout(WAIT_MS / 1000):
+            assert await values(member, 2) == [b"new", b"new"]
+            with pytest.raises(LogDivergedError):
+                await values(alone, 1)
+            with pytest.raises(UnavailableError, match=r"went back in time.*open this client again"):
+                async with biller.transaction() as transaction:
+                    await transaction.send("t", b"never")
+        await until(lambda: done[2:] == [b"new", b"new"] or working.done())
+        worker.stop()
+        await working
+        assert done[2:] == [b"new", b"new"]

@@ -63,7 +63,9 @@ class Node:
         self.meter = self.quotas.meter("ANONYMOUS", "me")
         self.services: Any = SimpleNamespace(
             config=SimpleNamespace(limits=NodeLimits()),
-            access=SimpleNamespace(audit=NoAuditLog()),
+            access=SimpleNamespace(
+                audit=NoAuditLog(), authorizer=SimpleNamespace(enforces=False, is_current=lambda: True)
+            ),
             locator=SimpleNamespace(counters=NodeCounters()),
             in_flight=InFlightLimit(64 << 20, now_s=lambda: 0.0),
             quotas=self.quotas,

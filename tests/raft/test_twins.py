@@ -1,17 +1,16 @@
 """Two processes with one node id: which one counts, and when the other is told to end. Each rule has a mutant."""
 
-import inspect
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 
 from penstock.internal.v1 import raft_pb2
-from penstock.raft import twins
+from penstock.raft.errors import NodeIdTakenError, TwinError
 from penstock.raft.machine import PeerConnected, PeerDisconnected
 from penstock.raft.twins import MAX_RIVALS, NodeIdClaims
 from tests.raft.members import until
 from tests.raft.test_transport import End, ends, numbered
+from tests.source_mutants import mutant_of
 
 Claims = type[NodeIdClaims]
 
@@ -23,8 +22,8 @@ def hello(start: bytes, journal: bytes = b"journal") -> raft_pb2.RaftHello:
 def verdict(claims: NodeIdClaims, greeting: raft_pb2.RaftHello) -> str:
     try:
         claims.acquire(greeting)
-    except Exception as error:  # noqa: BLE001  a mutant has a class of its own
-        return "ends" if vars(error)["is_twin"] else "waits"
+    except NodeIdTakenError as error:
+        return "ends" if isinstance(error, TwinError) else "waits"
     return "counts"
 
 
@@ -73,22 +72,19 @@ def the_registered_process_displaces_a_twin_that_came_first(kind: Claims) -> Non
 
 MUTANTS: dict[Callable[[Claims], None], tuple[str, str]] = {
     a_clone_is_refused_while_the_first_has_a_stream: ("not claim.streams and ", ""),
-    an_old_version_is_told_apart_by_its_journal: ("(hello.journal_id,", '(b"",'),
+    an_old_version_is_told_apart_by_its_journal: (" or hello.journal_id", ""),
     only_an_answer_to_a_later_question_shows_that_the_first_lives: (">= claim.rivals[rival]", "> 0"),
-    nobody_ends_unless_the_first_is_known_to_be_registered: (" or registered != claim.process.start_id", ""),
-    the_registered_process_displaces_a_twin_that_came_first: ("registered == rival.start_id", "False"),
+    nobody_ends_unless_the_first_is_known_to_be_registered: (" or registered != claim.hello.start_id", ""),
+    the_registered_process_displaces_a_twin_that_came_first: ("registered == rival", "False"),
 }
 
 
 @pytest.mark.parametrize("scenario", MUTANTS, ids=lambda scenario: scenario.__name__)
 def test_a_rule_holds_and_its_mutant_breaks_it(scenario: Callable[[Claims], None]) -> None:
     scenario(NodeIdClaims)
-    source, (right, wrong) = inspect.getsource(twins), MUTANTS[scenario]
-    assert source.count(right) == 1
-    module: dict[str, Any] = {"__name__": twins.__name__}
-    exec(source.replace(right, wrong), module)
+    mutant = mutant_of(NodeIdClaims, *MUTANTS[scenario])
     with pytest.raises(AssertionError):
-        scenario(module["NodeIdClaims"])
+        scenario(mutant)
 
 
 def test_a_twin_that_starts_again_and_again_takes_no_more_memory() -> None:

@@ -55,6 +55,7 @@ class Authorizer:
         self._administrators = frozenset(administrators)
         self._refusals = refusals
         self.enforces = enforces
+        self.is_current: Callable[[], bool] = lambda: True  # False: the node starts or is cut off
         self._table = NO_ACCESS_TABLE
         self._answers: dict[tuple[str, str, int, int, str], bool] = {}
         self._callers: dict[tuple[str, str], tuple[AclInfo, ...]] = {}
@@ -103,6 +104,12 @@ class Authorizer:
         if all(acl.denies for acl in self._acls_for(identity)):
             text = "this cluster serves only users that it knows: show a certificate, a token or a password"
             raise PenstockError(Reason.UNAUTHENTICATED, text)
+
+    def check_current(self) -> None:
+        """Call this before a refusal. Raises NOT_SERVING if the node may not know the caller or its rights yet."""
+        if self.enforces and not self.is_current():
+            text = "this node is starting or cut off, and may not know all users and ACLs; try another node"
+            raise PenstockError(Reason.NOT_SERVING, text)
 
     def is_administrator(self, user: str) -> bool:
         """Whether the user may do everything."""
@@ -215,7 +222,12 @@ class CallerPermissions:
         if self.permits(operation, resource_type, name):
             return
         shown = name if not named_as or self.may(OPERATION_DESCRIBE, resource_type, name) else named_as
-        raise denied(self.identity, RequiredPermission(operation, resource_type, shown))
+        self._refuse(RequiredPermission(operation, resource_type, shown))
+
+    def _refuse(self, need: RequiredPermission) -> None:
+        if self._authorizer is not None and self._authorizer.enforces:
+            self._authorizer.check_current()
+            raise denied(self.identity, need)
 
     def check_matching(self, operation: int, resource_type: int, pattern: str, names: ResourceNameSet) -> None:
         """Raise ACCESS_DENIED unless the caller may do this with all that the pattern matches, also in the future."""
@@ -223,8 +235,7 @@ class CallerPermissions:
         if authorizer is None or authorizer.allows_all(self.identity, operation, resource_type, names):
             return
         authorizer.note(self.identity, need, self.call)
-        if authorizer.enforces:
-            raise denied(self.identity, need)
+        self._refuse(need)
 
     def check_some(self, operation: int, resource_type: int) -> None:
         """Raise ACCESS_DENIED if there is no resource of this type with which the caller may do this."""
@@ -232,8 +243,7 @@ class CallerPermissions:
         if authorizer is None or authorizer.allows_some(self.identity, operation, resource_type):
             return
         authorizer.note(self.identity, need, self.call)
-        if authorizer.enforces:
-            raise denied(self.identity, need)
+        self._refuse(need)
 
 
 def denied(identity: CallerIdentity, need: RequiredPermission) -> PenstockError:

@@ -187,6 +187,8 @@ async def answer(
     """Answer from this node's metadata. `refused`: topics that the client wants to have, but may not create."""
     await wait_for_startup(context.services)
     await _reach_level(context.services)
+    if not context.services.access.authorizer.is_current():
+        raise DisconnectError("the node does not serve, and its metadata may be outdated")
     services, version, permissions = context.services, context.version, context.permissions
     asked = request.topics if request.topics is None else tuple(request.topics)
     responses = services.state.get_or_create(_CACHE, MetadataResponseCache)

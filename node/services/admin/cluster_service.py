@@ -238,6 +238,7 @@ class ClusterService(services.ClusterServiceServicer):
         """The same."""
         self.faults: Callable[[], KnownFaults | None] = KnownFaults
         """The same. None: this node does not serve, so what it knows may be old."""
+        self.check_serving: Callable[[], None] = lambda: None
         self._closing = asyncio.Event()
         self._topics = TopicMessageCache()
 
@@ -249,7 +250,10 @@ class ClusterService(services.ClusterServiceServicer):
         """Return the cluster and the requested topics, without those that do not exist."""
         image = await self._reader.at_least(request.min_metadata_version, context)
         selection = request.topics if request.HasField("topics") else None
-        return pb.GetMetadataResponse(metadata=self._metadata(image, selection))
+        metadata = self._metadata(image, selection)
+        if len(metadata.topics) < len(set(request.topics.names) - {""}):
+            self.check_serving()  # outdated metadata must not report a topic as unknown or denied
+        return pb.GetMetadataResponse(metadata=metadata)
 
     async def WatchMetadata(  # noqa: N802
         self, request: pb.WatchMetadataRequest, context: Context

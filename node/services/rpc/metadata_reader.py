@@ -1,15 +1,19 @@
 """Reads of the applied metadata, which must be new enough for the caller."""
 
+import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from penstock.node.services.rpc.status import Context
+from penstock.protocol.addressee import WENT_BACK
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.raft.errors import OutcomeUnknown, SubmitRefused
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.view import MetadataCache
 
 VIEW_WAIT_S = 5.0
+Barrier = Callable[[float], Awaitable[int]]
 
 
 class MetadataReader:
@@ -18,9 +22,10 @@ class MetadataReader:
     `is_current`: whether this node has been admitted since its start, so that its metadata is not outdated.
     """
 
-    def __init__(self, view: MetadataCache, is_current: Callable[[], bool]) -> None:
+    def __init__(self, view: MetadataCache, is_current: Callable[[], bool], barrier: Barrier | None = None) -> None:
         self.view = view
         self._is_current = is_current
+        self._barrier, self._one_barrier = barrier, asyncio.Lock()
 
     async def shows(self, version: int, context: Context) -> None:
         """Wait a moment until this node's metadata includes a change that was made.
@@ -43,11 +48,22 @@ class MetadataReader:
             try:
                 await self.view.wait_for(version, _wait_s(context))
             except TimeoutError:
+                await self._check_not_lost(version, context)
                 text = (
                     f"this node does not have metadata version {version} yet, only {self.view.image.version}; try again"
                 )
                 raise PenstockError(Reason.METADATA_BEHIND, text) from None
         return self.view.image
+
+    async def _check_not_lost(self, version: int, context: Context) -> None:
+        """Raise an error if the cluster lacks the version, not only this node: a barrier brings all commits."""
+        if self._barrier is not None and not self._one_barrier.locked():
+            with contextlib.suppress(SubmitRefused, OutcomeUnknown):
+                async with self._one_barrier:
+                    await self._barrier(_wait_s(context))
+                if self.view.image.version < version:
+                    text = f"the cluster has no metadata version {version}: it went back to {self.view.image.version}"
+                    raise PenstockError(Reason.METADATA_BEHIND, text, {WENT_BACK: "true"})
 
 
 def _wait_s(context: Context) -> float:

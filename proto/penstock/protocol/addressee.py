@@ -9,6 +9,8 @@ ASKING = "unknown"
 UPGRADED = "upgraded:"
 """In place of the UUID of a cluster that has none yet. The one that it gets begins with this. It asks, too."""
 
+WENT_BACK = "went_back"
+"""A key in the metadata of METADATA_BEHIND: no node has the version any more that the caller has seen."""
 WRONG_ADDRESSEE = "wrong_addressee"
 """A key in the metadata of the NOT_SERVING with which a call is refused. It has one of the next two values."""
 OTHER_CLUSTER = "cluster"

@@ -6,10 +6,13 @@ import pytest
 
 from penstock.client import Consumer
 from penstock.client.network import metadata as metadata_module
+from penstock.client.network.catalog import MetadataCatalog
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.v1.cluster_service_pb2 import ClusterMetadata
 from tests.client.conftest import until
 from tests.client.reference_server import Cluster
+from tests.source_mutants import mutant_of
 
 
 async def test_a_refresh_that_no_broker_answered_is_repeated_soon(
@@ -36,3 +39,32 @@ async def test_a_refresh_that_no_broker_answered_is_repeated_soon(
 def _raise_next(reasons: Iterator[Reason]) -> None:
     for reason in reasons:
         raise PenstockError(reason, "injected")
+
+
+def metadata_of(version: int, leader_epoch: int) -> ClusterMetadata:
+    metadata = ClusterMetadata(metadata_version=version)
+    metadata.topics.add(name="t", topic_id=b"t" * 16).partitions.add(leader=leader_epoch, leader_epoch=leader_epoch)
+    return metadata
+
+
+async def test_only_a_lower_epoch_in_newer_metadata_shows_that_the_cluster_went_back(cluster: Cluster) -> None:
+    async with Consumer(cluster.bootstrap()) as consumer:
+        session = consumer._runtime.session
+        metadata, guard = session.metadata, session.connections.cluster
+        await metadata._learn(metadata_of(1_000, 5), ["t"])
+        await metadata._learn(metadata_of(999, 4), ["t"])  # of a node that lags
+        metadata.learn_leader(b"t" * 16, 0, {"leader": "7", "leader_epoch": "7"})
+        await metadata._learn(metadata_of(1_001, 6), ["t"])  # a hint may be ahead
+        assert (guard.fresh_starts, metadata.catalog.topics["t"].partitions[0].leader) == (0, 7)
+        await metadata._learn(metadata_of(1_002, 3), ["t"])
+        assert (guard.fresh_starts, metadata.catalog.topics["t"].partitions[0].leader) == (1, 3)
+        guard.note_rollback(0, is_proved=True)  # the late answer to a call from before
+        assert guard.fresh_starts == 1
+
+
+def test_a_mutant_that_ignores_versions_accuses_a_node_that_lags() -> None:
+    mutant = mutant_of(MetadataCatalog, "metadata.metadata_version >= self.version and ", "")
+    for kind in (MetadataCatalog, mutant):
+        catalog = kind()
+        catalog.learn(metadata_of(10, 5), ["t"])
+        assert catalog.is_contradicted_by(metadata_of(9, 4)) == (kind is mutant)

@@ -43,6 +43,9 @@ from penstock.protocol.reasons import Reason
 from penstock.protocol.scram import ITERATIONS
 from penstock.raft.metadata.access import ScramCredential
 
+_OPENING = frozenset({"ApiVersions", "SaslHandshake", "SaslAuthenticate", "Metadata"})
+"""Their handlers deny nothing on a node that does not serve. Without ACLs, neither do those of Produce and Fetch."""
+
 
 class ConnectionAuthenticator:
     """The check before each request: who the client is, and whether its login still holds. Loop thread only."""
@@ -76,6 +79,9 @@ class ConnectionAuthenticator:
 
         Raises DisconnectError if it may not call it: it has not said who it is, or too long ago.
         """
+        may_deny = api not in _OPENING and (api not in {"Produce", "Fetch"} or self._access.authorizer.enforces)
+        if may_deny and not self._access.authorizer.is_current():
+            raise DisconnectError(f"{api}: this node does not serve, and its metadata may be outdated")
         if self._is_idle:
             return open_permissions(api)
         rule = RULES.get(api)
@@ -228,7 +234,8 @@ def _check_same(connection: ConnectionState, identity: CallerIdentity) -> None:
 
 async def _failed(error: LoginError | PenstockError, context: RequestContext) -> SaslAuthenticateResponse:
     """Answer a login that has failed, after a while."""
-    if isinstance(error, PenstockError) and error.reason is not Reason.UNAUTHENTICATED:
+    is_final = isinstance(error, LoginError) or error.reason is Reason.UNAUTHENTICATED
+    if not (is_final and context.services.access.authorizer.is_current()):
         raise DisconnectError(str(error)) from None  # clients try again then
     text, services = error.message if isinstance(error, PenstockError) else str(error), context.services
     context.connection.state.pop(_LOGIN)

@@ -1,14 +1,18 @@
 """Reads of the metadata, and the answers to changes."""
 
+from dataclasses import replace
 from typing import Any, cast
 
 import pytest
 
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.status import Context
+from penstock.protocol.addressee import WENT_BACK
 from penstock.protocol.errors import PenstockError
+from penstock.raft.errors import SubmitRefused
 from penstock.raft.metadata.image import EMPTY_IMAGE
 from penstock.raft.metadata.view import MetadataCache
+from tests.source_mutants import mutant_of
 
 
 class Call:
@@ -41,3 +45,23 @@ async def test_a_change_that_was_made_is_never_answered_with_a_refusal(serves: b
     """Otherwise the client would repeat it on another node. A repeated deletion would fail with UNKNOWN_TOPIC."""
     reader = MetadataReader(MetadataCache(EMPTY_IMAGE), lambda: serves)
     await reader.shows(7, call(0.02))
+
+
+@pytest.mark.parametrize("committed", [6, 7, None], ids=["the cluster went back", "the node lags", "it is cut off"])
+async def test_only_a_barrier_shows_that_the_cluster_has_lost_a_version(committed: int | None) -> None:
+    assert await says_went_back(MetadataReader, committed) == (committed == 6)
+    assert await says_went_back(mutant_of(MetadataReader, "await self._barrier(_wait_s(context))", "pass"), committed)
+
+
+async def says_went_back(kind: type[MetadataReader], committed: int | None) -> bool:
+    view = MetadataCache(EMPTY_IMAGE)
+
+    async def barrier(_: float) -> int:
+        if committed is None:
+            raise SubmitRefused("no leader")
+        view.publish(replace(EMPTY_IMAGE, version=committed))
+        return (await view.wait_for(committed, 60)).version + 1
+
+    with pytest.raises(PenstockError) as raised:
+        await kind(view, lambda: True, barrier).at_least(7, call(0.02))
+    return WENT_BACK in raised.value.metadata

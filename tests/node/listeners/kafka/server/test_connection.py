@@ -43,7 +43,9 @@ class Server:
         self.limits: dict[QuotaEntity, dict[str, float]] = {}
         services = SimpleNamespace(
             config=SimpleNamespace(limits=NodeLimits(produce_stream_bytes=1000, kafka_connections=3)),
-            access=SimpleNamespace(audit=NoAuditLog()),
+            access=SimpleNamespace(
+                audit=NoAuditLog(), authorizer=SimpleNamespace(enforces=False, is_current=lambda: True)
+            ),
             locator=SimpleNamespace(counters=NodeCounters()),
             in_flight=InFlightLimit(64 << 20, now_s=lambda: 0.0),
             quotas=QuotaManager(lambda: self.limits, now_s=lambda: 1000.0),

@@ -8,6 +8,7 @@ import pytest
 
 from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.access.authentication import Authenticator
+from penstock.node.guard.access.authorizer import Authorizer
 from penstock.node.guard.access.identity import CallerIdentity
 from penstock.node.listeners.kafka.api import ConnectionState, DisconnectError, HandlerState, RequestContext
 from penstock.node.listeners.kafka.authorization import open_permissions
@@ -37,7 +38,11 @@ class Client:
 @pytest.fixture
 def services() -> Any:
     authenticator = Authenticator(lambda: NO_ACCESS_TABLE, lambda subject: subject, lambda: 0)
-    access = SimpleNamespace(authenticator=authenticator, audit=NoAuditLog())
+    access = SimpleNamespace(
+        authenticator=authenticator,
+        audit=NoAuditLog(),
+        authorizer=Authorizer(lambda: NO_ACCESS_TABLE, (), NoAuditLog()),
+    )
     return SimpleNamespace(config=SimpleNamespace(access=AccessSettings()), access=access, state=HandlerState())
 
 
