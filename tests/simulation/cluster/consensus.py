@@ -15,6 +15,7 @@ from typing import Any, cast
 import grpc
 
 from penstock.raft.cluster import RaftConfig, RaftNode, ReplicatedStateMachine
+from penstock.raft.errors import OutdatedJournalError
 from penstock.raft.journal import RaftJournal
 from penstock.raft.journal_records import JournalIdentity
 from penstock.raft.machine import Event, PeerConnected, PeerDisconnected, RaftMachine, ReceivedRaftMessage
@@ -205,6 +206,8 @@ class SimRaft(RaftNode):
         self.on_send: Callable[[SimRaft, int, Message], None] = lambda _node, _peer, _message: None
         self.host = host_of(config.node_id)
         """Where the real transport dials from."""
+        self.may_be_outdated = False
+        """Its journal is a copy."""
         self._hangs = False
         self._network = network
         self._open_journal = open_journal
@@ -276,7 +279,10 @@ class SimRaft(RaftNode):
             self.lost_power[1]()
             return
         except Exception as error:  # noqa: BLE001  as the consensus thread has it
-            self._fail(error, self._loop.create_future())
+            started = self._loop.create_future()
+            if self.may_be_outdated and isinstance(error, OutdatedJournalError):
+                started.set_result(None)  # so the node ends; else the loop is told of the error, and the world fails
+            self._fail(error, started)
             return
         self.after_round(self)
         if self.raft.busy or self._events:

@@ -203,6 +203,7 @@ class LastingFaults:
 
     def _start_twin(self, machine, twin):
         self.twins.append(twin)
+        machine.may_be_refused = True  # it may be down just now, and then be the later of the two
         self._world.checks._on_image.insert(0, partial(self._follow_registration, machine, twin))
         self._world.start(twin)
         self._lifts.append(partial(self._stop_twin, machine, twin))

@@ -8,6 +8,7 @@ from penstock.node.broker import BrokerStartError
 from penstock.node.settings.config import Endpoint, NodeLimits
 from penstock.raft.errors import RaftError
 from penstock.storage import StorageError
+from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.consensus import JournalHangs
 from tests.simulation.cluster.machine import Machine, SimPlatform
 from tests.simulation.consensus.disk import MemoryDisk as JournalDisk
@@ -46,7 +47,14 @@ class LastingPlatform(SimPlatform):
         raft = super().consensus(config, machine)
         raft.settings["heartbeat_s"] = config.heartbeat_s
         raft.host = self._machine.host
+        raft.may_be_outdated = self._machine.may_be_refused
         return raft
+
+    def end_process(self):
+        machine = self._machine
+        if machine.world.is_repaired and not machine.may_be_refused:
+            machine.world.fail(Violation(f"NobodyFails: {machine.host} has ended by itself"))
+        super().end_process()
 
 
 class PageListener:

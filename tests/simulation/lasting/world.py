@@ -40,7 +40,7 @@ class LastingWorld(World):
         self.workload = SteadyWorkload(self)
         self.truth, self.calm = Truth(self), Calm(self)
         self.oracle = Oracle(self.workload._site("operator"), self)
-        self._is_repaired = False
+        self.is_repaired = False
 
     def _machine(self, node_id):
         return LastingMachine(self, node_id, founding=True)
@@ -63,7 +63,7 @@ class LastingWorld(World):
             if isinstance(error := context.get("exception"), Exception):
                 self.fail(Violation(f"NobodyFails: {machine.host}: {context.get('message')}: {error!r}"))
         super().lose(machine, silently=silently)
-        if self._is_repaired:
+        if self.is_repaired:
             self.scheduler.after(restart_s, self.start, machine)
 
     # ---- running
@@ -126,7 +126,7 @@ class LastingWorld(World):
             self.trace("repair")
             self.faults.heal()
             self.truth.calm_since = self.scheduler.now
-        self._is_repaired = True
+        self.is_repaired = True
         self._pass(self.shape.gap_s)
         if self.lasting.need_sync:
             self._await(self._out_of_sync, "not in sync")
