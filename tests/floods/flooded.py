@@ -28,6 +28,8 @@ from tests.cluster.conftest import CALM
 from tests.nodes import formatted, running
 
 CONNECTIONS = 500
+STRANGERS = 250
+"""More connections than a node keeps without a login. Each further 140 would only wait 3 s for their handshakes."""
 CAP_BYTES = 1 << 30
 STRANGERS_MIB = 100
 """A node grows by less, whatever callers without a token do."""
@@ -40,7 +42,7 @@ class Toll:
     """What a flood has cost the node. The figures are there when it is over."""
 
     grown_mib: int = 0
-    """By how much the peak of the node's memory was above its size at the start."""
+    """By how much the peak of the node's memory was above its least size at the start of a flood."""
     longest_wait_s: float = 0.0
     """Of one write, in the processor time of the node's event loop: a busy machine does not add to it."""
     writes: int = 0
@@ -58,6 +60,7 @@ class FloodedNode:
         self.ports = replace(plan.nodes[0], kafka_port=ports[5])
         self.cluster = formatted(folder / "cluster", replace(plan, nodes=(self.ports,)))
         self.token = name_administrator(self.cluster.data_dir(1), "root", wall_ms())
+        self._least_mib = CAP_BYTES >> 20
         self._first = f'grpc_library = "{library}"\n'
         self._last = f"""
             [security.tls]
@@ -111,6 +114,9 @@ class FloodedNode:
     def mib(self, field: str = "VmRSS") -> int:
         return int(Path(f"/proc/{self._pid}/status").read_text().split(f"{field}:")[1].split()[0]) >> 10
 
+    def log(self) -> str:
+        return self.cluster.log_path(1).read_text()
+
     def loop_s(self) -> float:
         fields = Path(f"/proc/{self._pid}/task/{self._pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
@@ -136,7 +142,8 @@ class FloodedNode:
                 failures.append(error)
 
         Path(f"/proc/{self._pid}/clear_refs").write_text("5")  # the peak begins anew
-        before_mib, writer = self.mib(), threading.Thread(target=write_on)
+        self._least_mib = min(self._least_mib, self.mib())  # what an earlier flood has left hides nothing
+        writer = threading.Thread(target=write_on)
         writer.start()
         try:
             yield toll
@@ -145,11 +152,11 @@ class FloodedNode:
             writer.join()
         assert not failures
         self.write()
-        toll.grown_mib = self.mib("VmHWM") - before_mib
+        toll.grown_mib = self.mib("VmHWM") - self._least_mib
         print(toll)
         assert toll.grown_mib < most_mib
         assert toll.longest_wait_s < (SESSION_S if most_mib <= STRANGERS_MIB else 3 * SESSION_S)
-        assert not re.search(r"level=(ERROR|CRITICAL).*", self.cluster.log_path(1).read_text())
+        assert not re.search(r"level=(ERROR|CRITICAL).*", self.log())
 
 
 @contextmanager

@@ -8,6 +8,7 @@ import struct
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from pathlib import Path
+from typing import NamedTuple
 
 import grpc
 import pytest
@@ -15,7 +16,7 @@ import pytest
 from penstock.protocol.calls import from_call
 from penstock.protocol.reasons import Reason
 from penstock.v1 import consumer_service_pb2, producer_service_pb2, topic_service_pb2, topic_service_pb2_grpc
-from tests.floods.flooded import CONNECTIONS, TOPIC, FloodedNode, flooded_node
+from tests.floods.flooded import CONNECTIONS, STRANGERS, TOPIC, FloodedNode, Toll, flooded_node
 from tests.nghttp2 import needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import RawClient, frame, message, reset
@@ -107,10 +108,31 @@ def other_frames(_: Headers) -> Iterator[bytes]:
 FLOODS = (packed, half_sent, resets, idle_calls, long_headers, unread_responses, other_frames)
 
 
-async def flood(
-    port: int, context: ssl.SSLContext, pieces: list[bytes], is_over: Callable[[], bool], login: bytes
-) -> None:
-    """Connect all, let all send at once, and stay until the node has worked through it or `is_over`."""
+class Crowd(NamedTuple):
+    """Connections to one port. Each sends `login` as soon as it has connected."""
+
+    port: int
+    context: ssl.SSLContext
+    count: int
+    login: bytes = b""
+
+
+def strangers(node: FloodedNode, count: int = STRANGERS) -> Crowd:
+    return Crowd(node.ports.client_port, node.context("h2"), count)
+
+
+def token_of(node: FloodedNode) -> Headers:
+    return {"authorization": f"Bearer {node.token}"}
+
+
+def users(node: FloodedNode) -> Crowd:
+    login = begin(1, CHECK, token_of(node)) + data(1, message(b""), ends_stream=True)
+    return strangers(node, CONNECTIONS)._replace(login=login)
+
+
+async def flood(crowd: Crowd, pieces: list[bytes], is_over: Callable[[], bool]) -> None:
+    """Connect all, let all send at once, and stay until `is_over`. Then all leave at once."""
+    port, context, count, login = crowd
     at_once = asyncio.Semaphore(16)
 
     async def connect() -> RawClient | None:
@@ -128,7 +150,7 @@ async def flood(
                 await client.writer.drain()
             await client.round_trip()
 
-    clients = [client for client in await asyncio.gather(*(connect() for _ in range(CONNECTIONS))) if client]
+    clients = [client for client in await asyncio.gather(*(connect() for _ in range(count))) if client]
     sending = {asyncio.create_task(send(client)) for client in clients}
     try:
         async with asyncio.timeout(200):
@@ -140,15 +162,7 @@ async def flood(
         await asyncio.gather(*sending)
 
 
-def run(  # noqa: PLR0917
-    node: FloodedNode,
-    port: int,
-    context: ssl.SSLContext,
-    pieces: Iterable[bytes],
-    toll,
-    work_s: float,
-    login: bytes = b"",
-) -> None:
+def run(node: FloodedNode, crowd: Crowd, pieces: Iterable[bytes], toll: Toll, work_s: float) -> None:
     """Flood until the node has nothing left to do, or has worked on it for so long."""
     seen = {"began_s": None, "writes": 0, "loop_s": 0.0}
 
@@ -162,30 +176,29 @@ def run(  # noqa: PLR0917
         seen.update(writes=toll.writes, loop_s=now_s)
         return is_calm
 
-    asyncio.run(flood(port, context, list(pieces), is_over, login))
+    asyncio.run(flood(crowd, list(pieces), is_over))
 
 
 @needs_nghttp2
 @pytest.mark.parametrize("worst", FLOODS)
-def test_callers_without_a_token(node: FloodedNode, worst: Flood) -> None:
+def test_callers_without_a_token(request: pytest.FixtureRequest, worst: Flood) -> None:
+    node = request.getfixturevalue("node" if worst in {long_headers, unread_responses} else "shared_node")
     with node.flooded() as toll:
-        run(node, node.ports.client_port, node.context("h2"), worst({}), toll, 2)
+        run(node, strangers(node, CONNECTIONS if worst is half_sent else STRANGERS), worst({}), toll, 2)
 
 
 @needs_nghttp2
 @pytest.mark.parametrize("worst", [*FLOODS, many_records, unread_refusals])
 def test_callers_with_a_token(node: FloodedNode, worst: Flood) -> None:
-    token = {"authorization": f"Bearer {node.token}"}
-    pieces, login = worst(token), begin(1, CHECK, token) + data(1, message(b""), ends_stream=True)
     with node.flooded(USERS_MIB) as toll:
-        run(node, node.ports.client_port, node.context("h2"), pieces, toll, 4, login)
+        run(node, users(node), worst(token_of(node)), toll, 4)
 
 
 @needs_nghttp2
 def test_consumers_that_take_nothing(node: FloodedNode) -> None:
     for _ in range(8):
         node.write(bytes(900_000))
-    token = {"authorization": f"Bearer {node.token}"}
+    token = token_of(node)
     with node.channel() as channel:
         describe = topic_service_pb2_grpc.TopicServiceStub(channel).DescribeTopic
         topic = describe(topic_service_pb2.DescribeTopicRequest(name=TOPIC), metadata=tuple(token.items())).topic
@@ -196,20 +209,19 @@ def test_consumers_that_take_nothing(node: FloodedNode) -> None:
     ]
     sent = b"".join(message(consumer_service_pb2.ConsumeRequest(**one).SerializeToString()) for one in requests)
     consume = begin(3, "/penstock.v1.ConsumerService/Consume", token) + data(3, sent)
-    login = begin(1, CHECK, token) + data(1, message(b""), ends_stream=True)
-    with node.flooded(USERS_MIB) as toll:
-        run(node, node.ports.client_port, node.context("h2"), [consume], toll, 4, login)
-    assert toll.grown_mib > 100  # so the node has begun to answer them
+    with node.flooded(USERS_MIB):  # until the sum is full, and further consumers get the room of the first ones
+        asyncio.run(flood(users(node), [consume], lambda: "a response has not been taken" in node.log()))
 
 
 @needs_nghttp2
-def test_callers_at_the_port_for_nodes_whose_certificate_is_not_a_nodes(node: FloodedNode) -> None:
+def test_callers_at_the_port_for_nodes_whose_certificate_is_not_a_nodes(shared_node: FloodedNode) -> None:
+    node = shared_node
     context = node.nodes.issue("other", "elsewhere.example").context(node.nodes.path)
     context.set_alpn_protocols(["h2"])
     forward = {":path": "/penstock.internal.v1.ForwardService/ForwardPublish"}
     with node.flooded() as toll:
         for worst in (packed, half_sent):
-            run(node, node.ports.peer_port, context, worst(forward), toll, 2)
+            run(node, Crowd(node.ports.peer_port, context, STRANGERS), worst(forward), toll, 2)
 
 
 @pytest.mark.parametrize("library", [pytest.param("nghttp2", marks=needs_nghttp2), "grpcio"])

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.floods.flooded import CONNECTIONS, TOPIC, FloodedNode
+from tests.floods.flooded import CONNECTIONS, STRANGERS, TOPIC, FloodedNode
 from tests.node.schemas.http_client import Answer
 
 USERS_MIB = 450
@@ -100,11 +100,12 @@ class Port:
             return Answer(answer.status, dict(answer.getheaders()), answer.read())
 
     def flood(
-        self, kinds: Sequence[Attack], beside: Callable[[], None] | None = None, at_once: int = CONNECTIONS
+        self, kinds: Sequence[Attack], beside: Callable[[], None] | None = None, *, logs_in: bool = False
     ) -> None:
         """Send each kind on its share of the connections. `beside` is called again and again until they are done."""
+        count, at_once = (CONNECTIONS, USERS_AT_ONCE) if logs_in else (STRANGERS, STRANGERS)
         with ThreadPoolExecutor(1) as thread:
-            flooding = thread.submit(drive, list(map(self._come, islice(cycle(kinds), CONNECTIONS))), at_once)
+            flooding = thread.submit(drive, list(map(self._come, islice(cycle(kinds), count))), at_once)
             while beside is not None and not flooding.done():
                 beside()
             flooding.result()
@@ -171,7 +172,8 @@ def session(port: Port, node: FloodedNode) -> str:
     return answer.headers["set-cookie"].partition(";")[0]
 
 
-def test_strangers_at_the_schema_registry(node: FloodedNode) -> None:
+def test_strangers_at_the_schema_registry(shared_node: FloodedNode) -> None:
+    node = shared_node
     port, path = Port(node, "schemas"), "/subjects/a/versions"
     wrong = "Authorization: Basic " + base64.b64encode(b"root:wrong").decode()
 
@@ -185,7 +187,8 @@ def test_strangers_at_the_schema_registry(node: FloodedNode) -> None:
         port.flood([*attacks("/subjects", path), *attacks("/subjects", path, wrong)], register)
 
 
-def test_strangers_at_the_console(node: FloodedNode) -> None:
+def test_strangers_at_the_console(shared_node: FloodedNode) -> None:
+    node = shared_node
     port = Port(node, "console")
     wrong = Attack(post("/api/Login", b'{"user": "root", "secret": "wrong"}', "") * 1_000)
     small = Attack(post("/api/GetConsole", b'{"a":[' + b"{}," * 10_000 + b"{}]}", "") * 20)
@@ -198,7 +201,8 @@ def test_strangers_at_the_console(node: FloodedNode) -> None:
         port.flood([*attacks("/static/views/records.js", "/api/Login"), wrong, wrong, small], look)
 
 
-def test_strangers_at_the_metrics(node: FloodedNode) -> None:
+def test_strangers_at_the_metrics(shared_node: FloodedNode) -> None:
+    node = shared_node
     port = Port(node, "metrics")
 
     def scrape() -> None:
@@ -229,4 +233,4 @@ def test_users(node: FloodedNode, name: str) -> None:
         login, kinds = post("/api/GetConsole", b"{}", shown), attacks("/static/views/records.js", "/api/Publish", shown)
     with node.flooded(USERS_MIB):
         kinds += map(Attack, unread * 6)
-        port.flood([Attack(login + data, trickled) for data, trickled in kinds], at_once=USERS_AT_ONCE)
+        port.flood([Attack(login + data, trickled) for data, trickled in kinds], logs_in=True)

@@ -18,7 +18,7 @@ from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.compression import COMPRESSIONS
 from penstock.protocol.kafka_batch import kafka_prefix
 from penstock.protocol.payload import to_kafka
-from tests.floods.flooded import CONNECTIONS, TOPIC, FloodedNode
+from tests.floods.flooded import CONNECTIONS, STRANGERS, TOPIC, FloodedNode
 from tests.node.listeners.kafka.generated import both_ways
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the node's memory is read from /proc")
@@ -65,15 +65,16 @@ class Flood:
     def __init__(self, node: FloodedNode, scripts: Sequence[bytes], *, logs_in: bool = False) -> None:
         self._node, self._scripts, self._context = node, scripts, node.context()
         self._login = login("PLAIN", f"\0root\0{node.token}".encode()) if logs_in else b""
+        self._count = CONNECTIONS if logs_in else STRANGERS
         self._beginning = asyncio.Semaphore(32)
         self._transports: list[asyncio.WriteTransport] = []
 
     async def run(self, rounds: int = 1, piece: int = 256 << 10) -> None:
-        """Each round has CONNECTIONS. Real clients log in and work while those of the last one are there."""
+        """Each round has new connections. Real clients log in and work while those of the last one are there."""
         sending = []
         try:
             for _ in range(rounds):
-                writers = await asyncio.gather(*(self._connect() for _ in range(CONNECTIONS)))
+                writers = await asyncio.gather(*(self._connect() for _ in range(self._count)))
                 for number, writer in enumerate(filter(None, writers)):
                     script = memoryview(self._scripts[number % len(self._scripts)])
                     sending.append(asyncio.create_task(self._send(writer, script, piece)))
@@ -128,7 +129,7 @@ def write_and_read(node: FloodedNode) -> None:
         assert consumer.poll(120).value() == b"real"
 
 
-def test_strangers_with_large_half_sent_and_pipelined_requests(node: FloodedNode) -> None:
+def test_strangers_with_large_half_sent_and_pipelined_requests(shared_node: FloodedNode) -> None:
     scripts = (
         *[produce(TOPIC, [bytes(500_000)])[:-1]] * 4,
         produce(TOPIC, [b""] * 80_000),
@@ -136,19 +137,19 @@ def test_strangers_with_large_half_sent_and_pipelined_requests(node: FloodedNode
         login("OAUTHBEARER", bytes(500_000))[:-1],
         login("PLAIN", b"\0root\0wrong") + request("ApiVersions", 0, 400_000) * 4,
     )
-    with node.flooded():
-        uvloop.run(Flood(node, scripts).run(rounds=2))
+    with shared_node.flooded():
+        uvloop.run(Flood(shared_node, scripts).run(rounds=2))
 
 
-def test_strangers_that_trickle_and_fail_within_the_limits(node: FloodedNode) -> None:
+def test_strangers_that_trickle_and_fail_within_the_limits(shared_node: FloodedNode) -> None:
     scripts = (
         login("OAUTHBEARER", bytes(40_000))[:-1],
         login("SCRAM-SHA-512", b"n,,n=root,r=" + b"r" * 16_000) * 5,
         login("PLAIN", b"\0root\0wrong") * 9,
         request("ApiVersions", 0) * 19,
     )
-    with node.flooded():
-        uvloop.run(Flood(node, scripts).run(piece=500))
+    with shared_node.flooded():
+        uvloop.run(Flood(shared_node, scripts).run(piece=500))
 
 
 def test_a_user_with_requests_that_are_half_sent_or_wait(node: FloodedNode) -> None:

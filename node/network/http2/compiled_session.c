@@ -128,7 +128,17 @@ static int add_outgoing(Session *self, int32_t stream)
     return result;
 }
 
-/* NULL: the stream is closed. */
+static int drop_outgoing(Session *self, int32_t stream)
+{
+    PyObject *key = PyLong_FromLong(stream);
+    int result = key == NULL ? -1 : PyDict_Contains(self->outgoing, key);
+    if (result > 0)
+        result = PyDict_DelItem(self->outgoing, key);
+    Py_XDECREF(key);
+    return result;
+}
+
+/* NULL: the stream is closed, or this side has reset it. */
 static Outgoing *outgoing_of(Session *self, int32_t stream)
 {
     PyObject *key = PyLong_FromLong(stream);
@@ -302,12 +312,7 @@ static int on_close(void *session, int32_t stream, uint32_t code, void *owner)
 {
     (void)session;
     Session *self = owner;
-    PyObject *key = PyLong_FromLong(stream);
-    int result = key == NULL ? -1 : PyDict_Contains(self->outgoing, key);
-    if (result > 0)
-        result = PyDict_DelItem(self->outgoing, key);
-    Py_XDECREF(key);
-    return result < 0 ? SESSION_FAILURE : report(self, CLOSED, stream, (long)code);
+    return drop_outgoing(self, stream) < 0 ? SESSION_FAILURE : report(self, CLOSED, stream, (long)code);
 }
 
 /* ---- methods. After a failure nghttp2 allows nothing but to delete the session, so they do nothing then. */
@@ -483,7 +488,7 @@ static PyObject *widen(Session *self, PyObject *arguments)
 static PyObject *reset(Session *self, PyObject *arguments)
 {
     int stream, code;
-    if (!PyArg_ParseTuple(arguments, "ii", &stream, &code))
+    if (!PyArg_ParseTuple(arguments, "ii", &stream, &code) || drop_outgoing(self, stream) < 0)
         return NULL;
     return submitted(self, self->has_failed ? 0 : h2.submit_rst_stream(self->session, 0, stream, (uint32_t)code));
 }

@@ -44,7 +44,7 @@ class Session:
         """Let the peer send so many bytes more."""
 
     def reset(self, stream: int, code: int, /) -> None:
-        """Send RST_STREAM."""
+        """Send RST_STREAM. What the stream has yet to send is dropped now, however long that frame waits."""
 
     def ping(self) -> None:
         """Send PING."""

@@ -79,6 +79,7 @@ class BudgetedCall(ServedCall):
         "_arrival",
         "_granted",
         "_is_counted",
+        "_is_unwinding",
         "_kept_bytes",
         "_memory",
         "_pools",
@@ -105,6 +106,8 @@ class BudgetedCall(ServedCall):
         self._granted: asyncio.Future[None] | None = None
         self._is_counted = False
         """Whether the memory may know of a window ahead, or of a response that waits."""
+        self._is_unwinding = False
+        """The handler was cancelled and has not ended. Until then it has its response, or may still read one."""
 
     def authenticate(self) -> None:
         """The caller is known, and so its connection counts as authenticated."""
@@ -253,7 +256,8 @@ class BudgetedCall(ServedCall):
 
     def release_response(self) -> None:
         """The response has left, or there is none."""
-        self._memory.responses.release(self)
+        if not self._is_unwinding:
+            self._memory.responses.release(self)
 
     @property
     def unsent_bytes(self) -> int:
@@ -317,6 +321,16 @@ class BudgetedCall(ServedCall):
             return
         self.set_trailing_metadata(((DETAILS_KEY, to_status(error).SerializeToString()),))
         self.fail(Code.RESOURCE_EXHAUSTED, error.message)
+
+    def _cancel_handler(self) -> None:
+        if self._is_counted and self.task is not None and not self._has_ended:
+            self._is_unwinding = True
+            self.task.add_done_callback(self._on_unwound)
+        ServedCall._cancel_handler(self)  # noqa: SLF001  as below
+
+    def _on_unwound(self, _: object) -> None:
+        self._is_unwinding = False
+        self.release_response()
 
     def _drop_unread(self) -> None:
         ServedCall._drop_unread(self)  # noqa: SLF001  `super()` takes as long as the method

@@ -313,11 +313,12 @@ class CallMemory:
         pool = self.responses
         others = pool.used - pool.reservations.get(call, 0)
         is_too_much = others > 0 and size > pool.reservations.get(call, 0) and others + size > pool.limit * 3 // 2
-        pool.reservations.setdefault(call, 0)
-        pool.release(call, size)
         if is_too_much:
             call.refuse_overloaded("too many responses wait for their clients")
-        elif pool.used >= pool.limit:
+            return
+        pool.reservations.setdefault(call, 0)
+        pool.release(call, size)
+        if pool.used >= pool.limit:
             self.check_soon()
 
     def _end_stalled(self, calls: Iterable[Call]) -> None:

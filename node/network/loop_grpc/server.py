@@ -9,7 +9,7 @@ import socket
 import ssl
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import grpc
 
@@ -52,6 +52,8 @@ SMALL_READ_BYTES = 1_024
 HEADER_BUFFER_BYTES = 192 << 10
 HEADER_EXPANSION = 32
 """The buffers for a header block grow up to this size, by at most this multiple of what has arrived."""
+WRITE_BUFFER_BYTES = 64 << 10
+"""Above this, a client's responses wait where they are counted. TLS would take 512 KiB, and never shrink."""
 LEAST_CALLS = 8
 """A connection may have so many calls, however many others have."""
 LAST_CALLS_S = 2.0
@@ -283,6 +285,7 @@ class _ServerConnection(Http2Connection):
         server.connections.add(self)
         if self._memory is not None:
             self._memory.holders.add(self)
+            cast("asyncio.Transport", transport).set_write_buffer_limits(WRITE_BUFFER_BYTES)
         super().connection_made(transport)
         if not admission.is_known(self._caller):
             self.account.expect_login(partial(self.abort, "too many connections have not authenticated"), self._expire)

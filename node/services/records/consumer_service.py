@@ -291,16 +291,21 @@ class ConsumeStreamHandler:
             await self._changed.wait()
             self._changed.clear()
             while (response := await self._next()) is not None:
-                if self._meter.is_noted:
-                    await self._write_and_pause(response)
-                else:
-                    await self._write(response)
+                await self._write(self._charged(response) if self._meter.is_noted else response)
+                del response  # its reservation is over, and the stream may wait long for the next one
+                if self._meter.is_noted and not self._is_over:
+                    await paid(self._meter, CONSUMED)
                 if self._is_over:
                     return
 
     async def _write(self, response: bytes) -> None:
         self._is_writing, self._last_bytes = True, len(response)
-        await self._context.write(response)
+        try:
+            await self._context.write(response)
+        except grpc.aio.InternalError:
+            if self._call is None:
+                raise
+            self._is_over = True  # the call has ended, and the task's error would keep the response in its traceback
         self._is_writing = False
         if self._call is not None:
             self._call.release_response()
@@ -311,40 +316,51 @@ class ConsumeStreamHandler:
         call = self._call if may_be_large else None
         if call is not None and (granted := call.reserve_response(min(self._response_bytes, self._bytes))):
             await granted
-        gathering = self._gather()
+        gathering = self._gather(is_reserved=call is self._call)
         response = await (timed(gathering, self._meter.charge_time) if self._meter.is_noted else gathering)
         if call is not None and response is None:
             call.release_response()
         return response
 
-    async def _write_and_pause(self, response: bytes) -> None:
-        """Send nothing more as long as the client is above a limit, and tell it so."""
+    def _charged(self, response: bytes) -> bytes:
+        """Count a response against the quota. Return it with the time for which nothing more will be sent."""
         pause_s = max(self._meter.charge(CONSUMED, len(response)), self._meter.pause_s(REQUESTS))
-        await self._write(response + throttle_part(ceil(1000 * pause_s)) if pause_s else response)
-        if not self._is_over:
-            await paid(self._meter, CONSUMED)
+        return response + throttle_part(ceil(1000 * pause_s)) if pause_s else response
 
-    async def _gather(self) -> bytes | None:
-        """Return the next serialized response; None if there is nothing to send or no credit."""
+    async def _gather(self, *, is_reserved: bool) -> bytes | None:
+        """Return the next serialized response; None if there is nothing to send or no credit.
+
+        Only its first batch may exceed its size. Without a reservation, it ends as soon as it is not small.
+        """
         parts, self._refused = self._refused, []
         if parts:
             self._has_taken.set()
-        room = self._meter.at_once(CONSUMED, self._response_bytes)
+        room, size = self._meter.at_once(CONSUMED, self._response_bytes), 0
         while room > 0 and self._records > 0 and self._bytes > 0 and self._ready:
             assignment_id, _ = self._ready.popitem(last=False)
             assignment = self._assignments[assignment_id]
             batches = await self._read(assignment, min(room, self._bytes, MAX_READ_BYTES))
             if batches is None:
                 continue
+            if size and batches and len(batches[0].payload) > room:
+                if not assignment.paused:
+                    self._ready[assignment_id] = None
+                    self._ready.move_to_end(assignment_id, last=False)
+                break
+            self._advance(assignment, batches)
             parts += partition_parts(self._head(assignment), batches)
             sent = sum(len(batch.payload) for batch in batches)
-            room -= max(sent, 1)
+            room, size = room - max(sent, 1), size + sent
             self._bytes -= sent
             records = sum(batch.header.record_count for batch in batches)
             self._records -= records
             assignment.partition.traffic.sent_records += records
             assignment.partition.traffic.sent_bytes += sent
             if batches and not records:  # what was left out took as long to read: let the client know how far it is
+                break
+            if batches and room < len(batches[-1].payload):  # a further batch like it would be read in vain
+                break
+            if size > SMALL_RESPONSE_BYTES and not is_reserved:
                 break
         return b"".join(parts) or None
 
@@ -355,7 +371,7 @@ class ConsumeStreamHandler:
             self._permissions.check(OPERATION_READ, RESOURCE_TYPE_TOPIC, topic.name, topic_id.hex())
 
     async def _read(self, assignment: ConsumePartitionCursor, max_bytes: int) -> list[LogBatch] | None:
-        """Return the next batches of an assignment and advance its position; None: there is nothing to send."""
+        """Return the next batches of an assignment; None: there is nothing to send."""
         partition = assignment.partition
         try:
             self._locator.check_serving()
@@ -382,13 +398,15 @@ class ConsumeStreamHandler:
             return None
         if not batches and assignment.answered:
             return None  # at the log end: new data makes it ready again
+        return batches
+
+    def _advance(self, assignment: ConsumePartitionCursor, batches: list[LogBatch]) -> None:
         assignment.answered = True
         if batches:
             assignment.fetch_offset = batches[-1].last_offset + 1
             assignment.last_epoch = batches[-1].leader_epoch
             if not assignment.paused:
                 self._ready[assignment.id] = None
-        return batches
 
     def _head(self, assignment: ConsumePartitionCursor) -> twin.ConsumedPartition:
         partition = assignment.partition

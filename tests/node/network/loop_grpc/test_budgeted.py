@@ -3,15 +3,19 @@
 import asyncio
 import contextlib
 import gzip
+import ssl
 import struct
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any
 
 import grpc
 import pytest
 
+from penstock.client.local.ports import free_ports
 from penstock.node.network import budget
 from penstock.node.network.budget import NodeBudget
+from penstock.node.network.http2.connection import FULL_OUTPUT_BYTES
 from penstock.node.network.loop_grpc import budgeted_call
 from penstock.node.network.loop_grpc import memory as limits
 from penstock.node.network.loop_grpc import server as server_module
@@ -22,6 +26,7 @@ from penstock.node.services.rpc.server import new_server
 from penstock.protocol.address import Address
 from penstock.protocol.calls import from_call
 from penstock.protocol.reasons import Reason
+from tests.certificates import Authority
 from tests.nghttp2 import needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import RawClient, Served, call, frame, message, raw_client, reset
@@ -234,6 +239,49 @@ async def test_responses_above_the_sum_end_only_where_nothing_is_taken_and_far_a
             await settled(slow)
             memory.check()
         assert open_streams(served) == [1]
+
+
+async def test_a_response_counts_until_its_cancelled_handler_has_ended() -> None:
+    memory = CallMemory(MIB, 5 * MIB)
+    async with serving(memory) as served, raw_client(served.address) as client:
+        client.writer.write(call(1, "Stubborn"))
+        await served.service.until(lambda: served.service.began == 1)
+        assert served.service.context.reserve_response(MIB) is None
+        client.writer.write(reset(1))
+        await settled(client)
+        assert (open_streams(served), memory.responses.used) == ([], budgeted_call.RESPONSE_COPIES * MIB)
+
+
+async def test_an_ended_call_drops_its_response_also_if_the_connection_has_no_room_for_the_reset() -> None:
+    memory = CallMemory(MIB, 5 * MIB)
+    async with serving(memory) as served, raw_client(served.address) as client:
+        client.writer.write(call(1, "Zeros", message(b"%d" % MIB)))
+        await settled(client)
+        (connection,), (stalled,) = served.server.connections, memory.responses.reservations
+        connection.pause_writing()
+        stalled.refuse_overloaded("a test")
+        assert (memory.responses.used, connection.session.watch_unsent(1)) == (0, 0)
+        connection.resume_writing()
+        assert (await client.next(ends.DATA, ends.HEADERS, ends.RST_STREAM)).kind == ends.RST_STREAM
+
+
+async def test_tls_takes_one_write_at_most_from_the_responses_of_a_client_that_does_not_read(tmp_path: Path) -> None:
+    authority, context = Authority(tmp_path), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    files, (port,) = authority.issue("node"), free_ports(1)
+    context.load_cert_chain(files.certificate, files.key)
+    async with serving(CallMemory(MIB, 5 * MIB)) as served:
+        served.server.listen(Address("127.0.0.1", port), server_module.ServerTls(lambda: context, plaintext=False))
+        await served.server.start()
+        _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=authority.context())
+        windows = b"".join(frame(ends.WINDOW_UPDATE, (1 << 30).to_bytes(4), 0, stream) for stream in (0, 1))
+        writer.write(ends.PREFACE + frame(ends.SETTINGS) + call(1, "Pour") + windows)
+        await served.service.until(lambda: served.service.began == 1)
+        (connection,) = served.server.connections
+        while not connection._is_paused:  # noqa: ASYNC110  nothing tells of it
+            await asyncio.sleep(0)
+        buffered = connection.transport.get_write_buffer_size()
+        writer.transport.abort()
+        assert buffered < 2 * FULL_OUTPUT_BYTES
 
 
 async def test_a_burst_of_small_calls_is_refused_only_where_nothing_has_happened() -> None:
