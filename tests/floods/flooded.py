@@ -21,6 +21,8 @@ from penstock.node.guard.access.first_administrator import name_administrator
 from penstock.node.process.clock import wall_ms
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol import health
+from penstock.protocol.calls import from_call
+from penstock.protocol.reasons import Reason
 from penstock.v1 import producer_service_pb2, producer_service_pb2_grpc, topic_service_pb2, topic_service_pb2_grpc
 from tests.access.callers import Caller
 from tests.certificates import Authority
@@ -111,6 +113,15 @@ class FloodedNode:
         request = producer_service_pb2.PublishRequest(topic=TOPIC, records=[{"value": value}])
         self._publish(request, metadata=self._root.metadata, timeout=120)
 
+    def write_beside_users(self) -> None:
+        """Write as a client does. A full node refuses after some seconds, also if a busy machine has taken those."""
+        while True:
+            try:
+                return self.write()
+            except grpc.RpcError as error:
+                if from_call(error).reason is not Reason.OVERLOADED:
+                    raise
+
     def mib(self, field: str = "VmRSS") -> int:
         return int(Path(f"/proc/{self._pid}/status").read_text().split(f"{field}:")[1].split()[0]) >> 10
 
@@ -126,16 +137,19 @@ class FloodedNode:
         """Enclose a flood, beside which a client writes one record after the other, and check what it has cost.
 
         No write may fail. Strangers may not make one wait for as long as a session lasts by default. Users may slow
-        it down more: a write takes more turns of the loop than a heartbeat. The node's own session is longer, since a
-        busy machine can stall it.
+        it down more, retries included: a write takes more turns of the loop than a heartbeat. The node's own session
+        is longer, since a busy machine can stall it.
         """
         toll, is_over, failures = Toll(), threading.Event(), []
+        write, most_s = (
+            (self.write, SESSION_S) if most_mib <= STRANGERS_MIB else (self.write_beside_users, 3 * SESSION_S)
+        )
 
         def write_on() -> None:
             try:
                 while not is_over.wait(0.02):
                     began_s = self.loop_s()
-                    self.write()
+                    write()
                     toll.longest_wait_s = max(toll.longest_wait_s, self.loop_s() - began_s)
                     toll.writes += 1
             except (grpc.RpcError, OSError) as error:
@@ -151,11 +165,11 @@ class FloodedNode:
             is_over.set()
             writer.join()
         assert not failures
-        self.write()
+        write()
         toll.grown_mib = self.mib("VmHWM") - self._least_mib
         print(toll)
         assert toll.grown_mib < most_mib
-        assert toll.longest_wait_s < (SESSION_S if most_mib <= STRANGERS_MIB else 3 * SESSION_S)
+        assert toll.longest_wait_s < most_s
         assert not re.search(r"level=(ERROR|CRITICAL).*", self.log())
 
 

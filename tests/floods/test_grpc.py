@@ -187,8 +187,21 @@ def test_callers_without_a_token(request: pytest.FixtureRequest, worst: Flood) -
         run(node, strangers(node, CONNECTIONS if worst is half_sent else STRANGERS), worst({}), toll, 2)
 
 
+@pytest.fixture(scope="module")
+def node_of_users(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FloodedNode]:
+    with flooded_node(tmp_path_factory.mktemp("users")) as running:
+        yield running
+
+
 @needs_nghttp2
-@pytest.mark.parametrize("worst", [*FLOODS, many_records, unread_refusals])
+@pytest.mark.parametrize("worst", [packed, resets, idle_calls, long_headers, other_frames])
+def test_callers_with_a_token_whose_floods_peak_early(node_of_users: FloodedNode, worst: Flood) -> None:
+    with node_of_users.flooded(USERS_MIB) as toll:
+        run(node_of_users, users(node_of_users), worst(token_of(node_of_users)), toll, 2)
+
+
+@needs_nghttp2
+@pytest.mark.parametrize("worst", [half_sent, unread_responses, many_records, unread_refusals])
 def test_callers_with_a_token(node: FloodedNode, worst: Flood) -> None:
     with node.flooded(USERS_MIB) as toll:
         run(node, users(node), worst(token_of(node)), toll, 4)
@@ -214,8 +227,7 @@ def test_consumers_that_take_nothing(node: FloodedNode) -> None:
 
 
 @needs_nghttp2
-def test_callers_at_the_port_for_nodes_whose_certificate_is_not_a_nodes(shared_node: FloodedNode) -> None:
-    node = shared_node
+def test_callers_at_the_port_for_nodes_whose_certificate_is_not_a_nodes(node: FloodedNode) -> None:
     context = node.nodes.issue("other", "elsewhere.example").context(node.nodes.path)
     context.set_alpn_protocols(["h2"])
     forward = {":path": "/penstock.internal.v1.ForwardService/ForwardPublish"}
