@@ -133,15 +133,14 @@ def users(node: FloodedNode) -> Crowd:
 async def flood(crowd: Crowd, pieces: list[bytes], is_over: Callable[[], bool]) -> None:
     """Connect all, let all send at once, and stay until `is_over`. Then all leave at once."""
     port, context, count, login = crowd
-    at_once = asyncio.Semaphore(16)
+    at_once, clients = asyncio.Semaphore(16), list[RawClient]()
 
-    async def connect() -> RawClient | None:
+    async def connect() -> None:
         with contextlib.suppress(OSError):
             async with at_once:
                 client = RawClient(*await asyncio.open_connection("127.0.0.1", port, ssl=context))
             client.writer.write(ends.PREFACE + frame(ends.SETTINGS) + frame(ends.SETTINGS, flags=ends.ACK) + login)
-            return client
-        return None
+            clients.append(client)
 
     async def send(client: RawClient) -> None:
         with contextlib.suppress(OSError):
@@ -150,7 +149,12 @@ async def flood(crowd: Crowd, pieces: list[bytes], is_over: Callable[[], bool]) 
                 await client.writer.drain()
             await client.round_trip()
 
-    clients = [client for client in await asyncio.gather(*(connect() for _ in range(count))) if client]
+    connecting = asyncio.gather(*(connect() for _ in range(count)))
+    while not (await asyncio.wait([connecting], timeout=5))[0]:
+        for client in clients:  # on a busy machine, the node would drop the first as silent before the last are there
+            if not client.writer.is_closing():
+                client.writer.write(frame(ends.PING, bytes(8), ends.ACK))
+    await connecting
     sending = {asyncio.create_task(send(client)) for client in clients}
     try:
         async with asyncio.timeout(200):
