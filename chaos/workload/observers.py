@@ -109,7 +109,8 @@ def said_in(report: pb.GetHealthResponse) -> dict[str, Any]:
     """Return what the history keeps of a health report."""
     found = (*report.problems, *report.warnings)
     named = {one.metadata.get(key, "") for one in found for key in ("node_id", "peer_id")}
-    named.update(node for one in found for node in re.findall(r"\bbroker (\d+)", one.message))
+    for listed in (text for one in found for text in re.findall(r"\bbroker \d+|\bon brokers \[[\d, ]+", one.message)):
+        named.update(re.findall(r"\d+", listed))
     reasons = sorted({one.reason for one in report.problems})
     return {"healthy": report.healthy, "reasons": reasons, "named": sorted(map(int, filter(str.isdecimal, named)))}
 

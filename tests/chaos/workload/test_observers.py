@@ -81,8 +81,9 @@ def test_a_report_names_nodes_in_the_metadata_and_the_text_of_problems_and_warni
     report = pb.GetHealthResponse()
     report.problems.add(reason="B", message="broker 12 and partition 7", metadata={"partition": "7"})
     report.problems.add(reason="A", metadata={"node_id": "2"})
+    report.problems.add(reason="A", message="is not in sync on brokers [4, 5]; only brokers [1] are in sync")
     report.warnings.add(reason="C", metadata={"peer_id": "3"})
-    assert said_in(report) == {"healthy": False, "reasons": ["A", "B"], "named": [2, 3, 12]}
+    assert said_in(report) == {"healthy": False, "reasons": ["A", "B"], "named": [2, 3, 4, 5, 12]}
 
 
 def _shown(recorder: Recorder, path: Path) -> set[int]:
