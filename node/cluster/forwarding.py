@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Container, Iterator
 from enum import Enum
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import grpc
 
@@ -17,6 +17,7 @@ from penstock.node.process.clock import loop_s
 from penstock.protocol.calls import answer_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
+from penstock.protocol.tuples import new
 from penstock.raft.addressee import WRONG_ADDRESSEE
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, PartitionInfo, TopicInfo
 
@@ -30,7 +31,7 @@ LEADER_MOVES = frozenset({Reason.NOT_LEADER, Reason.LEADER_NOT_AVAILABLE, Reason
 COORDINATOR_MOVES = LEADER_MOVES | {Reason.NOT_COORDINATOR, Reason.COORDINATOR_LOADING}
 """OVERLOADED is not among them: a retry would only move the waiting."""
 RETRIABLE = frozenset(reason for reason in Reason if reason.outcome is Outcome.RETRIABLE)
-_READY = grpc.ChannelConnectivity.READY
+_READY, _NO_LEADER = grpc.ChannelConnectivity.READY, Reason.LEADER_NOT_AVAILABLE  # members of enums are slow to look up
 
 Result = TypeVar("Result")
 
@@ -64,10 +65,12 @@ def leader_of(topic: TopicInfo, info: PartitionInfo, image: Callable[[], Metadat
         now = image().partition(topic.topic_id, info.partition)
         return now is not None and now.leader == info.leader
 
-    name = f"partition {info.partition} of {topic.name!r}"
+    role = f"the leader of partition {info.partition} of {topic.name!r}"
     if info.leader == NO_LEADER:
-        raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"{name} has no leader now")
-    return Owner(info.leader, f"the leader of {name}", is_current)
+        raise PenstockError(
+            Reason.LEADER_NOT_AVAILABLE, f"partition {info.partition} of {topic.name!r} has no leader now"
+        )
+    return new(Owner, (info.leader, role, is_current, _NO_LEADER))
 
 
 def coordinator_of(find: Callable[[], Result]) -> Result | Owner:
@@ -118,8 +121,10 @@ class Forwarder:
     ) -> None:
         self._channel_to = channel_to
         self._find_peer = find_peer
-        self._attempts: dict[asyncio.Timeout, tuple[Owner, float]] = {}
+        self._attempts: dict[asyncio.Task[Any], tuple[Owner, float]] = {}
         """Those under way, each with the seconds that it goes on after its owner was replaced."""
+        self._timers: dict[asyncio.Task[Any], asyncio.TimerHandle] = {}
+        """Of those whose owners were replaced. An asyncio.timeout for each attempt would slow Publish down."""
         self._news = asyncio.Event()
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
@@ -129,11 +134,15 @@ class Forwarder:
 
     def recheck(self) -> None:
         """Give up the attempts whose owners were replaced, and end the pauses between attempts."""
-        for limit, (owner, patience_s) in self._attempts.items():
-            if limit.when() is None and not owner.is_current():
-                limit.reschedule(loop_s() + patience_s)
+        for task, (owner, patience_s) in self._attempts.items():
+            if task not in self._timers and not owner.is_current():
+                self._timers[task] = task.get_loop().call_later(patience_s, self._give_up, task)
         self._news.set()
         self._news = asyncio.Event()
+
+    def _give_up(self, task: asyncio.Task[Any]) -> None:
+        del self._attempts[task]
+        task.cancel()
 
     async def retry(
         self,
@@ -176,16 +185,17 @@ class Forwarder:
 
         Raises the owner's error, `owner.unavailable` if the attempt certainly had no effect, or OUTCOME_UNKNOWN.
         """
-        limit, is_sent = asyncio.Timeout(None), False
+        task: Any = asyncio.current_task()
+        self._attempts[task], is_sent = (owner, 0.0), False
         try:
-            async with limit:
-                channel = self._channel_to(owner.node_id)
-                if channel is None or channel.get_state() is not _READY:
-                    self._attempts[limit] = owner, 0.0
-                    channel = await self.connect(owner, deadline_s)
-                self._attempts[limit], is_sent = (owner, LAST_ANSWER_S if effect is Effect.UNREPEATABLE else 0.0), True
-                return await answer_of(send(channel, max(0.001, deadline_s - loop_s())))
-        except TimeoutError:
+            channel = self._channel_to(owner.node_id)
+            if channel is None or channel.get_state() is not _READY:
+                channel = await self.connect(owner, deadline_s)
+            self._attempts[task], is_sent = (owner, LAST_ANSWER_S if effect is Effect.UNREPEATABLE else 0.0), True
+            return await answer_of(send(channel, max(0.001, deadline_s - loop_s())))
+        except asyncio.CancelledError:
+            if task in self._attempts or task.uncancel():  # the caller has left
+                raise
             is_harmless = not is_sent or effect is Effect.NONE
             raise self._error(owner, "was replaced before it answered", is_harmless=is_harmless) from None
         except PenstockError as error:
@@ -196,7 +206,9 @@ class Forwarder:
                 raise self._error(owner, text, is_harmless=effect is Effect.NONE) from error
             raise
         finally:
-            self._attempts.pop(limit, None)
+            self._attempts.pop(task, None)
+            if task in self._timers:
+                self._timers.pop(task).cancel()
 
     async def connect(self, owner: Owner, deadline_s: float) -> grpc.aio.Channel:
         """Return a connected channel, for a stream that carries many calls. Raises `owner.unavailable`."""

@@ -6,7 +6,7 @@ A call with a request_id can be repeated safely: partition and producer fields d
 import asyncio
 import math
 from collections.abc import Awaitable, Iterable, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Literal
 
 import grpc
@@ -43,8 +43,8 @@ _TEXTS: dict[_Text, str] = {"key_text": "key", "value_text": "value", "time": "t
 
 def records_of(request: pb.PublishRequest) -> Records:
     """Return a request's records, without texts. Raises an error if it is wrong, whatever its topic is like."""
-    _validate(request, len(request.records))
-    records = request.records[:]  # each walk through protobuf's own container costs a microsecond more
+    _validate(request, len(container := request.records))
+    records = container[:]  # each walk through protobuf's own container costs a microsecond more
     for index, record in enumerate(records):
         for text in _TEXTS:
             if record.HasField(text):
@@ -102,9 +102,9 @@ def new_records(records: Records, now_ms: int) -> list[NewRecord]:
     return stored
 
 
-def response_of(own: PublishBatch, published: Published) -> pb.PublishResponse:
-    """Return the response to a call for one partition."""
-    response, (first, duplicate) = pb.PublishResponse(), published
+def response_of(own: PublishBatch, published: Published, response: pb.PublishResponse) -> pb.PublishResponse:
+    """Fill the response to a call for one partition, and return it."""
+    first, duplicate = published
     for offset in range(first, first + len(own.records)):
         response.records.add(partition=own.partition, offset=offset, duplicate=duplicate)
     return response
@@ -140,6 +140,7 @@ def _error_of_call(failures: list[BaseException], parts: int) -> BaseException:
 
 TURN_BYTES = 16 * 1024
 """How much goes to a partition before records without keys go to the next one."""
+STUBS_KEPT = 64
 _GONE = {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
 _ELSEWHERE = LEADER_MOVES | {Reason.STALE_LEADER_EPOCH}
 
@@ -156,7 +157,8 @@ class PublishHandler:
     ) -> None:
         self._node_id = node_id
         self._locator = locator
-        self._forwarder = forwarder
+        self._forwarder, self._image = forwarder, lambda: locator.image
+        self._stub_of = lru_cache(STUBS_KEPT)(forward_pb2_grpc.ForwardServiceStub)
         self.limit_s = limits.produce_timeout_max_ms / 1000
         self.unanswered = InFlightLimit(limits.produce_node_bytes)
         """What all clients of this node wait for."""
@@ -195,13 +197,13 @@ class PublishHandler:
                 return merged(groups.values(), await asyncio.gather(*parts, return_exceptions=True))
             (request.partition,) = groups
             own = PublishBatch(request, records, size, topic, deadline)
-            return response_of(own, await self._share(own))
+            return response_of(own, await self._share(own), pb.PublishResponse())
         finally:
             self.unanswered.remove(size, is_little=is_little)
 
     async def _publish_part(self, part: pb.PublishRequest, topic: TopicInfo, deadline: float) -> pb.PublishResponse:
         own = PublishBatch(part, part.records[:], part.ByteSize(), topic, deadline)
-        return response_of(own, await self._share(own))
+        return response_of(own, await self._share(own), pb.PublishResponse())
 
     def _passes(self, topic: TopicInfo, records: Records) -> bool:
         """Check the records. False: a schema is unknown, which may only be late."""
@@ -274,9 +276,9 @@ class PublishHandler:
         return self._led.publish(PublishBatch(batch.request, batch.take(), batch.size, topic, batch.deadline))
 
     async def _pass_on(self, batch: PublishBatch, effect: Effect, info: PartitionInfo) -> Published:
-        owner = leader_of(batch.topic, info, lambda: self._locator.image)
+        owner = leader_of(batch.topic, info, self._image)
         try:
-            response = await self._forwarder.call(owner, partial(_forward, batch), batch.deadline, effect)
+            response = await self._forwarder.call(owner, partial(self._forward, batch), batch.deadline, effect)
         except PenstockError as error:
             if error.reason not in _GONE:
                 raise
@@ -286,16 +288,25 @@ class PublishHandler:
         first = response.publish.records[0]  # the leader has appended them as one batch
         return new(Published, (first.offset, first.duplicate))
 
+    def _forward(
+        self, batch: PublishBatch, channel: grpc.aio.Channel, _: float
+    ) -> Awaitable[forward_pb2.ForwardPublishResponse]:
+        records = batch.take()  # the request of a batch that has waited lacks them
+        request = batch.request if batch.records else part_of(batch.request, batch.partition, records)
+        forward = forward_pb2.ForwardPublishRequest(publish=request, topic_id=batch.topic.topic_id)
+        return self._stub_of(channel).ForwardPublish(forward, timeout=_time_left_s(batch.deadline))
+
     async def append_here(
         self, request: pb.PublishRequest, topic_id: bytes, time_remaining_s: float | None
-    ) -> pb.PublishResponse:
+    ) -> forward_pb2.ForwardPublishResponse:
         """Append the records that another node has passed on, to a partition that this node must lead."""
         size, deadline = request.ByteSize(), _deadline(time_remaining_s)
         await self.passed_on.hold(size)
         try:
             topic, _ = self._locator.known(topic_id, request.partition)
             own = PublishBatch(request, request.records[:], size, topic, min(deadline, loop_s() + self.limit_s))
-            return response_of(own, await self._led.publish(own))
+            response_of(own, await self._led.publish(own), (response := forward_pb2.ForwardPublishResponse()).publish)
+            return response
         finally:
             self.passed_on.remove(size, is_little=size <= LITTLE_BYTES)
 
@@ -303,15 +314,15 @@ class PublishHandler:
         """Check the records by the leader's settings and clock, and append them."""
         topic_id, request, records = batch.topic.topic_id, batch.request, batch.take()
         stamp = request_stamp(request.request_id) if request.request_id else NOT_STAMPED
-        if request.request_id:
+        if stamp is not NOT_STAMPED:
             await self._locator.leader_of(topic_id, request.partition).recall_producer(stamp.producer_id)
         topic = self._locator.topic_of(topic_id)
         if batch.is_shared:  # it waits for no late schema: after a refusal, each call does that by itself
             check_records(topic, records, wall_ms, self._locator.schemas)
         elif not self._passes(topic, records):
             await self._check_again(topic, records)
-        partition = self._locator.leader_of(topic_id, request.partition)
-        topic, now_ms = self._locator.topic_of(topic_id), wall_ms()
+            topic = self._locator.topic_of(topic_id)
+        partition, now_ms = self._locator.leader_of(topic_id, batch.partition), wall_ms()
         built = build(new_records(records, now_ms), stamp=stamp)
         payload = built.SerializeToString()
         check_size(topic, len(payload))
@@ -346,8 +357,7 @@ class LeaderForwardService(forward_pb2_grpc.ForwardServiceServicer):
         self, request: forward_pb2.ForwardPublishRequest, context: Context
     ) -> forward_pb2.ForwardPublishResponse:
         """Append on this node. Raises NOT_LEADER if it does not lead the partition."""
-        response = await self._publisher.append_here(request.publish, request.topic_id, context.time_remaining())
-        return forward_pb2.ForwardPublishResponse(publish=response)
+        return await self._publisher.append_here(request.publish, request.topic_id, context.time_remaining())
 
     async def ForwardRead(  # noqa: N802  the generated name
         self, request: forward_pb2.ForwardReadRequest, context: Context
@@ -368,13 +378,6 @@ def _time_left_s(deadline: float) -> float:
     if left_s <= 0:
         raise PenstockError(Reason.OVERLOADED, "the deadline passed before the records could be sent; try again")
     return left_s
-
-
-def _forward(batch: PublishBatch, channel: grpc.aio.Channel, _: float) -> Awaitable[forward_pb2.ForwardPublishResponse]:
-    records = batch.take()  # the request of a batch that has waited lacks them
-    request = batch.request if batch.request.records else part_of(batch.request, batch.partition, records)
-    forward = forward_pb2.ForwardPublishRequest(publish=request, topic_id=batch.topic.topic_id)
-    return forward_pb2_grpc.ForwardServiceStub(channel).ForwardPublish(forward, timeout=_time_left_s(batch.deadline))
 
 
 def _settle(future: "asyncio.Future[AppendResult]", outcome: AppendResult | PenstockError) -> None:

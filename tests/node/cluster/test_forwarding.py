@@ -130,6 +130,21 @@ def test_a_former_owner_has_a_moment_to_answer_what_cannot_be_repeated():
     assert (error.reason, successor.asked, took_s) == (UNKNOWN, 0, pytest.approx(0.1 + LAST_ANSWER_S, abs=0.01))
 
 
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_a_caller_that_leaves_is_cancelled_whatever_becomes_of_the_owner(is_replaced):
+    async def play():
+        forwarder = Forwarder(lambda _: Peer(SILENCE_S), lambda _: None)
+        owner = Owner(1, "the controller", lambda: not is_replaced)
+        task = asyncio.create_task(forwarder.call(owner, Peer.answer, loop_s() + 10, Effect.NONE))
+        await asyncio.sleep(1)
+        forwarder.recheck()
+        asyncio.get_running_loop().call_later(0, task.cancel)
+        await asyncio.wait({task})
+        return task.cancelled()
+
+    assert in_virtual_time(play())
+
+
 def test_other_changes_of_the_metadata_end_no_attempt():
     peer = Peer(5.0)
     assert (call(Effect.IDEMPOTENT, peer)[0], peer.asked) == (peer, 1)

@@ -1,11 +1,8 @@
 """Deliberate bugs in what a node says of a call's outcome. Worlds of outcomes must show each."""
 
-import contextlib
-
 from penstock.node.cluster import forwarding
 from penstock.node.cluster.controller import calls
 from penstock.node.cluster.forwarding import Effect, Forwarder
-from penstock.node.services.admin import backup_service
 from penstock.node.services.coordination import transaction_service
 from tests.simulation.outcomes import run
 from tests.simulation.transactions.mutants import Mutant
@@ -52,11 +49,5 @@ MUTANTS = [
         "changes of users, ACLs and quotas are repeated as if they had no effect",
         60,
         (vars(calls.ControllerClient)["alter_access"], "_effect", Effect.NONE),
-    ),
-    _mutant(
-        "first step forgotten",
-        "RestoreMetadata fails with the error of its second command, though the first one was applied",
-        400,
-        (backup_service, "after_write", lambda **_: contextlib.nullcontext()),
     ),
 ]

@@ -74,9 +74,7 @@ class Node:
                 await asyncio.sleep(0.01)
 
         state = grpc.ChannelConnectivity.READY if self.is_connected else grpc.ChannelConnectivity.CONNECTING
-        return SimpleNamespace(
-            get_state=lambda: state, channel_ready=channel_ready, unary_unary=lambda *_, **__: forward
-        )
+        return mock.Mock(get_state=lambda: state, channel_ready=channel_ready, unary_unary=lambda *_, **__: forward)
 
     def publish(self, value, timeout_s=None, **fields):
         return self.call([pb.PublishRecord(value=value, **fields)], timeout_s, partition=0)
