@@ -171,7 +171,7 @@ def by_kafka(logs: Logs, senders: int) -> list[Send]:
         "config": SimpleNamespace(limits=limits),
         "view": view,
         "locator": logs.locator(NODES[0]),
-        "access": SimpleNamespace(audit=NoAuditLog()),
+        "access": SimpleNamespace(audit=NoAuditLog(), authorizer=SimpleNamespace(enforces=False)),
         "quotas": QuotaManager(lambda: view.image.quotas),
         "in_flight": InFlightLimit(limits.produce_node_bytes),
     }

@@ -288,9 +288,7 @@ class PublishHandler:
         first = response.publish.records[0]  # the leader has appended them as one batch
         return new(Published, (first.offset, first.duplicate))
 
-    def _forward(
-        self, batch: PublishBatch, channel: grpc.aio.Channel, _: float
-    ) -> Awaitable[forward_pb2.ForwardPublishResponse]:
+    def _forward(self, batch: PublishBatch, channel: grpc.aio.Channel, _: float) -> Any:
         records = batch.take()  # the request of a batch that has waited lacks them
         request = batch.request if batch.records else part_of(batch.request, batch.partition, records)
         forward = forward_pb2.ForwardPublishRequest(publish=request, topic_id=batch.topic.topic_id)
