@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from penstock.node.services.admin import cluster_service
 from penstock.node.services.health.cluster_health import ClusterHealthReporter
 from penstock.v1 import cluster_service_pb2 as pb
 from tests.simulation.lasting import run
@@ -45,6 +46,10 @@ async def _naming_nobody(reporter):
     return pb.GetHealthResponse(healthy=(await _report(reporter)).healthy)
 
 
+async def _never_healthy(_):
+    return pb.GetHealthResponse(healthy=False)
+
+
 MUTANTS = [
     _mutant(
         "always healthy",
@@ -59,5 +64,19 @@ MUTANTS = [
         "health says only that something is wrong",
         11,
         (ClusterHealthReporter, "report", _naming_nobody),
+    ),
+    _mutant(
+        "never healthy",
+        "H2-red",
+        "health says unhealthy without a problem",
+        0,
+        (ClusterHealthReporter, "report", _never_healthy),
+    ),
+    _mutant(
+        "any node may go",
+        "H3-stop",
+        "restart-check never objects",
+        11,
+        (cluster_service, "check_downtime", lambda *_: pb.CheckDowntimeResponse()),
     ),
 ]
