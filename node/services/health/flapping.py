@@ -14,6 +14,8 @@ CHANGES = 8
 """So many changes in a row are flapping: more than the stop or the return of all replicas needs."""
 CALM_MS = 20_000
 """A row of changes ends with a pause of this length."""
+FOLLOWED = 5_000
+"""So many changing partitions are followed at a time. The failure of a node changes all, and must not take longer."""
 
 
 class _Changes(NamedTuple):
@@ -36,8 +38,8 @@ class FlappingDetector:
         """Count what has changed, and forget what is calm."""
         former, self._image = self._image, image
         has_started = any(one.start_id != former.nodes.get(key, one).start_id for key, one in image.nodes.items())
-        rows = () if has_started else self._rows.items()
-        self._rows = {key: row for key, row in rows if now_ms - row.last_ms < CALM_MS and key[0] in image.topics}
+        kept = () if has_started else self._rows.items()
+        self._rows = {key: row for key, row in kept if now_ms - row.last_ms < CALM_MS and key[0] in image.topics}
         for topic_id, topic in image.topics.items():
             self._count(former.topics.get(topic_id, topic), topic, now_ms)
 
@@ -45,11 +47,12 @@ class FlappingDetector:
         """New settings and moves are left out: an operator has asked for them."""
         if former is topic or former.config_epoch != topic.config_epoch:
             return
+        rows = self._rows
         for old, new in zip(former.partitions, topic.partitions, strict=False):  # there may be more now
-            if old.partition_epoch != new.partition_epoch and old.replicas == new.replicas and not old.target:
-                since_ms, _, number, left = self._rows.get((topic.topic_id, new.partition)) or _Changes(now_ms, now_ms)
-                number, left = number + new.partition_epoch - old.partition_epoch, left | {*old.isr} - {*new.isr}
-                self._rows[topic.topic_id, new.partition] = _Changes(since_ms, now_ms, number, left)
+            key, more = (topic.topic_id, new.partition), new.partition_epoch - old.partition_epoch
+            if more and (key in rows or len(rows) < FOLLOWED) and old.replicas == new.replicas and not old.target:
+                since_ms, _, number, left = rows.get(key) or _Changes(now_ms, now_ms)
+                rows[key] = _Changes(since_ms, now_ms, number + more, left | {*old.isr} - {*new.isr})
 
     def problems(self, now_ms: int) -> Iterator[HealthProblem]:
         """Yield a problem for each node that partitions flap with: their one unsteady replica, or else their leader."""

@@ -17,7 +17,6 @@ from penstock.node.services.health.problems import partitions_text
 from penstock.node.services.health.rounds import RoundRunner
 from penstock.raft.metadata.image import ConsumerGroupMetadata, MetadataImage
 from penstock.storage import PartitionKey
-from penstock.v1.cluster_service_pb2 import HealthProblem
 
 STALL_MS = 10_000
 """The cluster's own work stands still after this time. With the default timeouts, a change of leaders takes less."""
@@ -26,7 +25,6 @@ WAIT_MS = 25_000
 ROUND_MS = 2_000
 NAMED = 10
 """So many problems of one reason are reported by a node."""
-_REBALANCING = (ClassicGroupPhase.JOINING, ClassicGroupPhase.SYNCING)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,8 +89,7 @@ class ProgressMonitor:
     def _report(self, reason: str, text: str, age_ms: int, *, is_problem: bool = False, **names: str) -> None:
         found = self._next.problems if is_problem else self._next.warnings
         if sum(one.reason == reason for one in found) < NAMED:
-            names["node_id"] = str(self._node.node_id)
-            found.append(HealthProblem(reason=reason, message=text, metadata=names, age_ms=age_ms))
+            found.add(reason=reason, message=text, metadata={"node_id": str(self._node.node_id)} | names, age_ms=age_ms)
 
     # ---- partitions
 
@@ -150,7 +147,7 @@ class ProgressMonitor:
         unsettled = [one for one in group.members.values() if one.owned.keys() != one.target]
         if holder := next((one for one in unsettled if one.owned.keys() - one.target), None):
             why = f"member {holder.member_id!r} of client {holder.client_id!r} does not give up its partitions"
-        elif classic is not None and classic.phase in _REBALANCING:
+        elif classic is not None and classic.phase in {ClassicGroupPhase.JOINING, ClassicGroupPhase.SYNCING}:
             why = "not all members have joined again and taken their assignment"
         elif unsettled and coordinator.membership.is_committing(name):
             why = "a commit or a transaction with its offsets has not ended"
