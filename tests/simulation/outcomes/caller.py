@@ -29,13 +29,16 @@ class Caller:
 
     def __init__(self, process):
         self.world, self.rng = process.world, process.rng
-        dial = process.dependencies().dial
-        self._channels = {
-            node_id: dial(address, None, ()) for node_id, address in enumerate(process.site.bootstrap.split(","), 1)
-        }
+        self._process = process
+        self.connect()
         self._numbers = itertools.count()
         self.shared = None
         """A topic with one record, which nobody changes."""
+
+    def connect(self):
+        """Use new channels. They send no pings, so the former ones may wait for a machine that has lost power."""
+        dial, addresses = self._process.dependencies().dial, self._process.site.bootstrap.split(",")
+        self._channels = {node_id: dial(address, None, ()) for node_id, address in enumerate(addresses, 1)}
 
     async def prepare(self):
         self.shared = await self.topic(records=1)

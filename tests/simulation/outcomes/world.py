@@ -102,6 +102,7 @@ class WritingClient(ClientProcess):
         await self._until(lambda: self.world.is_healed and self.world.checks.converged() is None)
         await asyncio.sleep(SETTLE_S)
         self.step = "looking for effects"
+        caller.connect()
         await asyncio.gather(*map(self._judge, writes, errors))
 
     async def _until(self, condition):
