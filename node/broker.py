@@ -430,7 +430,6 @@ class Broker:
             wall=self._wall,
             access=self._access,
             quotas=self._quotas,
-            channel_to=self._peers.to,
             links=self._links,
             health=self._health,
             node_health=self._node_health,

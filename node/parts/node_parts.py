@@ -1,9 +1,7 @@
 """The parts of a running node, for what clients and other nodes reach at its listeners."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass, field
-
-import grpc
 
 from penstock.node.cluster.controller import Controller, ControllerClient
 from penstock.node.cluster.links.shell import LinkProber
@@ -59,8 +57,6 @@ class BrokerComponents:
     wall: RetentionClock
     access: AccessControlSubsystem
     quotas: QuotaManager
-    channel_to: Callable[[int], Awaitable[grpc.aio.Channel | None]]
-    """Opens a node's peer listener."""
     links: LinkProber
     health: GrpcHealthStatus
     """gRPC's own service."""

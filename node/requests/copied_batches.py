@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Sequence
 
 from penstock.internal.v1 import data_pb2 as twin
+from penstock.node.cluster.forwarding import after_write
 from penstock.node.partitions import AppendResult, Partition
 from penstock.node.process.clock import loop_s, monotonic_ms, wait_with_timeout
 from penstock.node.process.scheduling import LoopWorkBudget
@@ -75,7 +76,8 @@ class CopiedBatchWriter:
             if isinstance(outcome := await outcomes.get(), PenstockError):
                 raise outcome
         await self._pace.admit(PARTITION_ITEMS)
-        start = await self._trim(asked, deadline_s)
+        with after_write(may_have_written=True):
+            start = await self._trim(asked, deadline_s)
         return pb.CopiedBatchesResult(end_offset=runs[-1][-1].last_offset + 1, log_start_offset=start)
 
     async def _admit(self, asked: twin.CopiedBatches, partition: Partition) -> list[list[LogBatch]]:

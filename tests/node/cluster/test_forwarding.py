@@ -194,7 +194,6 @@ NO_FORWARDING = {
     "cluster/forwarding.py": "it is the one way",
     "cluster/peers.py": "it owns the channels",
     "broker.py": "wiring",
-    "parts/node_parts.py": "wiring",
     "parts/platform.py": "it opens channels",
     "parts/health": "wiring",
     "partitions/replica": "replication",

@@ -25,7 +25,8 @@ class Leader(Replica):
         info = PartitionInfo(0, (1, 2), (1, 2), (), 1, 4, 1, 1)
         self._topic = TopicInfo(KEY.topic_id, "t", TopicConfig(), (info,))
         self._view = MetadataCache()
-        self._writer = CopiedBatchWriter(PartitionLocator(1, self._view, self, lambda: True))
+        self.is_serving = True
+        self._writer = CopiedBatchWriter(PartitionLocator(1, self._view, self, lambda: self.is_serving))
 
     def find(self, _key):
         return self.partition
@@ -63,6 +64,13 @@ async def test_batches_get_this_leaders_epoch_and_are_counted(leader: Leader) ->
     traffic = leader.partition.traffic
     assert (traffic.received_batches, traffic.received_records) == (2, 1)
     assert traffic.received_bytes == sum(len(one.payload) for one in read)
+
+
+async def test_a_node_that_stops_serving_after_the_append_does_not_deny_it(leader: Leader) -> None:
+    copying = await leader.begin(stored(0))
+    leader.is_serving = False
+    leader.replicate()
+    assert reason(await copying) is Reason.OUTCOME_UNKNOWN
 
 
 async def test_rule_63_a_long_request_lets_the_loop_turn_and_stops_with_its_token(leader: Leader) -> None:

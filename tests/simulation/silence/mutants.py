@@ -29,7 +29,7 @@ def _mutant(name: str, what: str, first_seed: int, *patches: Patch) -> Mutant:
 
 _NOT_REPLACED = (connection, "REPLACE_AFTER_S", float("inf"))
 MUTANTS = [
-    _mutant("nodes do not ping", "channels between nodes wait for TCP", 12, _without(peers, "CHANNEL_OPTIONS", *PINGS)),
+    _mutant("nodes do not ping", "channels between nodes wait for TCP", 5, _without(peers, "CHANNEL_OPTIONS", *PINGS)),
     _mutant("clients do not ping", "their channels wait for TCP", 8, _without(connection, "_OPTIONS", *PINGS)),
     _mutant(
         "clients keep an address",
