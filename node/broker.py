@@ -76,6 +76,8 @@ HEARTBEAT_MAX_S = 0.25
 """Of consensus. A new entry does not wait for a heartbeat, and heartbeats are most of what an idle node does."""
 HEARTBEATS = 3.1
 """So many fit into the shortest time after which a voter starts an election. Consensus wants more than three."""
+LAST_APPENDS_S = 1.0
+"""Appends have this time to be acknowledged after the session has ended."""
 HUNG_SESSIONS = 2
 """A node gives way to others when one write to its disk has lasted for so many session timeouts."""
 
@@ -249,6 +251,7 @@ class Broker:
         forwarder, reader = self._new_forwarder(self._peers), self._new_forwarder(reading)
         self._controller = Controller(self._raft, self._view, limits, self._refuses, platform.secret_rng)
         self._controller.links = self._links.table
+        self._controller.has_served = lambda: self._first_served_s is not None
         self._client = self._new_controller_client(self._peers)
         # The session and changes of the ISR have connections that no client's call uses, as consensus and replication.
         self._own_client = self._new_controller_client(self._new_channels(stack, ()))
@@ -403,6 +406,7 @@ class Broker:
 
     async def _start_listeners(self, stack: contextlib.AsyncExitStack) -> None:
         self._health = GrpcHealthStatus()
+        await self._health.report(serving=False)
         self._access = self._open_access(stack)
         self._node_health = self._watch()
         stack.callback(self._node_health.group_lags.close)
@@ -500,7 +504,6 @@ class Broker:
         self._session.on_accepted.append(lambda _: self._clean.registered())
         self._session.on_accepted.append(lambda _: self._reset_reported_state())
         self._session.on_cluster_time.append(self.clock_trust.on_cluster_time)
-        await self._health.report(serving=False)
         await self._controller.start()
         stack.push_async_callback(self._controller.stop)
         await self._session.start()
@@ -520,6 +523,7 @@ class Broker:
         trouble = "" if serving else self._session.trouble
         if trouble:
             _log.warning("this node serves nobody for now: %s", trouble)
+            self._spawn(self._end_waits())
         elif serving:
             _log.info("serving, node_epoch %s", node_epoch)
         self._replicas.apply(self._view.image, node_epoch, self._view.take_deleted())
@@ -535,6 +539,12 @@ class Broker:
     def _report_readiness(self) -> None:
         is_ready = self._session.serving and not self._node_health.is_stalled and not self._stopping.is_set()
         self._spawn(self._health.report(serving=is_ready))
+
+    async def _end_waits(self) -> None:
+        """Let clients look for the next leader: this node may never learn of it, and Kafka's wait for their answer."""
+        await asyncio.sleep(LAST_APPENDS_S)
+        if not self._session.serving:
+            self._replicas.end_waits()
 
     def _log_strays(self) -> None:
         """Keep logs that no topic claims, and tell the operator about them (rule 28)."""

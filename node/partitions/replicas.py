@@ -9,6 +9,7 @@ the loop thread only.
 import asyncio
 import logging
 import random
+import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -392,6 +393,11 @@ class ReplicaManager:
             partition.expire(now_ms)
             if partition.is_waiting or not partition.shell.is_quiescent:
                 self._busy[partition] = None  # behind the others
+
+    def end_waits(self) -> None:
+        """Answer all appends that wait as if their time were over."""
+        for partition in list(self._busy):
+            partition.expire(sys.maxsize)
 
     # ---- for replicas and streams
 

@@ -21,6 +21,8 @@ DEMANDS = {
     "L1-group": "a group reads and commits these partitions",
     "L1-queue": "a worker takes and settles jobs",
     "L1-transaction": "transactions are committed",
+    "L1-stale": "no node serves with metadata that is long outdated",
+    "L1-answer": "no append waits in a node that serves nobody",
     "L2-leaders": "few leaders are elected, and ever fewer",
     "L2-controllers": "so are controllers",
     "L2-isr": "in-sync replicas change rarely, and ever more rarely",

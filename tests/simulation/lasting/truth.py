@@ -17,6 +17,10 @@ class Truth:
         """The machine that restart-check has let go, and what had worked until then."""
         self._out_since = {}
         self._started_at = {}
+        self._sound_at = {}
+        """When each demand on a single node was last met."""
+        self._versions = []
+        """The metadata's version at each look."""
         world.checks._on_image.append(self._on_image)
 
     @property
@@ -89,7 +93,31 @@ class Truth:
                     world.demands.breach(activity.demand, self._stall(activity))
             elif activity in self.stopped[1]:
                 world.demands.breach("H3-stop", f"{self.stopped[0].host} might go, and {self._stall(activity)}")
+        self._watch_nodes()
         world.scheduler.after(0.5, self.watch)
+
+    def _watch_nodes(self):
+        """Clients that have only the faulty node's word must get on too. A frozen one says nothing, as they notice."""
+        world = self._world
+        self._versions.append(world.checks.image.version)
+        old = self._versions[-int(2 * BOUND_S) :][0]
+        for machine in world.nodes.values():
+            is_judged = self.onset is not None and machine.broker is not None and machine.broker.is_composed
+            if is_judged and machine.is_serving and machine.broker.image.version < old:
+                self._note("L1-stale", machine, f"serves with version {machine.broker.image.version}")
+            elif (
+                is_judged
+                and not machine.is_serving
+                and any(one._in_sync for one in machine.broker.replicas.partitions())
+            ):
+                self._note("L1-answer", machine, "lets an append wait")
+            else:
+                self._sound_at[machine.host] = self._now
+
+    def _note(self, demand, machine, text):
+        is_frozen = any(told.startswith(machine.host) and "frozen" in told for told in self._world.lasting.told)
+        if not is_frozen and self._now - self._sound_at[machine.host] > 3.0:
+            self._world.demands.breach(demand, f"{machine.host} {text} since {self._sound_at[machine.host]:.1f}")
 
     # ---- what health must know
 
