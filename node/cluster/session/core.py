@@ -11,8 +11,8 @@ fenced, and the controller was heard within the session timeout. Times are monot
 After its start it also waits until it has heard the cluster's time, because its own clock may be behind, and others
 would delete early what it stamps (rule 30). It asks often meanwhile, and not for long: the others may all be down.
 
-A node whose metadata stays behind what others have applied would send clients to former leaders. It asks nothing until
-it has caught up, so its session ends (rule 71).
+A node whose metadata stays behind what others have applied would send clients to former leaders. After a session
+timeout it neither serves nor asks until it has caught up, so it is fenced (rule 71).
 """
 
 from dataclasses import dataclass
@@ -24,8 +24,6 @@ REFUSED_RETRY_MS = 1_000
 """Wait after an attempt that the controller refused."""
 TIME_WAIT_MS = 3_000
 """How long a node that has started waits for the cluster's time, at most."""
-BEHIND_SESSIONS = 2
-"""A node has so many session timeouts to apply a version of the metadata of which it has heard."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,11 +107,11 @@ class BrokerLifecycleCore:
 
     def is_serving(self, now_ms: int) -> bool:
         """Return whether this node may lead, follow and answer (rule 26)."""
-        return self._may_serve() and self._is_heard(now_ms)
+        return self._may_serve() and self._is_heard(now_ms) and (self._awaited is None or not self.lag(now_ms))
 
     def lag(self, now_ms: int) -> str:
         """Say how this node's metadata stays behind, or nothing."""
-        if self._awaited is None or now_ms - self._awaited[1] < BEHIND_SESSIONS * self._session_timeout_ms:
+        if self._awaited is None or now_ms - self._awaited[1] < self._session_timeout_ms:
             return ""
         return f"its metadata stays at version {self._version}, while others have {self._awaited[0]} or more"
 
@@ -135,7 +133,8 @@ class BrokerLifecycleCore:
         if not self.is_waiting and not self.left and not self._is_held(now_ms):
             times.append(self._due_ms or 0)
         if self._heard_ms is not None and self.is_serving(now_ms):
-            times.append(self._heard_ms + self._session_timeout_ms)
+            since_ms = self._heard_ms if self._awaited is None else min(self._heard_ms, self._awaited[1])
+            times.append(since_ms + self._session_timeout_ms)
         return min(times, default=None)
 
     def _may_serve(self) -> bool:

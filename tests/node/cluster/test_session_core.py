@@ -234,8 +234,8 @@ def test_rule_71_a_node_whose_metadata_stays_behind_lets_its_session_end() -> No
             asked_ms = now_ms
             core.on_version(7 + now_ms, now_ms)
             core.on_heartbeat(now_ms, 0, known=True)
-    assert 2 * SESSION_MS <= asked_ms <= 2 * SESSION_MS + HEARTBEAT_MS
-    assert not core.is_serving(4 * SESSION_MS)
+        assert core.is_serving(now_ms) == (now_ms < HEARTBEAT_MS + SESSION_MS)
+    assert asked_ms == SESSION_MS
     assert core.next_wake_ms(4 * SESSION_MS) is None
     assert "stays at version 7" in core.trouble(4 * SESSION_MS)
     core.on_applied(10_000)
@@ -245,7 +245,7 @@ def test_rule_71_a_node_whose_metadata_stays_behind_lets_its_session_end() -> No
 def test_rule_71_a_node_that_is_always_a_little_behind_serves_on() -> None:
     core = registered()
     for now_ms in range(100, 10 * SESSION_MS, 100):
-        core.on_applied(now_ms - SESSION_MS)
+        core.on_applied(now_ms - SESSION_MS + HEARTBEAT_MS)
         if core.tick(now_ms):
             core.on_version(now_ms, now_ms)
             core.on_heartbeat(now_ms, 0, known=True)
