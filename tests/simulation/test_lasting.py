@@ -7,7 +7,7 @@ from tests.simulation.lasting import mutants
 from tests.simulation.lasting.plan import KINDS
 from tests.simulation.lasting.promql import Scrapes, shipped_alerts
 
-SEEDS = (0, 11)
+SEEDS = (0, 5, 8, 11, 15, 16, 17, 18, 35)
 """A seed's first fault is KINDS[seed % len(KINDS)]."""
 
 
@@ -23,6 +23,12 @@ def test_a_world_ends_well(seed):
 @pytest.mark.parametrize("mutant", mutants.MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_caught(mutant):
     assert mutants.caught(mutant, range(mutant.first_seed, mutant.first_seed + mutant.budget)) is not None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("mutant", {one.plan: one for one in mutants.HEALING}.values(), ids=lambda mutant: mutant.name)
+def test_the_faults_that_show_a_deliberate_bug_are_healed_without_it(mutant):
+    assert mutants.scripted(mutant, 0) is None
 
 
 def _scraped():

@@ -70,6 +70,9 @@ class ControllerCore:
         )
         self.suspects = NO_SUSPECTS
         """The shell keeps them current."""
+        self.was_serving = False
+        """Whether this node's process had served before the term. The shell sets it."""
+        self._first_sessions_end_ms = now_ms + timing.session_timeout_ms
         self._reassignments = ReassignmentTracker()
         self._reports = HeartbeatReports()
         self.former_starts = FormerIncarnationIds()
@@ -152,6 +155,19 @@ class ControllerCore:
             node_id = registration.node_id
             text = f"node id {node_id} is in use by a live node at {known.peer_address}: give this node its own id"
             raise PenstockError(Reason.NOT_SERVING, text, {"node_id": str(registration.node_id)})
+
+    def fence_of_former(
+        self, image: MetadataImage, registration: pb.Registration, now_ms: int
+    ) -> pb.MetadataCommand | None:
+        """Return the fence of a node's former process, if a new one registers before that was missed (rule 27).
+
+        The new one may run on an old copy of the disk. So it leaves the ISR, and joins it again by showing its log.
+        If all nodes have just started, there is no log that is more trusted, and all keep their places.
+        """
+        known = image.nodes.get(registration.node_id)
+        if known is None or known.fenced or registration.start_ids[-1:] == [known.start_id]:
+            return None
+        return self._fence(known) if self.was_serving or now_ms >= self._first_sessions_end_ms else None
 
     def on_registered(self, image: MetadataImage, node_id: int, now_ms: int, wall_ms: int = 0) -> None:
         """A registration that this controller received was applied. `wall_ms`: the node's clock, as it reported it."""

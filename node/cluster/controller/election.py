@@ -29,7 +29,7 @@ from penstock.raft.metadata.isr import is_full, is_live
 from penstock.v1 import common_pb2 as common
 
 Suspects = Mapping[int, int]
-"""See `LinkTable.suspects`."""
+"""See `LinkTable.doubted`. A node with weight 0 keeps its leaderships, but gets none back."""
 NO_SUSPECTS: Suspects = MappingProxyType({})
 
 
@@ -209,12 +209,12 @@ class PendingElectionTracker:
         """Return the nodes whose change may matter to elections."""
         former, suspects = self._standings, self._suspects
         self._standings = {
-            (node, info.fenced, info.draining, is_full(nodes, node), suspects.get(node, 0))
+            (node, info.fenced, info.draining, is_full(nodes, node), suspects.get(node, -1))
             for node, info in nodes.items()
         }
         self._giving_way = {node for node, info in nodes.items() if info.draining or is_full(nodes, node)}
         was_fit, self._fit = self._fit, {node for node in nodes if is_live(nodes, node)} - self._giving_way
-        self._fit -= suspects.keys()
+        self._fit -= {node for node, weight in suspects.items() if weight}
         for node in was_fit & nodes.keys():
             if nodes[node].draining:  # an operator is at work
                 self._relapses.pop(node, None)

@@ -241,6 +241,7 @@ class Controller:
         self._refuses = refuses
         self.links: LinkTable | None = None
         """Who reaches whom. To be set before `start`."""
+        self.has_served: Callable[[], bool] = bool
         self._voters = VoterReconciler(raft, view, lambda command: self.submit(command, COMMAND_TIMEOUT_S))
         self._term: ControllerTerm | None = None
         self._unsubscribe: Callable[[], None] = lambda: None
@@ -351,6 +352,7 @@ class Controller:
         core = term.core = ControllerCore(
             self.raft.cluster_id, cluster_uuid, self._timing, self.view.image, self.clock()
         )
+        core.was_serving = self.has_served()
         _log.info(
             "this node is the controller in term %d, from metadata version %d", term.number, self.view.image.version
         )
@@ -435,10 +437,12 @@ class Controller:
         """Tell the core who the suspects are, and hand over if this node is one: it would fence the good nodes."""
         pause_ms, due_ms = self.limits.session_timeout_ms, 0
         while True:
-            suspects, now_ms = links.suspects(self.clock()), self.clock()
-            if suspects != core.suspects:
+            now_ms = self.clock()
+            suspects = links.suspects(now_ms)
+            if suspects.keys() != {node for node, weight in core.suspects.items() if weight}:
                 _log.info("nodes that should not lead, for broken links or disks: %s", sorted(suspects) or "none")
-                core.suspects = suspects
+            if (doubted := links.doubted(now_ms)) != core.suspects:
+                core.suspects = doubted
                 term.wake.set()
             if links.node_id in suspects and now_ms >= due_ms:
                 due_ms, pause_ms = now_ms + pause_ms, 2 * pause_ms
@@ -477,6 +481,9 @@ class Controller:
             return registration_command(image, request, self.raft.voters, core.former_starts)
 
         try:
+            if fence := self.active_core().fence_of_former(self.view.image, registration, self.clock()):
+                await self._planned(plan, timeout_s)  # a request that is refused or late fences nobody
+                await self.submit(fence, timeout_s)
             outcome = await self._submit_planned(plan, timeout_s)
         except StaleRegistrationError as overtaken:
             return pb.RegisterResponse(present_node_epoch=overtaken.node_epoch)

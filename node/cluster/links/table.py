@@ -145,6 +145,10 @@ class LinkTable:
             if weight >= UNFIT_WEIGHT or now_ms - since_ms >= self._round_ms
         }
 
+    def doubted(self, now_ms: int) -> dict[int, int]:
+        """Return the suspects, and with weight 0 the nodes that are about to become some."""
+        return dict.fromkeys(self._suspects, 0) | self.suspects(now_ms)
+
     def confirmed_version(self) -> int:
         """Return a metadata version that two other nodes have applied. One alone may be the broken one."""
         return [0, 0, *sorted(report.metadata_version for _, report in self._reports.values())][-2]

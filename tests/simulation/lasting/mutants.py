@@ -3,11 +3,20 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from penstock.node.cluster.controller import election, shell
+from penstock.node.cluster.controller.core import ControllerCore
+from penstock.node.cluster.links import shell as links
+from penstock.node.cluster.links.table import LinkTable
+from penstock.node.cluster.session.core import BrokerLifecycleCore
+from penstock.node.partitions.replicas import ReplicaManager
+from penstock.node.partitions.replication.leader import FollowerProgress
 from penstock.node.services.admin import cluster_service
 from penstock.node.services.health.cluster_health import ClusterHealthReporter
+from penstock.raft.cluster import RaftNode
 from penstock.v1 import cluster_service_pb2 as pb
 from tests.simulation.lasting import run
-from tests.simulation.lasting.plan import KINDS
+from tests.simulation.lasting.plan import KINDS, SHORT_S, LastingFault, Shape
+from tests.simulation.lasting.world import LastingWorld
 from tests.simulation.transactions.mutants import Mutant, Patch
 
 WORLDS = "tests.simulation.lasting"
@@ -17,17 +26,33 @@ TRIES = 5
 
 @dataclass(frozen=True)
 class LastingMutant(Mutant):
-    """`rule` is how the name of the demand begins that must fail."""
+    """`rule` is how the name of the demand begins that must fail; if empty, any may."""
 
     kind: str = ""
     """Only worlds whose first fault is of this kind are tried."""
+    plan: tuple[LastingFault, ...] = ()
+    """Or three nodes get these faults and no others."""
+    watch_s: float = SHORT_S
+
+
+def scripted(mutant: LastingMutant, seed: int) -> str | None:
+    """Run the mutant's plan, with whatever code is in place. Return the failure."""
+    shape = Shape(nodes=3, gap_s=12.0, watch_s=mutant.watch_s, stops_a_node=False, awaits_return=False)
+    return LastingWorld(seed, mutant.plan, shape).run().failure
+
+
+def _is_of(mutant: LastingMutant, failure: str | None) -> bool:
+    return failure is not None and failure.startswith(mutant.rule)
 
 
 def caught(mutant: LastingMutant, seeds: Iterable[int]) -> int | None:
     """Return the first of these seeds whose world shows the bug."""
+    if mutant.plan:
+        with mutant.apply():
+            return next((seed for seed in seeds if _is_of(mutant, scripted(mutant, seed))), None)
     tried = (seed for seed in seeds if KINDS[seed % len(KINDS)] == mutant.kind)
     with mutant.apply():
-        return next((seed for seed in tried if (run(seed).failure or "").startswith(mutant.rule)), None)
+        return next((seed for seed in tried if _is_of(mutant, run(seed).failure)), None)
 
 
 def _mutant(name: str, demand: str, what: str, first_seed: int, *patches: Patch) -> LastingMutant:
@@ -50,7 +75,100 @@ async def _never_healthy(_):
     return pb.GetHealthResponse(healthy=False)
 
 
+def _scripted(name, demand, what, plan, patch, watch_s=SHORT_S):
+    return LastingMutant(name, demand, what, (patch,), TRIES, plan=plan, watch_s=watch_s)
+
+
+def _into(kind, role, peers=(0, 1)):
+    return tuple(LastingFault(kind, role=role, way="in", peer=peer) for peer in peers)
+
+
+_better_leader = election.better_leader
+_ALL_DISKS_HANG = (LastingFault("disks_hang", role="group"),)
+
+HEALING = [
+    _scripted(
+        "27 a restarted leader leads on",
+        "",
+        "a node that is back within its session is trusted, whatever disk it has",
+        (LastingFault("old_copy", role="controller"),),
+        (ControllerCore, "fence_of_former", lambda *_: None),
+    ),
+    _scripted(
+        "69 no suspects",
+        "L1",
+        "nobody asks who reaches whom",
+        _into("firewall_drops", "controller", (0,)),
+        (LinkTable, "suspects", lambda *_: {}),
+    ),
+    _scripted(
+        "69 small probes",
+        "L1",
+        "a link that passes only small packets looks sound",
+        _into("small_only", "controller"),
+        (links, "PADDING", b""),
+    ),
+    _scripted(
+        "69 a disk may hang",
+        "L1",
+        "what a node says of itself does not count",
+        (LastingFault("store_hangs", role="group"),),
+        (LinkTable, "unfit", lambda *_: []),
+    ),
+    _scripted(
+        "70 the controller stays",
+        "",
+        "a controller fences a good node that cannot call it",
+        _into("firewall_drops", "controller", (0,)),
+        (shell, "successors", lambda *_: []),
+    ),
+    _scripted(
+        "70 suspects lead on",
+        "L1-publish",
+        "a leader stays that a serving node cannot call",
+        _into("firewall_drops", "controller", (0,)),
+        (election, "better_leader", lambda info, nodes, _: _better_leader(info, nodes)),
+    ),
+    _scripted(
+        "70 no rescue",
+        "L1",
+        "a live leader stays when it has lost its followers",
+        _into("firewall_refuses", "group"),
+        (election, "rescuer", lambda *_: None),
+    ),
+    _scripted(
+        "71 stale nodes serve",
+        "",
+        "a session goes on without metadata",
+        _ALL_DISKS_HANG,
+        (BrokerLifecycleCore, "on_version", lambda *_: None),
+    ),
+    _scripted(
+        "71 appends wait on",
+        "L1-answer",
+        "a node that serves nobody keeps its clients waiting",
+        _ALL_DISKS_HANG,
+        (ReplicaManager, "end_waits", lambda _: None),
+    ),
+    _scripted(
+        "71 a stalled controller answers",
+        "SessionEnds",
+        "it serves on by its own answers",
+        (LastingFault("disks_hang", role="controller"),),
+        (RaftNode, "stalled_s", 0.0),
+    ),
+    _scripted(
+        "72 no trial",
+        "L2-isr",
+        "a node that dies every few seconds joins each time",
+        (LastingFault("crash_loop", value=0.4),),
+        (FollowerProgress, "begin_trial", lambda _: None),
+        watch_s=75.0,
+    ),
+]
+
 MUTANTS = [
+    *HEALING,
     _mutant(
         "always healthy",
         "H1-green",

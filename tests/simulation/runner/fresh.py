@@ -24,6 +24,7 @@ SHARES = {
     "addresses": 5,
     "silence": 4,
     "outcomes": 6,
+    "lasting": 20,
     "threads": 12,
     "frail": 10,
     "copying": 12,

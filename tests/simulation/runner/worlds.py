@@ -96,8 +96,6 @@ KINDS = {
     )
 }
 ALL = "all"
-ONLY_BY_NAME = {"lasting"}
-"""These are not among `all`."""
 
 
 def kind_of(name: str) -> Kind:
@@ -111,7 +109,7 @@ def kind_of(name: str) -> Kind:
 
 def kinds_of(name: str) -> list[Kind]:
     """As `kind_of`; `all` are those that are there."""
-    every = [kind for kind in KINDS.values() if kind.is_there and kind.name not in ONLY_BY_NAME]
+    every = [kind for kind in KINDS.values() if kind.is_there]
     return every if name == ALL else [kind_of(name)]
 
 

@@ -35,7 +35,9 @@ class Cluster:
 
 def test_rule_70_a_suspect_gives_way_at_once_and_stays_away():
     cluster = Cluster()
+    assert cluster.wait({1: 0}) is None
     assert cluster.wait({1: 1, 2: 1}) == (0, 3)
+    assert cluster.wait({1: 0}) is None
     assert cluster.wait({1: 1, 2: 1}) is None
     assert cluster.wait({1: 1, 2: 1, 3: 1}) is None
     assert cluster.wait() == (DELAY_MS, 1)
