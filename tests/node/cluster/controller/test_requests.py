@@ -361,6 +361,9 @@ async def test_rule_27_who_lost_its_disk_names_the_present_registration_and_is_a
 ) -> None:
     await driver.create()
     driver.now_ms += 1_500
+    for other in (2, 3):
+        alive = pb.HeartbeatRequest(node_id=other, node_epoch=driver.view.image.nodes[other].node_epoch)
+        await driver.controller.heartbeat(alive, 1.0)
     present = driver.view.image.nodes[1].node_epoch
     fields = {"start_ids": starts("since"), "store_id": id16(store)}
     told = await driver.register(1, 0, **fields)
@@ -766,3 +769,20 @@ async def test_nodes_do_not_register_before_the_cluster_is_founded() -> None:
     await driver.rule()
     assert reasons == [Reason.NO_CONTROLLER]
     await driver.controller.stop()
+
+
+@pytest.mark.parametrize(("was_serving", "isr"), [(True, (2, 3)), (False, (1, 2, 3))])
+async def test_rule_27_a_node_that_is_back_within_its_session_leaves_the_isr_unless_all_have_just_started(
+    driver: ControllerDriver, was_serving: bool, isr: tuple[int, ...]
+) -> None:
+    await driver.create()
+    driver.controller.active_core().was_serving = was_serving
+    node = driver.view.image.nodes[1]
+    await driver.register(1, 0, start_ids=[node.start_id, id16("late")])
+    await driver.register(1, node.node_epoch, start_ids=[node.start_id])
+    (topic,) = driver.view.image.topics.values()
+    assert topic.partitions[0].isr == (1, 2, 3)
+    answer = await driver.register(1, driver.view.image.nodes[1].node_epoch, start_ids=[node.start_id, id16("next")])
+    assert answer.kept_places
+    (topic,) = driver.view.image.topics.values()
+    assert topic.partitions[0].isr == isr
