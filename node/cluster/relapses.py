@@ -16,8 +16,9 @@ class Relapses:
         """The node was let back in."""
         self._back_ms = now_ms
 
-    def on_failed(self, now_ms: int) -> None:
-        """The node has failed. That counts once for each return."""
+    def on_failed(self, now_ms: int, weight: int = 1) -> None:
+        """The node has failed. That counts once for each return. Of a first failure, only the weight above 1 counts."""
         if self._back_ms is not None:
-            self.count = self.count + 1 if now_ms - self._back_ms < self._forgiven_ms else 0
+            self.count = self.count + weight if now_ms - self._back_ms < self._forgiven_ms else 0
             self._back_ms = None
+        self.count = max(self.count, weight - 1)

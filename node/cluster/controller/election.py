@@ -133,8 +133,10 @@ PREFERRED_PAUSE_MS = 1_000
 
 STALL_MS = 9_000
 """So long a partition may stay below its minimum before another eligible replica tries to lead it, by default."""
-MOST_DOUBLINGS = 6
+MOST_DOUBLINGS = 9
 """Of that time, and of the delay after which a preferred leader leads again."""
+STALL_RELAPSES = 4
+"""A stall that no probe explains counts as so many relapses: only another stall shows whether the fault is over."""
 FORGIVEN_DELAYS = 30
 """A node that has led for so many of these delays has no relapses any more."""
 
@@ -298,7 +300,7 @@ class PendingElectionTracker:
         info, leader = self._info(key), self._stalled[key][2]
         if not self._is_outranked(key, leader):
             self._rescues[key] = self._rescues.get(key, 0) + 1
-            self._relapses[info.leader].on_failed(now_ms)
+            self._relapses[info.leader].on_failed(now_ms, STALL_RELAPSES)
         return election(key[0], info, LeaderChoice(leader, (leader,)), self._image.nodes)
 
 

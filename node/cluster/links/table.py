@@ -13,7 +13,9 @@ from typing import NamedTuple
 
 from penstock.internal.v1 import links_pb2 as pb
 
-UNFIT_WEIGHT = 1_000_000
+LINK_WEIGHT = 840
+"""Divisible by each number of links up to 8."""
+UNFIT_WEIGHT = 1_000_000_000
 """More than all links of a node can weigh."""
 WHY_CHARACTERS = 300
 
@@ -135,9 +137,10 @@ class LinkTable:
     def suspects(self, now_ms: int) -> dict[int, int]:
         """Return the nodes that should give way to others, each with a weight: the higher, the worse.
 
-        The weight is the number of a node's broken links beyond those of the best node. So a node that is cut off from
-        all others is the only suspect, and both ends of a single broken link are: nobody can tell which one is at
-        fault. Nodes notice a change one after the other, so a difference counts only when it has lasted for a round.
+        The weight is that of a node's broken links beyond those of the best node. A link weighs less the more broken
+        ones its other end has, which is then more likely at fault. So a node that is cut off from all is the only
+        suspect, and both ends of a single broken link are. Nodes notice a change one after the other, so a difference
+        counts only when it has lasted for a round.
         """
         return {
             node: weight
@@ -191,7 +194,9 @@ class LinkTable:
 
     def _weights(self, now_ms: int) -> dict[int, int]:
         pairs = {frozenset(link[:2]) for link in self._broken(now_ms)}
-        weights = Counter(node for pair in pairs for node in sorted(pair))
+        counts, weights = Counter(node for pair in pairs for node in pair), Counter[int]()
+        for one, other in sorted(map(sorted, pairs)):
+            weights.update({one: LINK_WEIGHT // counts[other], other: LINK_WEIGHT // counts[one]})
         if weights:  # a node that has just ended has no broken links, and is not the best one
             heard = (node for node, (made_ms, _) in self._fresh(now_ms).items() if now_ms - made_ms <= self._round_ms)
             weights.subtract(dict.fromkeys(weights, min(weights[node] for node in heard)))

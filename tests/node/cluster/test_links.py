@@ -88,6 +88,13 @@ def test_rule_69_a_node_that_complains_of_all_is_the_only_suspect():
     assert nodes.run(60) == {5}
 
 
+def test_rule_69_if_all_have_broken_links_the_best_are_those_that_miss_only_the_worst():
+    nodes = Nodes(5)
+    nodes.dead = {(2, 1), (4, 3), (5, 3)}
+    assert nodes.run(30) == {1, 2, 3}
+    assert set(nodes.suspects(1)) == {1, 2, 3}
+
+
 @pytest.mark.parametrize("stopped_s", [2, 4, 7, 12, 40])
 def test_rule_69_a_node_that_is_down_or_frozen_breaks_no_link(stopped_s):
     nodes = Nodes()

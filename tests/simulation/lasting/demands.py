@@ -11,7 +11,7 @@ SKIP_VARIABLE = "LASTING_SKIP"
 BOUND_S = 30.0
 """No client waits longer for the core, and health knows of all that has lasted so long."""
 HEALTHY_AFTER_S = 60.0
-RETURN_S = 720.0
+RETURN_S = 5_200.0
 """The longest pause before a node that has relapsed leads again, and some time to do it."""
 UNMET = "unmet: "
 

@@ -80,6 +80,16 @@ def test_rule_72_a_preferred_leader_waits_twice_as_long_after_each_relapse():
     assert waits == [1, 2, 4, 8, 1]
 
 
+def test_rule_72_a_leader_that_stalls_for_no_known_reason_stays_away_much_longer():
+    cluster, waits = Cluster(), []
+    for _ in range(3):
+        cluster.world.alter_isr([1])
+        assert cluster.wait() == (STALL_MS, 2)
+        cluster.world.alter_isr([1, 2, 3])
+        waits.append(cluster.wait()[0] // DELAY_MS)
+    assert waits == [8, 128, 512]
+
+
 def test_rule_70_a_controller_hands_over_only_to_a_voter_that_is_better_off():
     assert successors(1, [1, 2, 3, 4], {1: 2, 2: 1, 4: 2}) == [3, 2]
     assert successors(3, [1, 2, 3], {1: 1, 2: 1}) == []
