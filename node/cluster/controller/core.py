@@ -70,8 +70,10 @@ class ControllerCore:
         )
         self.suspects = NO_SUSPECTS
         """The shell keeps them current."""
-        self.was_serving = False
-        """Whether this node's process had served before the term. The shell sets it."""
+        self.may_follow_outage = True
+        """Whether all nodes may have just started. The shell knows."""
+        self.skips_producer_ids = image.feature_level > 0
+        """Until the first block of a term, unless the term founds the cluster (rule 15)."""
         self._first_sessions_end_ms = now_ms + timing.session_timeout_ms
         self._reassignments = ReassignmentTracker()
         self._reports = HeartbeatReports()
@@ -167,7 +169,7 @@ class ControllerCore:
         known = image.nodes.get(registration.node_id)
         if known is None or known.fenced or registration.start_ids[-1:] == [known.start_id]:
             return None
-        return self._fence(known) if self.was_serving or now_ms >= self._first_sessions_end_ms else None
+        return None if self.may_follow_outage and now_ms < self._first_sessions_end_ms else self._fence(known)
 
     def on_registered(self, image: MetadataImage, node_id: int, now_ms: int, wall_ms: int = 0) -> None:
         """A registration that this controller received was applied. `wall_ms`: the node's clock, as it reported it."""

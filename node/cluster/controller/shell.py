@@ -49,6 +49,7 @@ from penstock.raft.cluster import AppliedRaftEntry
 from penstock.raft.cluster_uuid import completed
 from penstock.raft.errors import OutcomeUnknown, SubmitRefused
 from penstock.raft.machine import MAX_COMMAND_BYTES
+from penstock.raft.metadata.apply_cluster import MAX_BLOCK
 from penstock.raft.metadata.command import (
     ACCESS_LEVEL,
     GROUP_LEVEL,
@@ -352,7 +353,9 @@ class Controller:
         core = term.core = ControllerCore(
             self.raft.cluster_id, cluster_uuid, self._timing, self.view.image, self.clock()
         )
-        core.was_serving = self.has_served()
+        # If one of three voters that has just started is elected, others were down too. Of fewer, that says nothing.
+        is_telling = len(self.raft.voters) > 2 or len(self.view.image.nodes) < 2
+        core.may_follow_outage = is_telling and not self.has_served()
         _log.info(
             "this node is the controller in term %d, from metadata version %d", term.number, self.view.image.version
         )
@@ -435,7 +438,7 @@ class Controller:
 
     async def _follow_links(self, term: ControllerTerm, core: ControllerCore, links: LinkTable) -> None:
         """Tell the core who the suspects are, and hand over if this node is one: it would fence the good nodes."""
-        pause_ms, due_ms = self.limits.session_timeout_ms, 0
+        due_ms = 0
         while True:
             now_ms = self.clock()
             suspects = links.suspects(now_ms)
@@ -445,7 +448,7 @@ class Controller:
                 core.suspects = doubted
                 term.wake.set()
             if links.node_id in suspects and now_ms >= due_ms:
-                due_ms, pause_ms = now_ms + pause_ms, 2 * pause_ms
+                due_ms = now_ms + self.limits.session_timeout_ms
                 await self._hand_over(
                     successors(links.node_id, self.raft.voters.keys() & links.running(now_ms), suspects)
                 )
@@ -640,17 +643,23 @@ class Controller:
     async def allocate_producer_ids(
         self, request: pb.AllocateProducerIdsRequest, timeout_s: float
     ) -> pb.AllocateProducerIdsResponse:
-        """Allocate a block of producer ids. No id is ever allocated twice."""
-        self.active_core()
+        """Allocate a block of producer ids. No id is ever allocated twice.
+
+        Each term begins at a random distance, since a cluster on snapshots has forgotten the last ids that it gave out.
+        """
+        core = self.active_core()
         if not 0 < request.count <= MAX_PRODUCER_IDS:
             text = (
                 f"cannot allocate {request.count} producer ids at once; the count must be from 1 to {MAX_PRODUCER_IDS}"
             )
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
-        allocate = metadata.AllocateProducerIds(count=request.count)
+        skipped = self.rng.randrange(MAX_BLOCK - MAX_PRODUCER_IDS) if core.skips_producer_ids else 0
+        allocate = metadata.AllocateProducerIds(count=skipped + request.count)
         outcome = await self.submit(metadata.MetadataCommand(allocate_producer_ids=allocate), timeout_s)
         raise_refusal(outcome)
-        return pb.AllocateProducerIdsResponse(first_producer_id=outcome.result.first_producer_id, count=request.count)
+        core.skips_producer_ids = False
+        first = outcome.result.first_producer_id + skipped
+        return pb.AllocateProducerIdsResponse(first_producer_id=first, count=request.count)
 
     # ---- calls: groups, schemas, access, queues
 

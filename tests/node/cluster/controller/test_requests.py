@@ -451,6 +451,19 @@ async def test_producer_ids_are_given_out_once(driver: ControllerDriver) -> None
         assert (await refusal(driver.controller.allocate_producer_ids(request, T))).reason is Reason.INVALID_ARGUMENT
 
 
+async def test_rule_15_a_cluster_that_went_back_in_time_gives_out_other_producer_ids(driver: ControllerDriver) -> None:
+    snapshot, given = driver.raft.machine.image, []
+    for _ in range(3):
+        driver.raft.machine.image = snapshot
+        driver.raft.lead(driver.raft.term + 1)
+        await driver.until(lambda: driver.controller.is_active)
+        for _ in range(2):
+            block = await driver.controller.allocate_producer_ids(pb.AllocateProducerIdsRequest(count=10), T)
+            given += range(block.first_producer_id, block.first_producer_id + block.count)
+        assert given[-1] == given[-20] + 19 == driver.view.image.next_producer_id - 1
+    assert len(set(given)) == len(given)
+
+
 # ---- becoming and ceasing to be the controller
 
 
@@ -771,12 +784,17 @@ async def test_nodes_do_not_register_before_the_cluster_is_founded() -> None:
     await driver.controller.stop()
 
 
-@pytest.mark.parametrize(("was_serving", "isr"), [(True, (2, 3)), (False, (1, 2, 3))])
+@pytest.mark.parametrize(
+    ("has_served", "voters", "isr"), [(True, 3, (2, 3)), (False, 3, (1, 2, 3)), (False, 1, (2, 3))]
+)
 async def test_rule_27_a_node_that_is_back_within_its_session_leaves_the_isr_unless_all_have_just_started(
-    driver: ControllerDriver, was_serving: bool, isr: tuple[int, ...]
+    driver: ControllerDriver, has_served: bool, voters: int, isr: tuple[int, ...]
 ) -> None:
     await driver.create()
-    driver.controller.active_core().was_serving = was_serving
+    driver.controller.has_served = lambda: has_served
+    driver.raft.voters = dict(list(driver.raft.voters.items())[:voters])
+    driver.raft.lead(driver.raft.term + 1)
+    await driver.until(lambda: driver.controller.is_active)
     node = driver.view.image.nodes[1]
     await driver.register(1, 0, start_ids=[node.start_id, id16("late")])
     await driver.register(1, node.node_epoch, start_ids=[node.start_id])
