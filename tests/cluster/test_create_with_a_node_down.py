@@ -36,7 +36,7 @@ def test_replicas_on_a_node_that_is_down_are_planned_shown_and_filled_when_it_is
     problems = penstock("cluster", "health", code=10)["problems"]
     behind = [one["message"] for one in problems if one["reason"] == "UNDER_REPLICATED"]
     assert len(behind) == 4
-    assert all(f"[{DOWN}] are down and get what they lack when they are back" in message for message in behind)
+    assert all(f"[{DOWN}] are fenced and get what they lack when they are back" in message for message in behind)
     with blocking.Producer(cluster.bootstrap) as producer:
         for partition in range(4):
             producer.send("orders", b"v", partition=partition).result()

@@ -32,6 +32,7 @@ from penstock.client.cli.nodes.health import (
     with_advice,
     without_controller,
 )
+from penstock.client.cli.nodes.kafka_ports import unreachable_kafka_ports
 from penstock.client.cli.settings import Format, Settings, command, dev_cluster
 from penstock.protocol.address import address_text
 from penstock.protocol.printable import printable
@@ -170,9 +171,12 @@ def health(settings: Settings) -> int:
     async def once(admin: Admin) -> int:
         try:
             report, usage = await admin.health(), await admin.broker_usage()
+            brokers = await admin.list_brokers()
         except RequestTimeoutError as error:
             raise with_advice(error) from None
-        report = as_dev(as_seen_here(report, usage), dev_cluster())
+        answering = {one.node_id for one in usage if one.error is None}
+        ports = await unreachable_kafka_ports(broker for broker in brokers if broker.node_id in answering)
+        report = as_dev(as_seen_here(report, usage, ports), dev_cluster())
         table_of = _each if settings.format is Format.TSV else health_table
         found = table_of(report.problems)
         count = len(found.rows)
@@ -183,7 +187,7 @@ def health(settings: Settings) -> int:
             parts += ["", "warnings:", table_of(report.warnings)]
         if any(problem.reason == "NO_CONTROLLER" for problem in report.problems):
             silent = {used.node_id for used in usage if isinstance(used.error, UnavailableError)}
-            missing = without_controller(await admin.list_brokers(), silent)
+            missing = without_controller(brokers, silent)
             document["without_controller"] = missing._asdict()
             links = [problem for problem in report.problems if problem.reason == "LINK_BROKEN"]
             parts += ["", *missing.lines(), *advice_lines(links)]

@@ -64,8 +64,10 @@ def dev_advice(problem: HealthProblem) -> Advice | None:
 # ---- What only a client can see.
 
 
-def as_seen_here(report: HealthReport, usage: Iterable[BrokerUsage]) -> HealthReport:
-    """Add the serving nodes that do not answer this client. A fenced one that does answer is not to be started."""
+def as_seen_here(
+    report: HealthReport, usage: Iterable[BrokerUsage], more: Sequence[HealthProblem] = ()
+) -> HealthReport:
+    """Add `more`, and the serving nodes that do not answer here. A fenced one that does is not to be started."""
     errors = {str(one.node_id): one.error for one in usage}
     problems = []
     for problem in report.problems:
@@ -79,6 +81,7 @@ def as_seen_here(report: HealthReport, usage: Iterable[BrokerUsage]) -> HealthRe
             if isinstance(error, UnavailableError) and node_id not in known:
                 text = f"broker {node_id} cannot be reached from here at its address for clients: {error.message}"
                 problems.append(HealthProblem("BROKER_UNREACHABLE", text, {"node_id": node_id}))
+    problems += more
     return replace(report, healthy=report.healthy and not problems, problems=tuple(problems))
 
 

@@ -25,6 +25,8 @@ class _Changes(NamedTuple):
     last_ms: int
     number: int = 0
     left: frozenset[int] = frozenset()
+    deserted: int = 0
+    """The last leader that was left by all its followers. Its successor is not to blame."""
 
 
 class FlappingDetector:
@@ -51,15 +53,17 @@ class FlappingDetector:
         for old, new in zip(former.partitions, topic.partitions, strict=False):  # there may be more now
             key, more = (topic.topic_id, new.partition), new.partition_epoch - old.partition_epoch
             if more and (key in rows or len(rows) < FOLLOWED) and old.replicas == new.replicas and not old.target:
-                since_ms, _, number, left = rows.get(key) or _Changes(now_ms, now_ms)
-                rows[key] = _Changes(since_ms, now_ms, number + more, left | {*old.isr} - {*new.isr})
+                since_ms, _, number, left, deserted = rows.get(key) or _Changes(now_ms, now_ms)
+                if new.isr == (old.leader,) != old.isr:
+                    deserted = old.leader
+                rows[key] = _Changes(since_ms, now_ms, number + more, left | {*old.isr} - {*new.isr}, deserted)
 
     def problems(self, now_ms: int) -> Iterator[HealthProblem]:
         """Yield a problem for each node that partitions flap with: their one unsteady replica, or else their leader."""
         by_node: dict[int, list[tuple[int, str, int]]] = {}
         for (topic_id, index), row in self._rows.items():
             if row.number >= CHANGES and (topic := self._image.topics[topic_id]).partitions[index].isr:
-                node_id = min(row.left) if len(row.left) == 1 else topic.partitions[index].leader
+                node_id = min(row.left) if len(row.left) == 1 else row.deserted or topic.partitions[index].leader
                 by_node.setdefault(node_id, []).append((now_ms - row.since_ms, topic.name, index))
         for node_id, alike in sorted(by_node.items()):
             text = f"leader or in-sync replicas keep changing around broker {node_id}, in {partitions_text(alike)}"

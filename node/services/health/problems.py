@@ -169,7 +169,7 @@ def partitions_text(alike: Sequence[tuple[int, str, int]]) -> str:
 def _why(nodes: Mapping[int, NodeInfo], missing: Sequence[int]) -> str:
     down = [node_id for node_id in missing if not is_live(nodes, node_id)]
     full = [node_id for node_id in missing if node_id not in down and is_full(nodes, node_id)]
-    causes = {"are down and get what they lack when they are back": down, "are full": full}
+    causes = {"are fenced and get what they lack when they are back": down, "are full": full}
     return "".join(f"; {node_ids} {cause}" for cause, node_ids in causes.items() if node_ids)
 
 

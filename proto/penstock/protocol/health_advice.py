@@ -78,8 +78,8 @@ ADVICE: Mapping[str, Advice] = {
     ),
     "BROKER_UNREACHABLE": Advice(
         "those on this machine cannot use the partitions and groups of that node",
-        "open the port in the firewall, or set advertise.client of node {node_id} to an address of its own that "
-        "clients reach, and restart it. Behind a tunnel or NAT, give clients --address-map",
+        "open the port in the firewall, or set advertise.client (or .kafka) of node {node_id} to an address of its "
+        "own that clients reach, and restart it. Behind a tunnel or NAT, give clients --address-map",
     ),
     "PARTITION_STALLED": Advice(
         "nothing that is published to these partitions is acknowledged", f"{_MISSING}. If there are none, {_RESTART}"

@@ -43,7 +43,7 @@ def test_a_partition_says_why_its_replicas_are_not_in_sync() -> None:
     world.fence(3)
     found = problems(world.image, 1)[-1]
     assert found.reason == "UNDER_MIN_ISR"
-    assert found.message.endswith("; [3] are down and get what they lack when they are back; [2] are full")
+    assert found.message.endswith("; [3] are fenced and get what they lack when they are back; [2] are full")
 
 
 def test_a_node_that_drains_is_a_warning_until_it_has_stopped() -> None:

@@ -201,6 +201,21 @@ def test_the_one_follower_that_comes_and_goes_is_named():
     assert found == ["3"]
 
 
+def test_the_leader_that_its_followers_leave_is_blamed_and_not_its_successor():
+    cluster = Watched()
+    world = cluster.world
+    for _ in range(3):
+        for step in (
+            lambda: world.elect(1, [1, 2, 3]),
+            lambda: world.alter_isr([1]),
+            lambda: world.elect(2, [2]),
+            lambda: world.alter_isr([1, 2, 3]),
+        ):
+            step()
+            cluster.after(1_000)
+    assert [problem.metadata["node_id"] for problem in cluster.detector.problems(cluster.now_ms)] == ["1"]
+
+
 def test_restarts_are_no_flapping():
     cluster = Watched()
     for start in range(CHANGES):
