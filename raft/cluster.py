@@ -406,7 +406,7 @@ class RaftNode:
 
     def _outdated(self, why: str) -> OutdatedJournalError:
         return OutdatedJournalError(
-            f"{self.config.data_dir} is an old copy of this node's disk, without its latest votes and records: {why}. "
+            f"{self.config.data_dir} is an old copy of this node's disk, or a clone has run in its place: {why}. "
             f"Move it away, run `{self._format_command(self.config.node_id)}`, and start the node: its peers fill it"
         )
 

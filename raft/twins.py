@@ -78,4 +78,4 @@ class NodeIdClaims:
 
 
 def _process(hello: raft_pb2.RaftHello) -> bytes:
-    return hello.start_id or hello.journal_id  # versions before 0.14 name only their journal
+    return hello.start_id or hello.journal_id  # versions before 0.13 name only their journal

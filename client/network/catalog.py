@@ -67,10 +67,19 @@ class MetadataCatalog:
         self.changes += 1
 
     def is_contradicted_by(self, metadata: cluster_service_pb2.ClusterMetadata) -> bool:
-        """Whether metadata that is no older has a lower leader epoch: the cluster went back in time, and on again."""
+        """Whether metadata that is no older tells another history: the cluster went back in time, and on again.
+
+        It has a lower leader epoch, or a registration at a version at which this client saw none.
+        """
+        known = {broker.node_id: broker.node_epoch for broker in self._last.brokers}
+        is_rewritten = any(
+            known.get(broker.node_id, broker.node_epoch) != broker.node_epoch <= self._last.metadata_version
+            for broker in metadata.brokers
+        )
         last = {topic.topic_id: topic.partitions for topic in self._last.topics}  # hints may be ahead of any version
         pairs = (pair for t in metadata.topics for pair in zip(t.partitions, last.get(t.topic_id, ()), strict=False))
-        return metadata.metadata_version >= self.version and any(a.leader_epoch < b.leader_epoch for a, b in pairs)
+        is_lower = any(a.leader_epoch < b.leader_epoch for a, b in pairs)
+        return metadata.metadata_version >= self.version and (is_rewritten or is_lower)
 
     def learn(self, metadata: cluster_service_pb2.ClusterMetadata, names: Iterable[str] | None) -> bool:
         """Take the metadata of the topics in `names` (None: all topics). Return False if it is outdated."""

@@ -121,8 +121,8 @@ class SchemaImporter:
         if request.validate_only:
             outcomes = await self._add_all(TrialRegistry(self._registrar.image, change), request, None)
         else:
+            await self._change(change, timeout_s)
             with after_write(may_have_written=True):
-                await self._change(change, timeout_s)
                 await self._set_levels(request.compatibility, timeout_s)
                 outcomes = await self._add_all(ClusterRegistry(self._registrar, timeout_s), request, timeout_s)
                 for version, imported in reversed(list(zip(request.versions, outcomes, strict=True))):

@@ -24,7 +24,7 @@ class NodeIdentityMonitor:
             if monotonic_ms() - refused_ms < TWIN_REPORT_MS:
                 yield HealthCondition("NODE_ID_REUSED", text, about=self._about(node_id))
         for node_id in sorted(self._raft.outdated_voters):
-            text = f"broker {node_id} was started on an old copy of its disk, and has ended"
+            text = f"broker {node_id} has ended: its disk is an old copy, or a clone has run in its place"
             yield HealthCondition("VOTER_OUTDATED", text, is_problem=True, about=self._about(node_id))
 
     def _about(self, node_id: int) -> tuple[tuple[str, str], ...]:

@@ -39,8 +39,8 @@ class AccessGuard:
             if not admits_everybody:
                 self._authorizer.check_admits(identity)
         except PenstockError as error:
-            self._authorizer.check_current()
             self._audit.unknown(shown.host, call, error.message)
+            self._authorizer.check_current()
             if self._authorizer.enforces:
                 raise
             return anonymous(shown.host)

@@ -1,9 +1,9 @@
 """Reads of the applied metadata, which must be new enough for the caller."""
 
-import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
 
+from penstock.node.process.clock import loop_s
 from penstock.node.services.rpc.status import Context
 from penstock.protocol.addressee import WENT_BACK
 from penstock.protocol.errors import PenstockError
@@ -13,6 +13,8 @@ from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.view import MetadataCache
 
 VIEW_WAIT_S = 5.0
+BARRIER_PAUSE_S = 0.5
+"""A barrier is a write on all voters, which readers may not cause more often."""
 Barrier = Callable[[float], Awaitable[int]]
 
 
@@ -25,7 +27,7 @@ class MetadataReader:
     def __init__(self, view: MetadataCache, is_current: Callable[[], bool], barrier: Barrier | None = None) -> None:
         self.view = view
         self._is_current = is_current
-        self._barrier, self._one_barrier = barrier, asyncio.Lock()
+        self._barrier, self._barrier_due_s = barrier, 0.0
 
     async def shows(self, version: int, context: Context) -> None:
         """Wait a moment until this node's metadata includes a change that was made.
@@ -57,10 +59,10 @@ class MetadataReader:
 
     async def _check_not_lost(self, version: int, context: Context) -> None:
         """Raise an error if the cluster lacks the version, not only this node: a barrier brings all commits."""
-        if self._barrier is not None and not self._one_barrier.locked():
+        if self._barrier is not None and loop_s() >= self._barrier_due_s:
+            self._barrier_due_s = loop_s() + BARRIER_PAUSE_S
             with contextlib.suppress(SubmitRefused, OutcomeUnknown):
-                async with self._one_barrier:
-                    await self._barrier(_wait_s(context))
+                await self._barrier(_wait_s(context))
                 if self.view.image.version < version:
                     text = f"the cluster has no metadata version {version}: it went back to {self.view.image.version}"
                     raise PenstockError(Reason.METADATA_BEHIND, text, {WENT_BACK: "true"})

@@ -68,3 +68,11 @@ def test_a_mutant_that_ignores_versions_accuses_a_node_that_lags() -> None:
         catalog = kind()
         catalog.learn(metadata_of(10, 5), ["t"])
         assert catalog.is_contradicted_by(metadata_of(9, 4)) == (kind is mutant)
+
+
+@pytest.mark.parametrize(("node_epoch", "went_back"), [(5, False), (12, True), (13, True), (14, False)])
+def test_a_registration_at_a_version_that_had_none_shows_that_the_cluster_went_back(node_epoch, went_back) -> None:
+    catalog = MetadataCatalog()
+    catalog.learn(ClusterMetadata(metadata_version=13, brokers=[{"node_id": 1, "node_epoch": 5}]), None)
+    later = ClusterMetadata(metadata_version=14, brokers=[{"node_id": 1, "node_epoch": node_epoch}])
+    assert catalog.is_contradicted_by(later) == went_back
