@@ -36,7 +36,7 @@ async def receive(stub: Any, stream: Any, value: bytes) -> bool:
         try:
             await call
         except grpc.aio.AioRpcError as error:
-            if from_call(error).reason is not Reason.PARTITION_NOT_OWNED:
+            if from_call(error).reason not in {Reason.PARTITION_NOT_OWNED, Reason.OUTCOME_UNKNOWN}:
                 raise
         if response.records[-1].value == value:
             return await call.code() is grpc.StatusCode.OK

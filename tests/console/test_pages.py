@@ -149,7 +149,7 @@ def test_the_overview_says_what_is_wrong_and_what_helps(keeper: Page, site: Site
         health = keeper.get_by_label("Health")
         expect(health).to_contain_text(re.compile(r"broker fenced \(for \d+ \w+\): broker 2 at"))
         expect(health).to_contain_text(re.compile(r"\d+ partitions of .*'orders'"))
-        expect(health).to_contain_text("What helps: penstockd start --config FILE on its machine")
+        expect(health).to_contain_text("What helps: if it does not run, penstockd start --config FILE on its machine")
     finally:
         site.cluster.start([2])
         site.cluster.wait_serving()
