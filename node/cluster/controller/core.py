@@ -17,6 +17,7 @@ from penstock.node.cluster.controller.election import (
     NO_SUSPECTS,
     PendingElectionTracker,
     Suspects,
+    successions,
 )
 from penstock.node.cluster.controller.heartbeats import ClusterWallTime, HeartbeatReports, NodeSession, NodeSessionTable
 from penstock.node.cluster.controller.reassignments import COMPLETIONS_PER_COMMAND, ReassignmentTracker
@@ -158,18 +159,20 @@ class ControllerCore:
             text = f"node id {node_id} is in use by a live node at {known.peer_address}: give this node its own id"
             raise PenstockError(Reason.NOT_SERVING, text, {"node_id": str(registration.node_id)})
 
-    def fence_of_former(
+    def replace_former(
         self, image: MetadataImage, registration: pb.Registration, now_ms: int
-    ) -> pb.MetadataCommand | None:
-        """Return the fence of a node's former process, if a new one registers before that was missed (rule 27).
+    ) -> list[pb.MetadataCommand]:
+        """Return elections for what a node leads, if a new process registers before the former was missed (rule 27).
 
-        The new one may run on an old copy of the disk. So it leaves the ISR, and joins it again by showing its log.
-        If all nodes have just started, there is no log that is more trusted, and all keep their places.
+        The new one may run on an old copy of the disk. It stays in the ISR, and shows its log to the next leader.
+        If all nodes have just started, no log is more trusted than another.
         """
         known = image.nodes.get(registration.node_id)
         if known is None or known.fenced or registration.start_ids[-1:] == [known.start_id]:
-            return None
-        return None if self.may_follow_outage and now_ms < self._first_sessions_end_ms else self._fence(known)
+            return []
+        if self.may_follow_outage and now_ms < self._first_sessions_end_ms:
+            return []
+        return _elect(list(successions(image, known.node_id)))
 
     def on_registered(self, image: MetadataImage, node_id: int, now_ms: int, wall_ms: int = 0) -> None:
         """A registration that this controller received was applied. `wall_ms`: the node's clock, as it reported it."""

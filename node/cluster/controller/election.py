@@ -16,7 +16,7 @@ enough replicas live.
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import zip_longest
 from types import MappingProxyType
@@ -106,13 +106,13 @@ def better_leader(info: PartitionInfo, nodes: Mapping[int, NodeInfo], suspects: 
     return fit[0] if gives_way or (fit[0] == info.replicas[0] and fit[0] not in suspects) else None
 
 
-def rescuer(info: PartitionInfo, minimum: int, nodes: Mapping[int, NodeInfo], suspects: Suspects) -> int | None:
+def rescuer(
+    info: PartitionInfo, elr: Collection[int], minimum: int, nodes: Mapping[int, NodeInfo], suspects: Suspects
+) -> int | None:
     """Return a member of the ELR that might gather the minimum of in-sync replicas, which the live leader lacks."""
     able = [node for node in info.replicas if is_live(nodes, node) and not is_full(nodes, node)]
     limit = suspects.get(info.leader, 0)
-    eligible = [
-        node for node in able if node in info.elr and not nodes[node].draining and suspects.get(node, 0) <= limit
-    ]
+    eligible = [node for node in able if node in elr and not nodes[node].draining and suspects.get(node, 0) <= limit]
     if not eligible or info.copies(able) < minimum:
         return None
     return min(eligible, key=lambda node: suspects.get(node, 0))
@@ -133,8 +133,9 @@ PREFERRED_PAUSE_MS = 1_000
 
 STALL_MS = 9_000
 """So long a partition may stay below its minimum before another eligible replica tries to lead it, by default."""
+MOST_RESCUE_DOUBLINGS = 6
 MOST_DOUBLINGS = 9
-"""Of that time, and of the delay after which a preferred leader leads again."""
+"""Of the delay after which a preferred leader leads again."""
 STALL_RELAPSES = 4
 """A stall that no probe explains counts as so many relapses: only another stall shows whether the fault is over."""
 FORGIVEN_DELAYS = 30
@@ -158,6 +159,10 @@ class PendingElectionTracker:
         """Partitions that have a `rescuer`: since when, in which leader epoch, and which one."""
         self._rescues: dict[Key, int] = {}
         """How many leaders a partition has had in vain since it last had its minimum."""
+        self._short_since: dict[Key, int] = {}
+        """Partitions that have an ELR, and since which version of the metadata."""
+        self._started: dict[int, int] = {}
+        """The first registration of each node's present process, if that was in this term."""
         self._relapses: defaultdict[int, Relapses] = defaultdict(
             lambda: Relapses(FORGIVEN_DELAYS * preferred_leader_delay_ms)
         )
@@ -217,6 +222,9 @@ class PendingElectionTracker:
         self._giving_way = {node for node, info in nodes.items() if info.draining or is_full(nodes, node)}
         was_fit, self._fit = self._fit, {node for node in nodes if is_live(nodes, node)} - self._giving_way
         self._fit -= {node for node, weight in suspects.items() if weight}
+        for node in nodes.keys() & old.keys():
+            if nodes[node].start_id != old[node].start_id:
+                self._started[node] = nodes[node].node_epoch
         for node in was_fit & nodes.keys():
             if nodes[node].draining:  # an operator is at work
                 self._relapses.pop(node, None)
@@ -228,7 +236,7 @@ class PendingElectionTracker:
         for info in topic.partitions:
             key = (topic.topic_id, info.partition)
             self._leaderless.discard(key)
-            for pending in (self._movable, self._stalled, self._rescues):
+            for pending in (self._movable, self._stalled, self._rescues, self._short_since):
                 pending.pop(key, None)
 
     def _look_at(self, key: Key, info: PartitionInfo, now_ms: int) -> None:
@@ -243,16 +251,25 @@ class PendingElectionTracker:
             self._movable[key] = (since_ms if former == better else now_ms, better)
         else:
             self._movable.pop(key, None)
-        if info.elr or self._stalled or self._rescues:
+        if info.elr or self._short_since:
             self._look_for_stall(key, info, now_ms)
 
     def _look_for_stall(self, key: Key, info: PartitionInfo, now_ms: int) -> None:
-        """Only a partition that is below its minimum has an ELR."""
+        """Only a partition that is below its minimum has an ELR.
+
+        A member that has started since may run on an old copy of its disk, and be slow to catch up for that reason. It
+        replaces only a leader that is known to be worse off.
+        """
         since_ms, epoch, _ = self._stalled.pop(key, (now_ms, info.leader_epoch, 0))
-        minimum = self._image.topics[key[0]].config.min_insync_replicas
         if not info.elr:
             self._rescues.pop(key, None)
-        elif key not in self._leaderless and (node := rescuer(info, minimum, self._image.nodes, self._suspects)):
+            self._short_since.pop(key, None)
+            return
+        version, image = self._short_since.setdefault(key, self._image.version), self._image
+        trusted = tuple(one for one in info.elr if self._started.get(one, 0) < version or self._is_outranked(key, one))
+        minimum = image.topics[key[0]].config.min_insync_replicas
+        node = None if key in self._leaderless else rescuer(info, trusted, minimum, image.nodes, self._suspects)
+        if node is not None:
             self._stalled[key] = (since_ms if epoch == info.leader_epoch else now_ms, info.leader_epoch, node)
 
     def _info(self, key: Key) -> PartitionInfo:
@@ -272,7 +289,7 @@ class PendingElectionTracker:
 
     def _rescue_due_ms(self, key: Key) -> int:
         since_ms, _, node = self._stalled[key]
-        delay_ms = self._stall_ms << min(self._rescues.get(key, 0), MOST_DOUBLINGS)
+        delay_ms = self._stall_ms << min(self._rescues.get(key, 0), MOST_RESCUE_DOUBLINGS)
         return since_ms if self._is_outranked(key, node) else since_ms + delay_ms
 
     def _returning(self, now_ms: int) -> list[Key]:
@@ -317,6 +334,15 @@ def election(topic_id: bytes, info: PartitionInfo, choice: LeaderChoice, nodes: 
         result.leader = choice.leader
         result.leader_node_epoch = nodes[choice.leader].node_epoch
     return result
+
+
+def successions(image: MetadataImage, node_id: int) -> Iterator[pb.Election]:
+    """Yield an election for each partition that the node leads and another in-sync replica could. The ISR stays."""
+    for topic_id, topic in image.topics.items():
+        for info in topic.partitions:
+            choice = choose_leader(info, image.nodes, avoid=(node_id,)) if info.leader == node_id else None
+            if choice is not None and choice.leader != node_id:
+                yield election(topic_id, info, choice, image.nodes)
 
 
 def preferred_election(image: MetadataImage, asked: common.TopicPartition) -> pb.Election | pb.ChangeResult:

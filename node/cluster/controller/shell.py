@@ -484,9 +484,11 @@ class Controller:
             return registration_command(image, request, self.raft.voters, core.former_starts)
 
         try:
-            if fence := self.active_core().fence_of_former(self.view.image, registration, self.clock()):
-                await self._planned(plan, timeout_s)  # a request that is refused or late fences nobody
-                await self.submit(fence, timeout_s)
+            for _ in range(ATTEMPTS):
+                if not (elections := self.active_core().replace_former(self.view.image, registration, self.clock())):
+                    break
+                await self._planned(plan, timeout_s)  # a request that is refused or late changes nothing
+                await asyncio.gather(*(self.submit(command, timeout_s) for command in elections))
             outcome = await self._submit_planned(plan, timeout_s)
         except StaleRegistrationError as overtaken:
             return pb.RegisterResponse(present_node_epoch=overtaken.node_epoch)

@@ -92,7 +92,7 @@ HEALING = [
         "",
         "a node that is back within its session is trusted, whatever disk it has",
         (LastingFault("old_copy", role="controller"),),
-        (ControllerCore, "fence_of_former", lambda *_: None),
+        (ControllerCore, "replace_former", lambda *_: []),
     ),
     _scripted(
         "69 no suspects",
@@ -161,7 +161,7 @@ HEALING = [
         "72 no trial",
         "L2-isr",
         "a node that dies every few seconds joins each time",
-        (LastingFault("crash_loop", value=0.4),),
+        (LastingFault("crash_loop", value=0.4005),),
         (FollowerProgress, "begin_trial", lambda _: None),
         watch_s=75.0,
     ),

@@ -63,6 +63,17 @@ def test_rule_70_leaders_of_a_partition_that_stays_below_its_minimum_change_ever
     assert cluster.wait() == (STALL_MS, 3)
 
 
+def test_rule_70_who_has_started_since_it_was_in_sync_replaces_only_a_suspect():
+    cluster = Cluster()
+    cluster.world.alter_isr([1, 2])
+    cluster.world.fence(2)
+    assert cluster.wait() is None
+    cluster.world.restart(2, "on a snapshot")
+    assert cluster.world.partition().elr == (2,)
+    assert cluster.wait() is None
+    assert cluster.wait({1: 1}) == (0, 2)
+
+
 @pytest.mark.parametrize("fault", ["fence", "note_store"])
 def test_rule_70_a_leader_stays_if_no_other_could_do_better(fault):
     cluster = Cluster()

@@ -784,23 +784,22 @@ async def test_nodes_do_not_register_before_the_cluster_is_founded() -> None:
     await driver.controller.stop()
 
 
-@pytest.mark.parametrize(
-    ("has_served", "voters", "isr"), [(True, 3, (2, 3)), (False, 3, (1, 2, 3)), (False, 1, (2, 3))]
-)
-async def test_rule_27_a_node_that_is_back_within_its_session_leaves_the_isr_unless_all_have_just_started(
-    driver: ControllerDriver, has_served: bool, voters: int, isr: tuple[int, ...]
+@pytest.mark.parametrize(("has_served", "voters", "leads_on"), [(True, 3, False), (False, 3, True), (False, 1, False)])
+async def test_rule_27_a_leader_that_is_back_within_its_session_follows_unless_all_have_just_started(
+    driver: ControllerDriver, has_served: bool, voters: int, leads_on: bool
 ) -> None:
+    def partition():
+        return next(iter(driver.view.image.topics.values())).partitions[0]
+
     await driver.create()
     driver.controller.has_served = lambda: has_served
     driver.raft.voters = dict(list(driver.raft.voters.items())[:voters])
     driver.raft.lead(driver.raft.term + 1)
     await driver.until(lambda: driver.controller.is_active)
-    node = driver.view.image.nodes[1]
-    await driver.register(1, 0, start_ids=[node.start_id, id16("late")])
-    await driver.register(1, node.node_epoch, start_ids=[node.start_id])
-    (topic,) = driver.view.image.topics.values()
-    assert topic.partitions[0].isr == (1, 2, 3)
-    answer = await driver.register(1, driver.view.image.nodes[1].node_epoch, start_ids=[node.start_id, id16("next")])
+    node = driver.view.image.nodes[leader := partition().leader]
+    again = await driver.register(leader, node.node_epoch, start_ids=[node.start_id])
+    await driver.register(leader, 0, start_ids=[node.start_id, id16("late")])
+    assert partition().leader == leader
+    answer = await driver.register(leader, again.node_epoch, start_ids=[node.start_id, id16("next")])
     assert answer.kept_places
-    (topic,) = driver.view.image.topics.values()
-    assert topic.partitions[0].isr == isr
+    assert (partition().leader == leader, partition().isr) == (leads_on, (1, 2, 3))
