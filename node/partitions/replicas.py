@@ -395,9 +395,13 @@ class ReplicaManager:
                 self._busy[partition] = None  # behind the others
 
     def end_waits(self) -> None:
-        """Answer all appends that wait as if their time were over."""
+        """Answer the appends of clients as if their time were over.
+
+        Those of coordinators wait on: after an unknown outcome, only another leadership could bring one back.
+        """
         for partition in list(self._busy):
-            partition.expire(sys.maxsize)
+            if (topic := self._acted.get(partition.key.topic_id)) is not None and not topic.internal:
+                partition.expire(sys.maxsize)
 
     # ---- for replicas and streams
 

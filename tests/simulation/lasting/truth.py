@@ -108,7 +108,9 @@ class Truth:
             elif (
                 is_judged
                 and not machine.is_serving
-                and any(one._in_sync for one in machine.broker.replicas.partitions())
+                and any(
+                    one._in_sync and not one.topic_name.startswith("__") for one in machine.broker.replicas.partitions()
+                )
             ):
                 self._note("L1-answer", machine, "lets an append wait")
             else:
