@@ -21,7 +21,7 @@ def world(seed: int, **given: object) -> World:
     """Three or five voters and two other nodes. No disk is lost but those of former voters."""
     options = Options.of(seed, observers=2, changes_per_s=0.0, wishes_per_s=0.6, **given)
     weights = {kind: weight for kind, weight in options.weights.items() if kind not in {"wipe", "found"}}
-    return World(seed, replace(options, weights=weights))
+    return World(seed, replace(options, weights=weights, rewinds=False))
 
 
 @pytest.mark.parametrize("first", [0, pytest.param(1, marks=pytest.mark.long)])

@@ -154,7 +154,10 @@ HEALING = [
         "71 a stalled controller answers",
         "SessionEnds",
         "it serves on by its own answers",
-        (LastingFault("disks_hang", role="controller"),),
+        (
+            LastingFault("disks_hang", role="controller"),
+            *(LastingFault("packets_dropped", way=way, peer=peer) for way in ("in", "out") for peer in (0, 1)),
+        ),
         (RaftNode, "stalled_s", 0.0),
     ),
     _scripted(
