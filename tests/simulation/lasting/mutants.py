@@ -12,7 +12,6 @@ from penstock.node.partitions.replicas import ReplicaManager
 from penstock.node.partitions.replication.leader import FollowerProgress
 from penstock.node.services.admin import cluster_service
 from penstock.node.services.health.cluster_health import ClusterHealthReporter
-from penstock.raft.cluster import RaftNode
 from penstock.v1 import cluster_service_pb2 as pb
 from tests.simulation.lasting import run
 from tests.simulation.lasting.plan import KINDS, SHORT_S, LastingFault, Shape
@@ -149,16 +148,6 @@ HEALING = [
         "a node that serves nobody keeps its clients waiting",
         _ALL_DISKS_HANG,
         (ReplicaManager, "end_waits", lambda _: None),
-    ),
-    _scripted(
-        "71 a stalled controller answers",
-        "SessionEnds",
-        "it serves on by its own answers",
-        (
-            LastingFault("disks_hang", role="controller"),
-            *(LastingFault("packets_dropped", way=way, peer=peer) for way in ("in", "out") for peer in (0, 1)),
-        ),
-        (RaftNode, "stalled_s", 0.0),
     ),
     _scripted(
         "72 no trial",

@@ -803,3 +803,11 @@ async def test_rule_27_a_leader_that_is_back_within_its_session_follows_unless_a
     answer = await driver.register(leader, again.node_epoch, start_ids=[node.start_id, id16("next")])
     assert answer.kept_places
     assert (partition().leader == leader, partition().isr) == (leads_on, (1, 2, 3))
+
+
+async def test_rule_71_a_controller_whose_consensus_stands_still_answers_no_heartbeat(driver: ControllerDriver) -> None:
+    alive = pb.HeartbeatRequest(node_id=1, node_epoch=driver.view.image.nodes[1].node_epoch)
+    driver.raft.stalled_s = 60.0
+    assert (await refusal(driver.controller.heartbeat(alive, T))).reason is Reason.NO_CONTROLLER
+    driver.raft.voters = {1: "node1:9092"}  # nobody can have replaced it
+    assert (await driver.controller.heartbeat(alive, T)).status == pb.HEARTBEAT_STATUS_OK
