@@ -149,8 +149,10 @@ class RateLimitedLogger:
     Loop thread only.
     """
 
-    def __init__(self, log: logging.Logger) -> None:
+    def __init__(self, log: logging.Logger, silent_s: float | None = None) -> None:
+        """`silent_s`: another pause between two messages."""
         self._log = log
+        self._silent_s = silent_s
         self._silent_until_s = 0.0
         self._unsaid = 0
 
@@ -161,4 +163,4 @@ class RateLimitedLogger:
             self._unsaid += 1
             return
         self._log.warning("%s%s", text, f"; {self._unsaid} more such messages were left out" if self._unsaid else "")
-        self._silent_until_s, self._unsaid = now_s + SILENT_S, 0
+        self._silent_until_s, self._unsaid = now_s + (self._silent_s or SILENT_S), 0

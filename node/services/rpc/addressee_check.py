@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 _peer_log = logging.getLogger("penstock.node.services.addressee_check")
 _client_log = logging.getLogger("penstock.node.services.client_addressee_check")
 _SERVICES = "/penstock.v1."
+PEER_SILENT_S = 60.0
+"""Between two lines about calls for another node: all nodes probe a wrong address for as long as it is wrong."""
 
 
 class PeerAddresseeInterceptor(grpc.aio.ServerInterceptor):
@@ -43,7 +45,7 @@ class PeerAddresseeInterceptor(grpc.aio.ServerInterceptor):
 
     def __init__(self, own: Callable[[], NodeAddressee]) -> None:
         self._own = own
-        self._complaints = RateLimitedLogger(_peer_log)
+        self._complaints = RateLimitedLogger(_peer_log, PEER_SILENT_S)
 
     async def intercept_service(
         self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
