@@ -247,6 +247,9 @@ class PendingElectionTracker:
         else:
             self._leaderless.discard(key)
         if not is_settled and (better := better_leader(info, self._image.nodes, self._suspects)) is not None:
+            if self._started and self._is_outranked(key, better):  # a suspect may not have seen a restarted node's log
+                by_age = replace(info, replicas=tuple(sorted(info.replicas, key=lambda one: self._started.get(one, 0))))
+                better = better_leader(by_age, self._image.nodes, self._suspects) or better
             since_ms, former = self._movable.get(key, (now_ms, better))
             self._movable[key] = (since_ms if former == better else now_ms, better)
         else:

@@ -74,6 +74,12 @@ def test_rule_70_who_has_started_since_it_was_in_sync_replaces_only_a_suspect():
     assert cluster.wait({1: 1}) == (0, 2)
 
 
+def test_rule_70_a_suspect_gives_way_to_the_replica_that_has_run_longest():
+    cluster = Cluster()
+    cluster.world.restart(2, "on a snapshot")
+    assert cluster.wait({1: 1}) == (0, 3)
+
+
 @pytest.mark.parametrize("fault", ["fence", "note_store"])
 def test_rule_70_a_leader_stays_if_no_other_could_do_better(fault):
     cluster = Cluster()
