@@ -159,6 +159,15 @@ class ControllerCore:
             text = f"node id {node_id} is in use by a live node at {known.peer_address}: give this node its own id"
             raise PenstockError(Reason.NOT_SERVING, text, {"node_id": str(registration.node_id)})
 
+    def check_started(self, image: MetadataImage, running: Collection[int], now_ms: int) -> None:
+        """Raise NO_CONTROLLER while nodes are about to register: new partitions would be refused, or lack replicas.
+
+        `running`: the voters that this node has a stream with.
+        """
+        live = {node.node_id for node in image.nodes.values() if not node.fenced}
+        if not live or (self._is_starting(now_ms) and not live.issuperset(running)):
+            raise PenstockError(Reason.NO_CONTROLLER, "the cluster is just starting; try again")
+
     def replace_former(
         self, image: MetadataImage, registration: pb.Registration, now_ms: int
     ) -> list[pb.MetadataCommand]:
@@ -170,7 +179,7 @@ class ControllerCore:
         known = image.nodes.get(registration.node_id)
         if known is None or known.fenced or registration.start_ids[-1:] == [known.start_id]:
             return []
-        if self.may_follow_outage and now_ms < self._first_sessions_end_ms:
+        if self._is_starting(now_ms):
             return []
         return _elect(list(successions(image, known.node_id)))
 
@@ -207,6 +216,9 @@ class ControllerCore:
         return True
 
     # ---- inside
+
+    def _is_starting(self, now_ms: int) -> bool:
+        return self.may_follow_outage and now_ms < self._first_sessions_end_ms
 
     def _follow_nodes(self, image: MetadataImage, now_ms: int) -> None:
         for node_id, node in image.nodes.items():

@@ -750,6 +750,7 @@ class Controller:
 
     async def create_topic(self, request: pb.CreateTopicRequest, timeout_s: float) -> pb.CreateTopicResponse:
         """Create a topic. A repeated request_id returns the topic that the first call created."""
+        self._check_started()
         topic_id, seed = self.rng.randbytes(TOPIC_ID_BYTES), self.rng.getrandbits(32)
         topic, version = await self._change_topic(
             lambda image: plan_create(image, request.request, topic_id, seed), timeout_s, request.request.validate_only
@@ -765,6 +766,7 @@ class Controller:
 
     async def add_partitions(self, request: pb.AddPartitionsRequest, timeout_s: float) -> pb.AddPartitionsResponse:
         """Add partitions to a topic."""
+        self._check_started()
         seed = self.rng.getrandbits(32)
         topic, version = await self._change_topic(
             lambda image: plan_add(image, request.request, seed), timeout_s, request.request.validate_only
@@ -780,6 +782,10 @@ class Controller:
         return pb.DeleteTopicResponse(response=response)
 
     # ---- planning and submitting for a call
+
+    def _check_started(self) -> None:
+        running = [voter for voter in self.raft.voters if self.raft.is_connected(voter)]
+        self.active_core().check_started(self.view.image, running, self.clock())
 
     async def _change_topic(
         self,

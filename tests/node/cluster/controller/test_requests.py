@@ -45,9 +45,28 @@ async def test_a_topic_is_created_with_its_defaults(driver: ControllerDriver) ->
 
 async def test_fewer_nodes_than_three_are_the_default_replication_factor() -> None:
     driver = ControllerDriver()
+    driver.raft.gone.add(3)
     await driver.rule(nodes=2)
     topic = (await driver.create()).topic
     assert (topic.replication_factor, topic.config.min_insync_replicas) == (2, 1)
+    await driver.controller.stop()
+
+
+async def test_a_controller_without_a_live_node_is_about_to_have_one_and_does_not_refuse_for_good() -> None:
+    driver = ControllerDriver()
+    await driver.rule(nodes=0)
+    driver.now_ms += 60_000
+    assert (await refusal(driver.create())).reason is Reason.NO_CONTROLLER
+    await driver.controller.stop()
+
+
+async def test_a_new_controller_places_no_replicas_while_voters_that_run_are_about_to_register() -> None:
+    driver = ControllerDriver()
+    await driver.rule(nodes=1)
+    assert (await refusal(driver.create())).reason is Reason.NO_CONTROLLER
+    await driver.register(2)
+    await driver.register(3)
+    assert (await driver.create()).topic.replication_factor == 3
     await driver.controller.stop()
 
 
@@ -67,6 +86,7 @@ async def test_a_replication_factor_above_the_live_nodes_is_refused_naming_both(
 
 
 async def test_with_a_node_down_the_answer_shows_which_replicas_are_missing(driver: ControllerDriver) -> None:
+    driver.raft.gone.add(2)
     await driver.controller.leave(pb.LeaveRequest(node_id=2, node_epoch=driver.view.image.nodes[2].node_epoch), T)
     topic = (await driver.create()).topic
     assert topic.replication_factor == 3
@@ -177,6 +197,7 @@ async def test_assignments_and_a_number_of_partitions_are_one_too_many(driver: C
 
 
 async def test_an_assigned_node_that_is_down_is_not_in_sync(driver: ControllerDriver) -> None:
+    driver.raft.gone.add(2)
     await driver.controller.leave(pb.LeaveRequest(node_id=2, node_epoch=driver.view.image.nodes[2].node_epoch), T)
     topic = (await driver.create(assignments=assigned([2, 1]))).topic
     assert list(topic.partitions[0].isr) == [1]
