@@ -4,6 +4,8 @@ _CLOSED = ("socket closed", "connection reset", "cancelling all calls", "already
 """The last is what gRPC says to a write that still waited when its call ended."""
 CAUSES = 10
 """So many different ones are told of one outage."""
+REPEAT_S = 60.0
+"""A cause that comes and goes is told at most once in this time."""
 
 
 def plain_reason(details: str) -> str:
@@ -27,18 +29,21 @@ class Outage:
     def __init__(self) -> None:
         self._began_s: float | None = None
         self._causes: set[str] = set()
+        self._told_s: dict[str, float] = {}
 
     def is_news(self, cause: str, now_s: float) -> bool:
-        """It has failed. Return whether this cause is new since it last worked."""
+        """It has failed. Return whether to tell that: this cause was told neither since it last worked, nor of late."""
         if self._began_s is None:
             self._began_s = now_s
-        if cause in self._causes or len(self._causes) >= CAUSES:
+        self._told_s = {told: at_s for told, at_s in self._told_s.items() if now_s - at_s < REPEAT_S}
+        if cause in self._causes or cause in self._told_s or max(len(self._causes), len(self._told_s)) >= CAUSES:
             return False
         self._causes.add(cause)
+        self._told_s[cause] = now_s
         return True
 
     def end(self, now_s: float) -> float | None:
-        """It works. Return for how many seconds it had not; None if it had."""
-        began_s, self._began_s = self._began_s, None
+        """It works. Return for how many seconds it had not; None if it had, or if nothing was told."""
+        began_s, self._began_s = self._began_s if self._causes else None, None
         self._causes.clear()
         return None if began_s is None else now_s - began_s
