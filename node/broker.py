@@ -247,7 +247,8 @@ class Broker:
     def _compose(self, stack: contextlib.AsyncExitStack) -> None:
         config, limits, platform = self.config, self.config.limits, self._platform
         self._peers, writing, reading = (self._new_channels(stack, options) for options in ((), FOR_RECORDS, ()))
-        self._links = LinkProber(LinkTable(config.node_id, limits.session_timeout_ms, monotonic_ms()), self._peers.dial)
+        table = LinkTable(config.node_id, limits.session_timeout_ms, monotonic_ms())
+        self._links = LinkProber(table, self._peers.dial, self._raft.connected_channel)
         forwarder, reader = self._new_forwarder(self._peers), self._new_forwarder(reading)
         self._controller = Controller(self._raft, self._view, limits, self._refuses, platform.secret_rng)
         self._controller.links = self._links.table

@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
+import grpc
 from pysyncobj import FAIL_REASON
 
 from penstock.raft.addressee import NodeAddressee
@@ -221,6 +222,10 @@ class RaftNode:
     def is_connected(self, node_id: int) -> bool:
         """Whether there is a stream with this node, whoever opened it. A process that runs keeps one open."""
         return node_id == self.config.node_id or self._transport.is_connected(node_id)
+
+    def connected_channel(self, node_id: int) -> grpc.aio.Channel | None:
+        """Return the channel on which consensus talks to a node now. It is for small calls, and closes at any time."""
+        return self._transport.connected_channel(node_id)
 
     def look_for(self, lost: Mapping[int, str]) -> None:
         """Name the nodes that are lost, with their addresses. While this node leads, it connects to observers too."""

@@ -199,6 +199,7 @@ class OutboundPeerStream:
     def __init__(self, transport: "RaftTransport", peer: int, address: str) -> None:
         self.peer = peer
         self.address = address
+        self.channel: grpc.aio.Channel | None = None  # while the stream is open
         self._misses = 0  # attempts since the last greeting
         self._outage = Outage()
         self._transport = transport
@@ -254,8 +255,10 @@ class OutboundPeerStream:
             try:
                 greeting = PeerHandshake(await self._greet(call), own_uuid)
                 with self._transport.admitted(greeting, self.peer):
+                    self.channel = channel
                     await self._exchange(call, greeting)
             finally:
+                self.channel = None
                 call.cancel()
 
     async def _greet(self, call: Any) -> raft_pb2.RaftHello:
@@ -508,6 +511,10 @@ class RaftTransport:
     def is_connected(self, peer: int) -> bool:
         """Whether there is a stream with the peer, whoever opened it."""
         return peer in self._queues or peer in self._inbound
+
+    def connected_channel(self, peer: int) -> grpc.aio.Channel | None:
+        """Return the channel of this node's stream to the peer, if that is open."""
+        return self._links[peer].channel if peer in self._links else None
 
     async def take(self, peer: int, greeting: PeerHandshake, batch: Batch) -> None:
         """Pass a peer's messages to the machine. Returns when there is room for more.

@@ -2,9 +2,11 @@
 
 Each probe has a new connection, as a follower's stream and a restarted node need one. The nodes exchange their
 reports first in small messages, so that a link which passes only those tells that both run, and then in large ones.
+Where no new connection works, they exchange them on that of consensus: a node may be the controller by that alone.
 """
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Collection
 from typing import Any
 
@@ -19,13 +21,19 @@ from penstock.protocol.connecting import plain_reason
 PADDING = bytes(10_000)
 """More than a jumbo frame holds."""
 
+ChannelTo = Callable[[int], grpc.aio.Channel | None]
+
 
 class LinkProber(services.LinkServiceServicer):
-    """The shell of the link table. `dial` opens a channel of its own to a node. The broker calls `tick`."""
+    """The shell of the link table. The broker calls `tick`.
 
-    def __init__(self, table: LinkTable, dial: Callable[[int], grpc.aio.Channel | None]) -> None:
+    `dial` opens a channel of its own to a node. `connected` returns the one of consensus.
+    """
+
+    def __init__(self, table: LinkTable, dial: ChannelTo, connected: ChannelTo = lambda _: None) -> None:
         self.table = table
         self._dial = dial
+        self._connected = connected
         self._watched: dict[int, tuple[asyncio.Task[None], asyncio.Event]] = {}
         """The task that probes each peer, and what makes it do so at once."""
 
@@ -59,23 +67,33 @@ class LinkProber(services.LinkServiceServicer):
             await wait_with_timeout(hurry, self.table.interval_ms / (2000 if failure else 1000))
             hurry.clear()
             sent_ms = monotonic_ms()
-            failure = await self._probe(peer)
-            if self.table.on_probed(peer, sent_ms, monotonic_ms(), failure):
-                for other, (_, others_hurry) in self._watched.items():
-                    if other != peer:
-                        others_hurry.set()
+            telling = asyncio.create_task(self._tell(peer)) if failure else None
+            try:
+                failure = await self._probe(peer)
+                if self.table.on_probed(peer, sent_ms, monotonic_ms(), failure):
+                    for other, (_, others_hurry) in self._watched.items():
+                        if other != peer:
+                            others_hurry.set()
+                if telling is not None:
+                    await asyncio.wait([telling])  # gRPC cancels it if consensus closes the channel
+            finally:
+                if telling is not None:
+                    telling.cancel()
+
+    async def _tell(self, peer: int) -> None:
+        if (channel := self._connected(peer)) is not None:
+            with contextlib.suppress(grpc.aio.AioRpcError):
+                await self._exchange(channel, peer, b"", monotonic_ms() + self.table.interval_ms)
 
     async def _probe(self, peer: int) -> str:
         """Return why the peer cannot be called, or nothing."""
         channel = self._dial(peer)
         if channel is None:
             return "its address is not known"
-        stub, answers, deadline_ms = services.LinkServiceStub(channel), 0, monotonic_ms() + self.table.timeout_ms
+        answers, deadline_ms = 0, monotonic_ms() + self.table.timeout_ms
         try:
             for padding in (b"", PADDING):
-                request = pb.ProbeRequest(reports=self.table.reports_for(peer, monotonic_ms()), padding=padding)
-                response = await stub.Probe(request, timeout=max(0, deadline_ms - monotonic_ms()) / 1000)
-                self.table.on_reports(response.reports, monotonic_ms())
+                await self._exchange(channel, peer, padding, deadline_ms)
                 answers += 1
         except grpc.aio.AioRpcError as error:
             if error.code() is not grpc.StatusCode.UNIMPLEMENTED:  # an older version has answered
@@ -83,3 +101,9 @@ class LinkProber(services.LinkServiceServicer):
         finally:
             await channel.close()
         return ""
+
+    async def _exchange(self, channel: grpc.aio.Channel, peer: int, padding: bytes, deadline_ms: int) -> None:
+        request = pb.ProbeRequest(reports=self.table.reports_for(peer, monotonic_ms()), padding=padding)
+        timeout_s = max(0, deadline_ms - monotonic_ms()) / 1000
+        response = await services.LinkServiceStub(channel).Probe(request, timeout=timeout_s)
+        self.table.on_reports(response.reports, monotonic_ms())

@@ -74,6 +74,9 @@ class Streams:
     def is_connected(self, peer: int) -> bool:
         return peer in self._out or peer in self._in
 
+    def connected_channel(self, peer: int) -> None:
+        """These connections carry no gRPC."""
+
     def set_voters(self, addresses: dict[int, str]) -> None:
         for peer in sorted(set(addresses) - self._voters.keys()):
             self._loop.call_soon(self._dial, peer)

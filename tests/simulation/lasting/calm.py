@@ -51,7 +51,8 @@ class Calm(logging.Handler):
             for before, info in zip(former.partitions, topic.partitions, strict=True):
                 if info.leader > 0 and info.leader_epoch != before.leader_epoch:
                     self._note("L2-leaders", f"{topic.name}-{info.partition}", f"n{info.leader}")
-                if set(info.isr) != set(before.isr):
+                # A node that a partition needs for its minimum is let in whenever it works.
+                if set(info.isr) != set(before.isr) and self._world.truth.is_covered(info.replicas):
                     self._note("L2-isr", f"{topic.name}-{info.partition}", str(sorted(info.isr)))
 
     def judge(self, onset):

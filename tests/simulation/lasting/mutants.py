@@ -12,6 +12,7 @@ from penstock.node.partitions.replicas import ReplicaManager
 from penstock.node.partitions.replication.leader import FollowerProgress
 from penstock.node.services.admin import cluster_service
 from penstock.node.services.health.cluster_health import ClusterHealthReporter
+from penstock.raft.transport import RaftTransport
 from penstock.v1 import cluster_service_pb2 as pb
 from tests.simulation.lasting import run
 from tests.simulation.lasting.plan import KINDS, SHORT_S, LastingFault, Shape
@@ -106,6 +107,17 @@ HEALING = [
         "a link that passes only small packets looks sound",
         _into("small_only", "controller"),
         (links, "PADDING", b""),
+    ),
+    _scripted(
+        "69 reports only on new connections",
+        "L1",
+        "a controller that keeps only its streams of consensus is not known to run",
+        tuple(
+            LastingFault("firewall_refuses_new", role="controller", value=0.1, way=way, peer=peer)
+            for way in ("in", "out")
+            for peer in (0, 1)
+        ),
+        (RaftTransport, "connected_channel", lambda *_: None),
     ),
     _scripted(
         "69 a disk may hang",

@@ -43,13 +43,11 @@ class Oracle(SteadyClient):
 
     def __init__(self, site, world):
         super().__init__(site, world)
-        self._stubs = {}
         self._scrapes = Scrapes()
         self._scraped_at = 0.0
         self._breach = world.demands.breach
 
     async def work(self):
-        self._stubs = {one.node_id: ClusterServiceStub(self.channel(one)) for one in self.world.nodes.values()}
         await self._scrape()
         async with asyncio.TaskGroup() as looks:
             while await self.rest(LOOK_S):
@@ -66,11 +64,15 @@ class Oracle(SteadyClient):
     # ---- asking
 
     async def _ask(self, machine, method, request):
+        """Each question has a new connection, as each command has."""
+        channel = self.channel(machine)
         try:
-            return await answer_of(getattr(self._stubs[machine.node_id], method)(request, timeout=ANSWER_S))
+            return await answer_of(getattr(ClusterServiceStub(channel), method)(request, timeout=ANSWER_S))
         except PenstockError as error:
             self.trace(method, machine.host, str(error))
             return None
+        finally:
+            await channel.close()
 
     async def _health(self, machine):
         answer = await self._ask(machine, "GetHealth", pb.GetHealthRequest())

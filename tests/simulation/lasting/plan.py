@@ -140,7 +140,7 @@ def _draw(rng, nodes, fault):
     if fault.kind in NODE_KINDS:
         return [replace(fault, way="")]
     every = [(way, peer) for way in ("in", "out") for peer in range(nodes - 1)]
-    ways = fault.way or rng.choice(("in", "out", "some", "some", "some"))
+    ways = fault.way or rng.choice(("in", "out", "both", "some", "some"))
     if ways == "some":
         links = sorted(rng.sample(every, rng.randint(1, len(every))))
     else:

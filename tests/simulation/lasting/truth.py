@@ -48,17 +48,17 @@ class Truth:
 
     # ---- progress
 
-    def _is_covered(self, replicas):
+    def is_covered(self, replicas):
         return sum(machine.node_id in replicas for machine in self._world.core) >= MIN_INSYNC
 
     def core_has_all_of(self, machine):
         """Whether each partition of the machine has enough replicas in the core."""
         infos = (info for topic in self._world.checks.image.topics.values() for info in topic.partitions)
-        return all(self._is_covered(info.replicas) for info in infos if machine.node_id in info.replicas)
+        return all(self.is_covered(info.replicas) for info in infos if machine.node_id in info.replicas)
 
     def _is_demanded(self, activity):
         image = self._world.checks.image
-        return all(self._is_covered(image.partition(image.topic_ids[name], at).replicas) for name, at in activity.needs)
+        return all(self.is_covered(image.partition(image.topic_ids[name], at).replicas) for name, at in activity.needs)
 
     def _going_on(self):
         """The activities that clients still try."""
