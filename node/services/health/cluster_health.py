@@ -158,7 +158,10 @@ class ClusterHealthReporter:
         if has_served:
             self._onsets.observe(parts.view.image, parts.controller(), now_ms)
             self._flapping.observe(parts.view.image, now_ms)
-        own, unsteady = parts.conditions.progress(), self._flapping.problems(now_ms)
+        own, unsteady = (
+            parts.conditions.progress(),
+            [*self._flapping.problems(now_ms), *self._flapping.warnings(now_ms)],
+        )
         shared = with_links(self._onsets.summary, self._of_links())
         self._lasting.observe([*shared, *unsteady, *own.problems, *own.warnings], now_ms)
 
@@ -196,6 +199,7 @@ class ClusterHealthReporter:
         found, warned = problems(image, controller), [*warnings(image), *unfinished(image)]
         self._onsets.date([*found, *warned], now_ms)
         found = [*with_links(found, self._of_links()), *self._flapping.problems(now_ms)]
+        warned += self._flapping.warnings(now_ms)
         return pb.GetHealthResponse(problems=found, warnings=warned, metadata_version=image.version)
 
 

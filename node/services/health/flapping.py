@@ -1,4 +1,4 @@
-"""Notices partitions whose state keeps changing, and so looks good half of the time. Pure.
+"""Notices partitions and nodes whose state keeps changing, and so looks good half of the time. Pure.
 
 Epochs count the changes between two looks. A restart changes partitions too, so it makes the count begin again.
 """
@@ -16,6 +16,8 @@ CALM_MS = 20_000
 """A row of changes ends with a pause of this length."""
 FOLLOWED = 5_000
 """So many changing partitions are followed at a time. The failure of a node changes all, and must not take longer."""
+STARTS, STARTS_MS = 4, 5 * 60_000
+"""A node that starts so often in this time is in a crash loop."""
 
 
 class _Changes(NamedTuple):
@@ -35,12 +37,15 @@ class FlappingDetector:
     def __init__(self) -> None:
         self._image = EMPTY_IMAGE
         self._rows: dict[tuple[bytes, int], _Changes] = {}
+        self._starts: list[tuple[int, int]] = []
+        """The node and the time of each recent start."""
 
     def observe(self, image: MetadataImage, now_ms: int) -> None:
         """Count what has changed, and forget what is calm."""
         former, self._image = self._image, image
-        has_started = any(one.start_id != former.nodes.get(key, one).start_id for key, one in image.nodes.items())
-        kept = () if has_started else self._rows.items()
+        new = [(key, now_ms) for key, one in image.nodes.items() if one.start_id != former.nodes.get(key, one).start_id]
+        self._starts = [one for one in self._starts if now_ms - one[1] < STARTS_MS and one[0] in image.nodes] + new
+        kept = () if new else self._rows.items()
         self._rows = {key: row for key, row in kept if now_ms - row.last_ms < CALM_MS and key[0] in image.topics}
         for topic_id, topic in image.topics.items():
             self._count(former.topics.get(topic_id, topic), topic, now_ms)
@@ -57,6 +62,14 @@ class FlappingDetector:
                 if new.isr == (old.leader,) != old.isr:
                     deserted = old.leader
                 rows[key] = _Changes(since_ms, now_ms, number + more, left | {*old.isr} - {*new.isr}, deserted)
+
+    def warnings(self, now_ms: int) -> Iterator[HealthProblem]:
+        """Yield a warning for each node that keeps starting."""
+        for node_id in sorted(dict(self._starts)):
+            if len(times := [at_ms for node, at_ms in self._starts if node == node_id]) >= STARTS:
+                text = f"broker {node_id} has started {len(times)} times in the last 5 minutes"
+                names = {"node_id": str(node_id)}
+                yield HealthProblem(reason="BROKER_RESTARTS", message=text, metadata=names, age_ms=now_ms - times[0])
 
     def problems(self, now_ms: int) -> Iterator[HealthProblem]:
         """Yield a problem for each node that partitions flap with: their one unsteady replica, or else their leader."""

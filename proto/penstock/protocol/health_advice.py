@@ -70,7 +70,7 @@ ADVICE: Mapping[str, Advice] = {
     ),
     "BROKER_UNFIT": Advice(
         "its leaderships move to other nodes; one more failure may stop writes",
-        f"its log and that of its machine say more. If it does not recover, {_RESTART}",
+        f"mend its broken links first, if any. Else see its log and that of its machine; if it stays so, {_RESTART}",
     ),
     "BROKER_NOT_SERVING": Advice(
         "it refuses them, and they go on at other nodes",
@@ -201,6 +201,10 @@ ADVICE: Mapping[str, Advice] = {
     "OPEN_LISTENER": Advice(
         "nothing changes; but whoever reaches the node can read or change what it should not",
         "certificates and rights, as docs/security.md describes; or a firewall",
+    ),
+    "BROKER_RESTARTS": Advice(
+        "writes to its partitions wait for some seconds each time that it ends",
+        "the log of node {node_id} says why it ends; if not, it was killed: for lack of memory, or by a liveness probe",
     ),
     "COORDINATOR_FAILED": Advice(
         "its consumer groups, queues or transactions stop for some seconds each time, and then go on with nothing lost",

@@ -226,6 +226,18 @@ def test_restarts_are_no_flapping():
         assert cluster.after(1_000) == []
 
 
+def test_a_node_that_keeps_starting_is_named_until_it_has_stayed_up():
+    cluster = Watched()
+    for start in range(4):
+        assert not list(cluster.detector.warnings(cluster.now_ms))
+        cluster.world.restart(3, f"again-{start}")
+        cluster.after(10_000)
+    (warning,) = cluster.detector.warnings(cluster.now_ms)
+    assert (warning.message, warning.age_ms) == ("broker 3 has started 4 times in the last 5 minutes", 30_000)
+    cluster.after(270_000)
+    assert not list(cluster.detector.warnings(cluster.now_ms))
+
+
 def test_moves_are_no_flapping():
     cluster = Watched()
     cluster.world.register(4)
@@ -348,7 +360,7 @@ MUTANTS = [
         "coordinator.membership.is_committing(name)",
         "False",
     ),
-    Mutant(test_restarts_are_no_flapping, FlappingDetector, "observe", "if has_started", "if False"),
+    Mutant(test_restarts_are_no_flapping, FlappingDetector, "observe", "if new", "if False"),
     Mutant(
         test_moves_are_no_flapping,
         FlappingDetector,
