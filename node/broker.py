@@ -251,8 +251,7 @@ class Broker:
         self._links = LinkProber(table, self._peers.dial, self._raft.connected_channel)
         forwarder, reader = self._new_forwarder(self._peers), self._new_forwarder(reading)
         self._controller = Controller(self._raft, self._view, limits, self._refuses, platform.secret_rng)
-        self._controller.links = self._links.table
-        self._controller.has_served = lambda: self._first_served_s is not None
+        self._controller.links, self._controller.has_served = table, lambda: self._first_served_s is not None
         self._client = self._new_controller_client(self._peers)
         # The session and changes of the ISR have connections that no client's call uses, as consensus and replication.
         self._own_client = self._new_controller_client(self._new_channels(stack, ()))

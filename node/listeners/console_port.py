@@ -39,7 +39,7 @@ def console_listener(parts: BrokerComponents, servers: GrpcServers, address: End
 
 def _methods(parts: BrokerComponents, servers: GrpcServers) -> Mapping[str, GatewayMethod]:
     """Return the calls that handlers of gRPC answer."""
-    reader = MetadataReader(parts.view, parts.has_served)
+    reader = MetadataReader(parts.view, parts.has_served, check_serving=parts.locator.check_serving)
     own = ConsoleService(
         ConsoleDependencies(parts.config.node_id, parts.locator, parts.groups.leaders, parts.reads, parts.quotas)
     )

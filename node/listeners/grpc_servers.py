@@ -62,7 +62,7 @@ class GrpcServers:
         self._peer_services = at_both_paths(self.peer)
         self.client = parts.platform.server(interceptors, options_for_clients(parts.config.limits))
         self._share_budget()
-        reader = MetadataReader(parts.view, parts.has_served, parts.raft.barrier)
+        reader = MetadataReader(parts.view, parts.has_served, parts.raft.barrier, parts.locator.check_serving)
         groups, passed_on = parts.groups.handlers(reader)
         self._add_peer_services(passed_on)
         self.cluster_service = self._new_cluster_service(reader)
@@ -114,7 +114,7 @@ class GrpcServers:
             quotas=parts.quotas,
         )
         service.faults = lambda: KnownFaults.of(parts.links.table, monotonic_ms()) if parts.is_serving() else None
-        service.health, service.check_serving = parts.node_health.cluster.report, parts.locator.check_serving
+        service.health = parts.node_health.cluster.report
         service.undraining = UndrainBrokerHandler(
             node_id, reader, self._check_not_stopping, parts.register_again, parts.is_serving
         )

@@ -115,6 +115,7 @@ class AccessService(services.AccessServiceServicer):
     def _user(self, name: str) -> UserInfo:
         user = self._changes.table.users.get(name)
         if user is None:
+            self._reader.check_serving()
             raise PenstockError(Reason.UNKNOWN_USER, f"no user is named {name!r}", {"user": name})
         return user
 

@@ -238,7 +238,6 @@ class ClusterService(services.ClusterServiceServicer):
         """The same."""
         self.faults: Callable[[], KnownFaults | None] = KnownFaults
         """The same. None: this node does not serve, so what it knows may be old."""
-        self.check_serving: Callable[[], None] = lambda: None
         self._closing = asyncio.Event()
         self._topics = TopicMessageCache()
 
@@ -250,10 +249,7 @@ class ClusterService(services.ClusterServiceServicer):
         """Return the cluster and the requested topics, without those that do not exist."""
         image = await self._reader.at_least(request.min_metadata_version, context)
         selection = request.topics if request.HasField("topics") else None
-        metadata = self._metadata(image, selection)
-        if len(metadata.topics) < len(set(request.topics.names) - {""}):
-            self.check_serving()  # outdated metadata must not report a topic as unknown or denied
-        return pb.GetMetadataResponse(metadata=metadata)
+        return pb.GetMetadataResponse(metadata=self._checked_metadata(image, selection))
 
     async def WatchMetadata(  # noqa: N802
         self, request: pb.WatchMetadataRequest, context: Context
@@ -272,12 +268,13 @@ class ClusterService(services.ClusterServiceServicer):
             if has_other_rights or self._controller() != controller or _shows_change(old, new, selection):
                 changed.set()
 
-        unsubscribe = view.subscribe(look)
+        unsubscribe, show = view.subscribe(look), self._checked_metadata
         try:
             while not self._closing.is_set():
                 changed.clear()
                 controller = self._controller()
-                yield pb.WatchMetadataResponse(metadata=self._metadata(view.image, selection))
+                yield pb.WatchMetadataResponse(metadata=show(view.image, selection))
+                show = self._metadata  # what is missing later was seen to go
                 await _first(changed, self._closing)
         finally:
             unsubscribe()
@@ -359,6 +356,13 @@ class ClusterService(services.ClusterServiceServicer):
     async def ListLogs(self, request: pb.ListLogsRequest, context: Context) -> pb.ListLogsResponse:  # noqa: N802, ARG002
         """List the logs of this node's store."""
         return await list_logs(self._node_id, self._logs, request)
+
+    def _checked_metadata(self, image: MetadataImage, selection: pb.TopicSelection | None) -> pb.ClusterMetadata:
+        """Outdated metadata must not report a topic as unknown or denied."""
+        metadata = self._metadata(image, selection)
+        if selection is not None and len(metadata.topics) < len(set(selection.names) - {""}):
+            self._reader.check_serving()
+        return metadata
 
     def _metadata(self, image: MetadataImage, selection: pb.TopicSelection | None) -> pb.ClusterMetadata:
         permissions, selected = PERMISSIONS.get(), _select(image, selection)

@@ -22,10 +22,19 @@ class MetadataReader:
     """A reader of the applied metadata that waits for the version which a caller needs.
 
     `is_current`: whether this node has been admitted since its start, so that its metadata is not outdated.
+    `check_serving` raises NOT_SERVING if it may have become so since. It is called before saying that something is
+    not there.
     """
 
-    def __init__(self, view: MetadataCache, is_current: Callable[[], bool], barrier: Barrier | None = None) -> None:
+    def __init__(
+        self,
+        view: MetadataCache,
+        is_current: Callable[[], bool],
+        barrier: Barrier | None = None,
+        check_serving: Callable[[], None] = lambda: None,
+    ) -> None:
         self.view = view
+        self.check_serving = check_serving
         self._is_current = is_current
         self._barrier, self._barrier_due_s = barrier, 0.0
 

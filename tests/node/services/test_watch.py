@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -15,6 +16,8 @@ from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.network import api_messages
 from penstock.node.services.admin.cluster_service import ClusterService
 from penstock.node.services.rpc.metadata_reader import MetadataReader
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.access import AccessControlImage
 from penstock.raft.metadata.image import ConsumerGroupMetadata, MetadataImage, PendingVoterChange
 from penstock.raft.metadata.view import MetadataCache
@@ -31,7 +34,7 @@ TURNS = 10
 class Node:
     def __init__(self, image: MetadataImage = IMAGE) -> None:
         self.view, self.controller = MetadataCache(image), 1
-        reader = MetadataReader(self.view, lambda: True)
+        reader = self.reader = MetadataReader(self.view, lambda: True)
         self.service = ClusterService(1, reader, lambda: self.controller, UNUSED, UNUSED, UNUSED, client=UNUSED)
 
     async def show(self, image: MetadataImage) -> None:
@@ -64,6 +67,16 @@ async def test_the_last_answer_is_always_the_present_one(seed: int, selection: p
             await node.show(image)
             topics = [one for one in image.topics.values() if selection is None or one.name in selection.names]
             assert got[-1] == api_messages.metadata_message(replace(image, version=got[-1].metadata_version), 1, topics)
+
+
+async def test_a_node_that_is_cut_off_does_not_say_that_a_topic_is_missing() -> None:
+    node = Node()
+    node.reader.check_serving = mock.Mock(side_effect=PenstockError(Reason.NOT_SERVING, "cut off"))
+    unknown = pb.WatchMetadataRequest(topics=pb.TopicSelection(names=["newer"]))
+    with pytest.raises(PenstockError, match="cut off"):
+        await anext(node.service.WatchMetadata(unknown, UNUSED))
+    async with node.watch(FIRST) as got:
+        assert len(got[0].topics) == 1
 
 
 async def test_what_the_answer_does_not_show_sends_nothing() -> None:
