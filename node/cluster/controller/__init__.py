@@ -3,7 +3,7 @@
 Pure: `core` decides about nodes and leaders, with `heartbeats`, `election` and `reassignments`. `topics`, `placement`
 and `registrations` plan what users and nodes ask for. `voter_changes` decides who votes; `event_log` words the log.
 Shells: `shell` runs the core and answers calls while this node leads consensus, `voter_reconciler` changes the voters,
-`calls` carries calls from any node to the current controller.
+`handover` gives way to a better controller, `calls` carries calls from any node to the current controller.
 """
 
 from penstock.node.cluster.controller.calls import ControllerClient, controller_service

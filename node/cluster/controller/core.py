@@ -16,7 +16,6 @@ from penstock.node.cluster.controller.election import (
     ELECTIONS_PER_COMMAND,
     NO_SUSPECTS,
     PendingElectionTracker,
-    Suspects,
     successions,
 )
 from penstock.node.cluster.controller.heartbeats import ClusterWallTime, HeartbeatReports, NodeSession, NodeSessionTable
@@ -270,12 +269,6 @@ class ControllerCore:
             and self._sessions.is_late(node_id, now_ms)
         ]
         return [node_id for node_id in probes if self.start_probe(node_id)]
-
-
-def successors(node_id: int, voters: Collection[int], suspects: Suspects) -> list[int]:
-    """Return the voters that would be better controllers than this node, the best first (rule 70)."""
-    better = [voter for voter in voters if suspects.get(voter, 0) < suspects.get(node_id, 0)]
-    return sorted(better, key=lambda voter: (suspects.get(voter, 0), voter))
 
 
 def _elect(elections: list[pb.Election]) -> list[pb.MetadataCommand]:

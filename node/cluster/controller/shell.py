@@ -16,9 +16,10 @@ from typing import Protocol, TypeVar
 
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import metadata_pb2 as metadata
-from penstock.node.cluster.controller.core import ControllerCore, ControllerTimeouts, successors
+from penstock.node.cluster.controller.core import ControllerCore, ControllerTimeouts
 from penstock.node.cluster.controller.election import preferred_election, resignation
 from penstock.node.cluster.controller.event_log import event_lines
+from penstock.node.cluster.controller.handover import follow_links
 from penstock.node.cluster.controller.placement import count_replicas
 from penstock.node.cluster.controller.reassignments import reassignment
 from penstock.node.cluster.controller.registrations import (
@@ -83,7 +84,6 @@ PROOF_S = 0.2
 COMMAND_TIMEOUT_S = 5.0
 """For the controller's own commands and barriers."""
 VOTERS_INTERVAL_S = 1.0
-LINKS_INTERVAL_S = 0.5
 FAULT_PAUSE_S = 1.0
 """Wait after an internal error of the controller."""
 MAX_CHANGES = 10_000
@@ -362,7 +362,7 @@ class Controller:
         term.spawn(term.tick())
         term.spawn(self._keep_voters(term))
         if self.links is not None:
-            term.spawn(self._follow_links(term, core, self.links))
+            term.spawn(follow_links(self.links, core, self.raft, term.wake, self.clock))
         while term is self._term:
             try:
                 await self._decide_once(term, core)
@@ -435,31 +435,6 @@ class Controller:
             if term.core is not None:
                 term.core.on_probed(node_id, self.clock(), refused=refused)
                 term.wake.set()
-
-    async def _follow_links(self, term: ControllerTerm, core: ControllerCore, links: LinkTable) -> None:
-        """Tell the core who the suspects are, and hand over if this node is one: it would fence the good nodes."""
-        due_ms = 0
-        while True:
-            now_ms = self.clock()
-            suspects = links.suspects(now_ms)
-            if suspects.keys() != {node for node, weight in core.suspects.items() if weight}:
-                _log.info("nodes that should not lead, for broken links or disks: %s", sorted(suspects) or "none")
-            if (doubted := links.doubted(now_ms)) != core.suspects:
-                core.suspects = doubted
-                term.wake.set()
-            if links.node_id in suspects and now_ms >= due_ms:
-                due_ms = now_ms + self.limits.session_timeout_ms
-                await self._hand_over(
-                    successors(links.node_id, self.raft.voters.keys() & links.running(now_ms), suspects)
-                )
-            await asyncio.sleep(LINKS_INTERVAL_S)
-
-    async def _hand_over(self, voters: list[int]) -> None:
-        for voter in voters:
-            with contextlib.suppress(SubmitRefused):
-                await self.raft.transfer_leadership(voter)
-                _log.warning("asked node %d to be the controller, since it is in a better state than this one", voter)
-                return
 
     async def _keep_voters(self, term: ControllerTerm) -> None:
         while term is self._term:

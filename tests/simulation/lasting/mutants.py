@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from penstock.node.cluster.controller import election, shell
+from penstock.node.cluster.controller import election, handover
 from penstock.node.cluster.controller.core import ControllerCore
 from penstock.node.cluster.links import shell as links
 from penstock.node.cluster.links.table import LinkTable
@@ -131,7 +131,7 @@ HEALING = [
         "",
         "a controller fences a good node that cannot call it",
         _into("firewall_drops", "controller", (0,)),
-        (shell, "successors", lambda *_: []),
+        (handover, "successors", lambda *_: []),
     ),
     _scripted(
         "70 suspects lead on",

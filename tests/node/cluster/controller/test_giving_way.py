@@ -3,8 +3,8 @@
 import pytest
 
 from penstock.internal.v1 import metadata_pb2 as pb
-from penstock.node.cluster.controller.core import successors
 from penstock.node.cluster.controller.election import FORGIVEN_DELAYS, NO_SUSPECTS, PendingElectionTracker
+from penstock.node.cluster.controller.handover import successors
 from tests.raft.metadata.metadata_world import World
 
 DELAY_MS, STALL_MS = 10_000, 9_000

@@ -1,0 +1,49 @@
+"""Tells the controller who the suspects are, and hands over if it is one: it would fence the good nodes (rule 70)."""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Collection
+
+from penstock.node.cluster.controller.core import ControllerCore
+from penstock.node.cluster.controller.election import Suspects
+from penstock.node.cluster.controller.voter_reconciler import RaftMembershipClient
+from penstock.node.cluster.links.table import LinkTable
+from penstock.raft.errors import SubmitRefused
+
+_log = logging.getLogger("penstock.node.cluster.controller.shell")
+
+INTERVAL_S = 0.5
+
+
+def successors(node_id: int, voters: Collection[int], suspects: Suspects) -> list[int]:
+    """Return the voters that would be better controllers than this node, the best first."""
+    better = [voter for voter in voters if suspects.get(voter, 0) < suspects.get(node_id, 0)]
+    return sorted(better, key=lambda voter: (suspects.get(voter, 0), voter))
+
+
+async def follow_links(
+    links: LinkTable, core: ControllerCore, raft: RaftMembershipClient, wake: asyncio.Event, clock: Callable[[], int]
+) -> None:
+    """Run until the term ends. `wake` makes the core decide again."""
+    due_ms = 0
+    while True:
+        now_ms = clock()
+        suspects = links.suspects(now_ms)
+        if suspects.keys() != {node for node, weight in core.suspects.items() if weight}:
+            _log.info("nodes that should not lead, for broken links or disks: %s", sorted(suspects) or "none")
+        if (doubted := links.doubted(now_ms)) != core.suspects:
+            core.suspects = doubted
+            wake.set()
+        if links.node_id in suspects and now_ms >= due_ms:
+            due_ms, voters = now_ms + links.timeout_ms, raft.voter_journals.keys() & links.running(now_ms)
+            await _hand_over(raft, successors(links.node_id, voters, suspects))
+        await asyncio.sleep(INTERVAL_S)
+
+
+async def _hand_over(raft: RaftMembershipClient, voters: list[int]) -> None:
+    for voter in voters:
+        with contextlib.suppress(SubmitRefused):
+            await raft.transfer_leadership(voter)
+            _log.warning("asked node %d to be the controller, since it is in a better state than this one", voter)
+            return
