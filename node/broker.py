@@ -78,8 +78,6 @@ HEARTBEATS = 3.1
 """So many fit into the shortest time after which a voter starts an election. Consensus wants more than three."""
 LAST_APPENDS_S = 1.0
 """Appends have this time to be acknowledged after the session has ended."""
-HUNG_SESSIONS = 2
-"""A node gives way to others when one write to its disk has lasted for so many session timeouts."""
 
 
 class BrokerStartError(Exception):
@@ -577,9 +575,9 @@ class Broker:
             "watch the queues": self._queues.coordinators.tick,
             "watch the store's room": lambda _: self._check_store(),
             "look for lost nodes": lambda _: self._raft.look_for(lost_nodes(self._view.image)),
-            "watch the links": self._watch_links,
             "watch the clock": lambda now_ms: self.clock_trust.observe(machine_ms(), now_ms),
             "watch the node's health": self._node_health.tick,
+            "watch the links": self._watch_links,
         }
         await PeriodicTaskRunner(steps).run(TICK_MS, monotonic_ms)
 
@@ -587,9 +585,7 @@ class Broker:
         image, table = self._view.image, self._links.table
         table.metadata_version = image.version
         self._session.hear_version(table.confirmed_version())
-        waiting_s = self._writer.slow_commits().waiting_s
-        is_hung = 1000 * waiting_s >= HUNG_SESSIONS * self.config.limits.session_timeout_ms
-        unfit = f"its disk has not finished a write for {waiting_s:.0f} s" if is_hung else self._session.lag
+        unfit = self._node_health.vitals.disk.unfit(table.timeout_ms) or self._session.lag
         self._links.tick((image.nodes or self.config.voters).keys() - {self.config.node_id}, unfit, now_ms)
 
     def _reset_reported_state(self) -> None:

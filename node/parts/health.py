@@ -95,13 +95,13 @@ class HealthSubsystem:
             self.counts,
             lambda: (*self._queues.conditions, *self.mirrors.conditions, *identities.conditions()),
         )
-        self._vitals = NodeHealthMonitor(measured, EventLoopLagDetector(TICK_MS, limits.slow_loop_ms))
+        self.vitals = NodeHealthMonitor(measured, EventLoopLagDetector(TICK_MS, limits.slow_loop_ms))
         self.group_lags = GroupLagMonitor(node_id, lambda: parts.view.image, parts.group_coordinators, parts.leaders)
         self._progress = self._watch_progress()
         self.is_stalled = False
         """Whether partitions that this node leads acknowledge nothing. Then it is not ready for more clients."""
         self._conditions = NodeConditionsService(
-            node_id, parts.view, self._vitals.present, parts.channel_to, self._progress.found, parts.replicas.counters
+            node_id, parts.view, self.vitals.present, parts.channel_to, self._progress.found, parts.replicas.counters
         )
         self.restores = self._conditions.restores
         self.cluster = ClusterHealthReporter(
@@ -167,7 +167,7 @@ class HealthSubsystem:
         """Look at the node, and at the metadata once it has been current."""
         self._queues.tick(now_ms)
         self.mirrors.tick(now_ms)
-        self._vitals.tick(now_ms)
+        self.vitals.tick(now_ms)
         self._progress.tick(now_ms)
         if self._progress.has_members:
             self.group_lags.begin()

@@ -55,7 +55,7 @@ class NodeHealthMonitor:
     def __init__(self, dependencies: HealthMonitorDependencies, loop: EventLoopLagDetector) -> None:
         self._dependencies = dependencies
         self._loop = loop
-        self._disk = SlowDiskDetector()
+        self.disk = SlowDiskDetector()
         self._seen_closely: list[HealthCondition] = []
         """What takes too long to look at in each tick."""
         self._due_ms = 0
@@ -66,7 +66,7 @@ class NodeHealthMonitor:
         self._loop.observe(now_ms, busy_ms())
         if (stall := self._loop.stall()) is not None:
             _log.warning("%s", stall)
-        self._disk.observe(now_ms, self._dependencies.slow_commits(), self._loop.frozen_ms)
+        self.disk.observe(now_ms, self._dependencies.slow_commits(), self._loop.frozen_ms)
         if now_ms >= self._due_ms:
             self._look_closely(now_ms)
         self._follow(now_ms)
@@ -90,7 +90,7 @@ class NodeHealthMonitor:
 
     def _conditions(self) -> Iterator[HealthCondition]:
         parts = self._dependencies
-        yield from conditions.of_pace(parts.node_id, self._loop, self._disk)
+        yield from conditions.of_pace(parts.node_id, self._loop, self.disk)
         yield from conditions.of_clock(parts.node_id, parts.clock)
         yield from self._seen_closely
         yield from parts.others()

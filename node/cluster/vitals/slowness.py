@@ -16,6 +16,12 @@ DISK_WINDOW_MS = 30_000
 """The disk is judged by this time."""
 DISK_SHARE = 0.1
 """It is slow if slow commits have taken this share of that time."""
+STEADY_COMMITS, STEADY_S = 3, 9.0
+"""It is slow most of the time if at least so many slow commits have taken so long together."""
+HUNG_SESSIONS = 2
+"""A node gives way to others when one write to its disk has lasted for so many session timeouts."""
+CRAWLING_SESSIONS, CRAWLING_S = 0.5, 1.5
+"""Or when its disk is slow most of the time, and a commit takes both of these."""
 RELIEF = 3
 """A condition ends when a third of what made it begin is left."""
 STALL_MS = 1_000
@@ -104,6 +110,19 @@ class SlowDiskDetector:
             seen.popleft()
         slow_s = totals.total_s + totals.waiting_s - seen[0][1].total_s - sum(ms for _, ms in frozen) / 1000
         self.is_slow = 1000 * slow_s * (RELIEF if self.is_slow else 1) >= DISK_SHARE * DISK_WINDOW_MS
+
+    def unfit(self, session_timeout_ms: int) -> str:
+        """Say why the node should not lead with this disk, or nothing (rule 69)."""
+        if not self._seen:
+            return ""
+        first, last, session_s = self._seen[0][1], self._seen[-1][1], session_timeout_ms / 1000
+        if last.waiting_s >= HUNG_SESSIONS * session_s:
+            return f"its disk has not finished a write for {last.waiting_s:.0f} s"
+        count, total_s = last.commits - first.commits, last.total_s - first.total_s
+        total_s -= sum(ms for _, ms in self._frozen) / 1000
+        if count < STEADY_COMMITS or total_s < max(STEADY_S, count * max(CRAWLING_S, CRAWLING_SESSIONS * session_s)):
+            return ""
+        return f"its disk takes {total_s / count:.1f} s for a write"
 
     def text(self) -> str:
         """Say how slow it is."""
