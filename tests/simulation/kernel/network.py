@@ -175,6 +175,8 @@ class Network:
         """Hosts without power: they answer nothing, not even with a refusal."""
         self.slow: set[str] = set()
         """Hosts whose every message is slow."""
+        self.delays: dict[tuple[str, str], float] = {}
+        """What each message takes more on a way."""
         self.heartbeat_timeouts: dict[int, float] = {}
         """By port, for the stand-in of a protocol with heartbeats: both sides give up after so long without a way."""
         self._addresses: dict[str, int] = {}
@@ -296,6 +298,8 @@ class Network:
     def latency(self, sender: str, receiver: str) -> float:
         """Draw how long one message takes."""
         weather, draw = self.weather, self._rng.random()
+        if self.delays and (sender, receiver) in self.delays:
+            return self.delays[sender, receiver] + weather.usual_s * draw
         slow = self.slow and (sender in self.slow or receiver in self.slow)
         if slow or (weather.slow_share and self._rng.random() < weather.slow_share):
             return MIN_LATENCY_S + weather.slow_s * draw
@@ -493,7 +497,7 @@ class Network:
 
     def heal_all(self) -> None:
         """Open every link."""
-        for faults in (self.cuts, self.firewalls, self.lossy, self.narrow):
+        for faults in (self.cuts, self.firewalls, self.lossy, self.narrow, self.delays):
             faults.clear()
 
 

@@ -4,7 +4,8 @@ from functools import partial
 
 from penstock.raft.metadata.image import OFFSETS_TOPIC, QUEUES_TOPIC, TRANSACTIONS_TOPIC
 from tests.simulation.kernel.network import Firewall
-from tests.simulation.lasting.plan import LINK_KINDS
+from tests.simulation.lasting.clients import ORDERS
+from tests.simulation.lasting.plan import EVERY_LINK_KIND
 
 COORDINATED = {"group": OFFSETS_TOPIC, "queue": QUEUES_TOPIC, "transactions": TRANSACTIONS_TOPIC}
 FIREWALLS = {
@@ -17,6 +18,12 @@ FREEZES_S = ((0.9, 0.1), (2.5, 0.3), (5.0, 0.5), (12.0, 2.0), (20.0, 5.0), (2.0,
 """How long a node stands still, and how long it then runs. The last one never runs."""
 LIVES_S = ((0.5, 1.0), (3.0, 0.1), (3.0, 2.0), (6.0, 1.0), (12.0, 0.1), (12.0, 4.0))
 """How long a node runs, and how long it is then down."""
+DELAYS_S = (0.1, 0.3, 0.6, 1.0, 2.0, 4.0)
+FLAPS_S = ((1.0, 1.0), (2.5, 2.5), (5.0, 1.0), (4.0, 6.0), (8.0, 3.0), (10.0, 20.0))
+"""How long a link is dead, and how long it then works."""
+RESETS_S = (0.05, 0.3, 1.0, 3.0, 10.0)
+"""How often all connections of a link are reset."""
+COMMITS_S = (0.5, 1.5, 2.8, 5.0, 8.0, 20.0)
 SKEWS_S = (-86_400.0, -600.0, -20.0, 20.0, 600.0, 86_400.0)
 COPIES = ("old_copy", "twin_copy")
 """These forget votes and records. The guarantee covers that only while all other nodes have everything."""
@@ -58,7 +65,7 @@ class LastingFaults:
         details = {}
         for fault in self._faults:
             machine = self.victims[fault.victim]
-            make = partial(self._link, fault) if fault.kind in LINK_KINDS else getattr(self, f"_{fault.kind}")
+            make = partial(self._link, fault) if fault.kind in EVERY_LINK_KIND else getattr(self, f"_{fault.kind}")
             what = f"{machine.host} ({fault.role}) {fault.kind}"
             details.setdefault(what, []).append(make(machine, fault.value) or "")
         self.told = [" ".join([what, *more]).strip() for what, more in details.items()]
@@ -89,6 +96,8 @@ class LastingFaults:
         others = [other.host for other in self._world.nodes.values() if other is not machine]
         peer = others[fault.peer % len(others)]
         way = (peer, machine.host) if fault.way == "in" else (machine.host, peer)
+        if unsteady := getattr(self, f"_{fault.kind}", None):
+            return f"{'>'.join(way)} {unsteady(way, value)}"
         firewall = FIREWALLS.get(fault.kind)
         if firewall is not None:
             network.firewalls[way] = firewall
@@ -103,11 +112,36 @@ class LastingFaults:
             self.dead_links.append(way)
         return ">".join(way)
 
-    def _reset_some(self, way):
+    def _delayed(self, way, value):
+        delay_s = self._world.network.delays[way] = _chosen(DELAYS_S, value)
+        return f"by {delay_s} s"
+
+    def _flapping(self, way, value):
+        network, (dead_s, works_s) = self._world.network, _chosen(FLAPS_S, value)
+
+        def cut():
+            network.cut(*way)
+            self._later(dead_s, network.heal, *way)
+            self._later(dead_s + works_s, cut)
+
+        cut()
+        return f"{dead_s} s of {dead_s + works_s}"
+
+    def _resets(self, way, value):
+        every_s = _chosen(RESETS_S, value)
+
+        def reset():
+            self._reset_some(way, 1.0)
+            self._later(every_s, reset)
+
+        reset()
+        return f"every {every_s} s"
+
+    def _reset_some(self, way, share=0.5):
         """Connections end now and then. Only that shows a firewall which spares them."""
         rng = self._world.scheduler.rng(f"resets {way}")
         for connection in self._world.network.connections(*way):
-            if rng.random() < 0.5:
+            if rng.random() < share:
                 self._world.trace("reset", way, connection.port)
                 for end in (connection.dialed, connection.served):
                     connection.ended(end, "connection reset")
@@ -162,6 +196,17 @@ class LastingFaults:
 
         machine.hangs = True
         self._lifts.append(go_on)
+
+    def _slow_store(self, machine, value):
+        machine.slow_commit_s = _chosen(COMMITS_S, value)
+        self._lifts.append(partial(setattr, machine, "slow_commit_s", 0.0))
+        return f"{machine.slow_commit_s} s a commit"
+
+    def _journal_hangs(self, machine, value):
+        """A disk is found to hang at its next write, and an idle cluster has none for its journal."""
+        self._disks_hang(machine, value)
+        machine.hangs = False
+        self._later(10 * value, self._world.workload.admin.alter, ORDERS, {"retention_ms": 3_600_000_000})
 
     def _disks_hang(self, machine, _):
         def reboot():

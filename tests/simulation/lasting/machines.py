@@ -83,6 +83,7 @@ class LastingMachine(Machine):
         self.clock_skew = world.time.skew_s[self.host] = -self.clock_offset
         self.journal_disk = HangingJournalDisk(node_id, world.unique(), founding=founding)
         self.pages = None
+        self.slow_commit_s = 0.0
         self.advertises = None
         """A peer address that is not its own."""
         self.may_be_refused = False
@@ -93,6 +94,9 @@ class LastingMachine(Machine):
         limits = NodeLimits(offsets_topic_partitions=1, transactions_topic_partitions=1, queues_topic_partitions=1)
         metrics, peer = Endpoint(self.host, METRICS_PORT), self.advertises or config.peer_advertise
         return replace(config, limits=limits, metrics_listen=metrics, peer_advertise=peer)
+
+    def commit_s(self):
+        return super().commit_s() + self.slow_commit_s
 
     def ended(self):
         super().ended()

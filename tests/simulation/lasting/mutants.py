@@ -8,6 +8,7 @@ from penstock.node.cluster.controller.core import ControllerCore
 from penstock.node.cluster.links import shell as links
 from penstock.node.cluster.links.table import LinkTable
 from penstock.node.cluster.session.core import BrokerLifecycleCore
+from penstock.node.cluster.vitals import slowness
 from penstock.node.partitions.replicas import ReplicaManager
 from penstock.node.partitions.replication.leader import FollowerProgress
 from penstock.node.services.admin import cluster_service
@@ -125,6 +126,13 @@ HEALING = [
         "what a node says of itself does not count",
         (LastingFault("store_hangs", role="group"),),
         (LinkTable, "unfit", lambda *_: []),
+    ),
+    _scripted(
+        "69 a disk may crawl",
+        "L1",
+        "a leader stays whose every commit takes 5 s",
+        (LastingFault("slow_store", role="queue", value=0.6),),
+        (slowness, "STEADY_COMMITS", 1_000),
     ),
     _scripted(
         "70 the controller stays",

@@ -38,8 +38,13 @@ NODE_KINDS = (
     "twin_copy",
     "wrong_address",
 )
+UNSTEADY_LINK_KINDS = ("delayed", "flapping", "resets")
+EVERY_LINK_KIND = (*LINK_KINDS, *UNSTEADY_LINK_KINDS)
+UNSTEADY_NODE_KINDS = ("slow_store", "journal_hangs")
+"""These leave a node working in part, or part of the time."""
 MIXED, NONE = "mixed_links", "none"
 KINDS = (NONE, *LINK_KINDS, *NODE_KINDS, MIXED, "firewall_drops", "packets_dropped")
+KINDS += (*UNSTEADY_LINK_KINDS, *UNSTEADY_NODE_KINDS)
 """They take turns, by the seed."""
 ROLES = ("controller", "controller", "group", "queue", "transactions", "any", "any")
 """What the faulty node is when the fault begins: the controller, a coordinator, or any."""
@@ -137,7 +142,7 @@ def _draw(rng, nodes, fault):
     fault = replace(fault, value=round(rng.random(), 4))
     if fault.kind == NONE:
         return []
-    if fault.kind in NODE_KINDS:
+    if fault.kind in (*NODE_KINDS, *UNSTEADY_NODE_KINDS):
         return [replace(fault, way="")]
     every = [(way, peer) for way in ("in", "out") for peer in range(nodes - 1)]
     ways = fault.way or rng.choice(("in", "out", "both", "some", "some"))
@@ -146,7 +151,7 @@ def _draw(rng, nodes, fault):
     else:
         links = [link for link in every if ways in (link[0], "both")]
     return [
-        replace(fault, kind=rng.choice(LINK_KINDS) if fault.kind == MIXED else fault.kind, way=way, peer=peer)
+        replace(fault, kind=rng.choice(EVERY_LINK_KIND) if fault.kind == MIXED else fault.kind, way=way, peer=peer)
         for way, peer in links
     ]
 
