@@ -197,9 +197,13 @@ class LinkTable:
         counts, weights = Counter(node for pair in pairs for node in pair), Counter[int]()
         for one, other in sorted(map(sorted, pairs)):
             weights.update({one: LINK_WEIGHT // counts[other], other: LINK_WEIGHT // counts[one]})
-        if weights:  # a node that has just ended has no broken links, and is not the best one
-            heard = (node for node, (made_ms, _) in self._fresh(now_ms).items() if now_ms - made_ms <= self._round_ms)
-            weights.subtract(dict.fromkeys(weights, min(weights[node] for node in heard)))
+        if weights:  # a node that has just ended or started has no broken links, and is not the best one
+            known = (
+                weights[node]
+                for node, (made_ms, report) in self._fresh(now_ms).items()
+                if now_ms - made_ms <= self._round_ms <= report.running_ms
+            )
+            weights.subtract(dict.fromkeys(weights, min(known, default=max(weights.values()))))
         if self._unfit is not None or any(report.unfit for _, report in self._reports.values()):
             weights.update({node.node_id: UNFIT_WEIGHT for node in self.unfit(now_ms)})
         return +weights

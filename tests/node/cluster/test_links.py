@@ -114,6 +114,14 @@ def test_rule_69_a_node_that_is_down_makes_no_suspects_of_the_good_ones():
     assert nodes.run(60) == {5}
 
 
+def test_rule_69_a_node_that_has_just_started_is_not_the_best_before_it_knows_its_links():
+    nodes = Nodes()
+    nodes.dead = {(1, 3), (2, 3)}
+    assert nodes.run(20) == {3}
+    nodes.tables[1] = LinkTable(1, SESSION_MS, nodes.now_ms)
+    assert nodes.run(20) == {3}
+
+
 def test_a_node_that_cannot_work_is_worse_than_any_that_is_cut_off():
     nodes = Nodes()
     nodes.unfit = {2: "its disk hangs"}
