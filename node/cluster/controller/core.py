@@ -42,6 +42,7 @@ class ControllerTimeouts:
     session_timeout_ms: int
     heartbeat_interval_ms: int
     preferred_leader_delay_ms: int
+    replica_lag_max_ms: int = 3_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +75,8 @@ class ControllerCore:
         """Whether all nodes may have just started. The shell knows."""
         self.skips_producer_ids = image.feature_level > 0
         """Until the first block of a term, unless the term founds the cluster (rule 15)."""
+        self._proof_ms = timing.replica_lag_max_ms + 2 * timing.session_timeout_ms
+        """Within this time, a leader sees a follower's log or has it removed from the ISR."""
         self._first_sessions_end_ms = now_ms + timing.session_timeout_ms
         self._reassignments = ReassignmentTracker()
         self._reports = HeartbeatReports()
@@ -167,20 +170,22 @@ class ControllerCore:
         if not live or (self._is_starting(now_ms) and not live.issuperset(running)):
             raise PenstockError(Reason.NO_CONTROLLER, "the cluster is just starting; try again")
 
-    def replace_former(
-        self, image: MetadataImage, registration: pb.Registration, now_ms: int
-    ) -> list[pb.MetadataCommand]:
-        """Return elections for what a node leads, if a new process registers before the former was missed (rule 27).
+    def is_replacing(self, image: MetadataImage, registration: pb.Registration, now_ms: int) -> bool:
+        """Return whether a new process registers before the former was missed. It may run on an old copy of the disk.
 
-        The new one may run on an old copy of the disk. It stays in the ISR, and shows its log to the next leader.
         If all nodes have just started, no log is more trusted than another.
         """
         known = image.nodes.get(registration.node_id)
-        if known is None or known.fenced or registration.start_ids[-1:] == [known.start_id]:
-            return []
-        if self._is_starting(now_ms):
-            return []
-        return _elect(list(successions(image, known.node_id)))
+        is_new = known is not None and not known.fenced and registration.start_ids[-1:] != [known.start_id]
+        return is_new and not self._is_starting(now_ms)
+
+    def replace_former(self, image: MetadataImage, node_id: int, now_ms: int) -> list[pb.MetadataCommand]:
+        """Return elections for what such a node leads (rule 27).
+
+        It stays in the ISR, and gets no leadership until it has had the time to show its log to the next leader.
+        """
+        self._leaders.distrust(node_id, now_ms + self._proof_ms)
+        return _elect(list(successions(image, node_id, self._leaders.unproven(now_ms), self.suspects)))
 
     def on_registered(self, image: MetadataImage, node_id: int, now_ms: int, wall_ms: int = 0) -> None:
         """A registration that this controller received was applied. `wall_ms`: the node's clock, as it reported it."""

@@ -237,7 +237,10 @@ class Controller:
         self.rng = rng or random.SystemRandom()
         self.clock = clock
         self._timing = ControllerTimeouts(
-            limits.session_timeout_ms, limits.heartbeat_interval_ms, limits.preferred_leader_delay_ms
+            limits.session_timeout_ms,
+            limits.heartbeat_interval_ms,
+            limits.preferred_leader_delay_ms,
+            limits.replica_lag_max_ms,
         )
         self._refuses = refuses
         self.links: LinkTable | None = None
@@ -460,9 +463,12 @@ class Controller:
 
         try:
             for _ in range(ATTEMPTS):
-                if not (elections := self.active_core().replace_former(self.view.image, registration, self.clock())):
+                if not self.active_core().is_replacing(self.view.image, registration, self.clock()):
                     break
                 await self._planned(plan, timeout_s)  # a request that is refused or late changes nothing
+                elections = self.active_core().replace_former(self.view.image, registration.node_id, self.clock())
+                if not elections:
+                    break
                 await asyncio.gather(*(self.submit(command, timeout_s) for command in elections))
             outcome = await self._submit_planned(plan, timeout_s)
         except StaleRegistrationError as overtaken:
