@@ -53,6 +53,12 @@ class Nodes:
             if (caller, other) not in self._unanswered:
                 self._due[caller, other] = now_ms
 
+    def restart(self, node):
+        table = self.tables[node] = LinkTable(node, SESSION_MS, self.now_ms)
+        for pair in [pair for pair in self._due if pair[0] == node]:
+            self._due[pair] = self.now_ms + table.interval_ms + 2 * TICK_MS
+            self._unanswered.pop(pair, None)
+
     def suspects(self, node):
         return self.tables[node].suspects(self.now_ms)
 
@@ -114,11 +120,12 @@ def test_rule_69_a_node_that_is_down_makes_no_suspects_of_the_good_ones():
     assert nodes.run(60) == {5}
 
 
-def test_rule_69_a_node_that_has_just_started_is_not_the_best_before_it_knows_its_links():
+@pytest.mark.parametrize("phase_s", [0, 0.8, 1.4])
+def test_rule_69_a_node_that_has_just_started_is_not_the_best_before_it_knows_its_links(phase_s):
     nodes = Nodes()
     nodes.dead = {(1, 3), (2, 3)}
-    assert nodes.run(20) == {3}
-    nodes.tables[1] = LinkTable(1, SESSION_MS, nodes.now_ms)
+    assert nodes.run(20 + phase_s) == {3}
+    nodes.restart(1)
     assert nodes.run(20) == {3}
 
 
