@@ -12,11 +12,14 @@ After its start it also waits until it has heard the cluster's time, because its
 would delete early what it stamps (rule 30). It asks often meanwhile, and not for long: the others may all be down.
 
 A node whose metadata stays behind what others have applied would send clients to former leaders. After a session
-timeout it neither serves nor asks until it has caught up, so it is fenced (rule 71).
+timeout it neither serves nor asks until it has caught up, so it is fenced (rule 71). If that happens again and
+again, it stays away ever longer (rule 72).
 """
 
 from dataclasses import dataclass
 from typing import NamedTuple
+
+from penstock.node.cluster.relapses import Relapses
 
 RETRY_MS = 50
 """Wait after an attempt that did not reach the controller."""
@@ -24,6 +27,9 @@ REFUSED_RETRY_MS = 1_000
 """Wait after an attempt that the controller refused."""
 TIME_WAIT_MS = 3_000
 """How long a node that has started waits for the cluster's time, at most."""
+FORGIVEN_SESSIONS = 10
+"""A node that has kept up with the metadata for so many session timeouts has no relapses any more."""
+LONGEST_PAUSE_SESSIONS = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +92,9 @@ class BrokerLifecycleCore:
         self._version = 0
         self._awaited: tuple[int, int] | None = None
         """A version of the metadata that others have applied and this node has not, and when it heard of that."""
+        self._relapses = Relapses(FORGIVEN_SESSIONS * session_timeout_ms)
+        self._resume_ms: int | None = 0
+        """When this node may ask again after its metadata was behind. None: it has not caught up."""
 
     # ---- questions
 
@@ -131,7 +140,7 @@ class BrokerLifecycleCore:
         """Return when `tick` must be called next or serving ends; None: not before the next event."""
         times = []
         if not self.is_waiting and not self.left and not self._is_held(now_ms):
-            times.append(self._due_ms or 0)
+            times.append(max(self._due_ms or 0, 0 if self.draining else self._resume_ms or 0))
         if self._heard_ms is not None and self.is_serving(now_ms):
             since_ms = self._heard_ms if self._awaited is None else min(self._heard_ms, self._awaited[1])
             times.append(since_ms + self._session_timeout_ms)
@@ -157,9 +166,7 @@ class BrokerLifecycleCore:
 
     def tick(self, now_ms: int) -> list[Output]:
         """Time passed."""
-        if self.left or self.is_waiting or (self._due_ms is not None and now_ms < self._due_ms):
-            return []
-        if self._is_held(now_ms):
+        if self.left or self.is_waiting or self._stays_away(now_ms) or now_ms < (self._due_ms or now_ms):
             return []
         self._sent_ms = now_ms
         if self.node_epoch is None or self._must_register:
@@ -241,6 +248,17 @@ class BrokerLifecycleCore:
     def leave(self) -> None:
         """This node stops serving and sends nothing more."""
         self.left = True
+
+    def _stays_away(self, now_ms: int) -> bool:
+        if self._is_held(now_ms):
+            self._relapses.on_failed(now_ms)
+            self._resume_ms = None
+            return True
+        if self._resume_ms is None:
+            sessions = min(2**self._relapses.count // 4, LONGEST_PAUSE_SESSIONS)
+            self._resume_ms = now_ms + sessions * self._session_timeout_ms
+            self._relapses.on_back(self._resume_ms)
+        return now_ms < self._resume_ms and not self.draining
 
     def _answered(self, now_ms: int) -> None:
         sent_ms = now_ms if self._sent_ms is None else self._sent_ms
