@@ -73,6 +73,7 @@ class ReplicaFetcher:
         leader: int,
         rng: random.Random,
         next_stream_number: Callable[[], int],
+        outage: Outage | None = None,
     ) -> None:
         self.leader = leader
         self._dependencies = dependencies
@@ -95,7 +96,7 @@ class ReplicaFetcher:
         self._last_slot = 0
         self._connected = False
         self._changed = Wakeup()
-        self._outage = Outage()
+        self._outage = outage or Outage()
         self._wanted = asyncio.Event()
         self._call: Call = None
         self._task: asyncio.Task[None] | None = None
@@ -392,6 +393,7 @@ class ReplicaFetcherManager:
         self._rng = rng
         self._streams = 0
         self._links: dict[int, ReplicaFetcher] = {}
+        self._outages: dict[int, Outage] = {}
         self._of: dict[PartitionKey, ReplicaFetcher] = {}
         self._closing: dict[asyncio.Task[None], None] = {}
 
@@ -400,7 +402,9 @@ class ReplicaFetcherManager:
         self.unfollow(replica)
         link = self._links.get(leader)
         if link is None:
-            link = self._links[leader] = ReplicaFetcher(self._dependencies, leader, self._rng, self._next_stream_number)
+            outage = self._outages.setdefault(leader, Outage())
+            link = ReplicaFetcher(self._dependencies, leader, self._rng, self._next_stream_number, outage)
+            self._links[leader] = link
         self._of[replica.key] = link
         link.add_replica(replica)
 

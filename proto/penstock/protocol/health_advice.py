@@ -61,7 +61,7 @@ ADVICE: Mapping[str, Advice] = {
     ),
     "BROKER_CUT_OFF": Advice(
         "nothing changes, as long as other nodes have its partitions; one more failure may stop writes",
-        f"it runs already. Its log says what it lacks; check {_NETWORK} between node {{node_id}} and the others",
+        "it runs already, and joins again when what else is listed of node {node_id} is mended",
     ),
     "LINK_BROKEN": Advice(
         "leaderships move to nodes that reach each other; one more failure may stop writes",
