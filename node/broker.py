@@ -587,6 +587,7 @@ class Broker:
         self._session.hear_version(table.confirmed_version())
         unfit = self._node_health.vitals.disk.unfit(table.timeout_ms) or self._session.lag
         self._links.tick((image.nodes or self.config.voters).keys() - {self.config.node_id}, unfit, now_ms)
+        self._replicas.unfit = frozenset(() if unfit else table.unfit_suspects())
 
     def _reset_reported_state(self) -> None:
         """Report a full store again at once, because each registration resets the store's state in the metadata."""

@@ -131,6 +131,8 @@ class ReplicaManager:
         self.cluster_id, self.node_id = identity
         self.node_epoch: int | None = None
         """The registration under which the replicas act."""
+        self.unfit: frozenset[int] = frozenset()
+        """Other nodes that cannot work, as long as this one can. The broker keeps them current."""
         self.lag_max_ms = options.replica_lag_max_ms
         self.credit_bytes = options.replication_credit_bytes
         self.tail_budget = TailCacheBudget(options.tail_cache_bytes)
@@ -389,7 +391,7 @@ class ReplicaManager:
             self._busy.pop(partition, None)
             if partition.shell.log is None:
                 self.submit(CreateLog(partition.key))
-            partition.shell.tick(now_ms, checkpoint=partition in turn)
+            partition.shell.tick(now_ms, checkpoint=partition in turn, unfit=self.unfit)
             partition.expire(now_ms)
             if partition.is_waiting or not partition.shell.is_quiescent:
                 self._busy[partition] = None  # behind the others

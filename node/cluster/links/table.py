@@ -148,6 +148,10 @@ class LinkTable:
             if weight >= UNFIT_WEIGHT or now_ms - since_ms >= self._round_ms
         }
 
+    def unfit_suspects(self) -> list[int]:
+        """Return the nodes that could not do their work at the last tick."""
+        return [node for node, (weight, _) in self._suspects.items() if weight >= UNFIT_WEIGHT]
+
     def doubted(self, now_ms: int) -> dict[int, int]:
         """Return the suspects, and with weight 0 the nodes that are about to become some."""
         return dict.fromkeys(self._suspects, 0) | self.suspects(now_ms)

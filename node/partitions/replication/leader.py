@@ -211,6 +211,8 @@ class LeaderCore:
         """While a write that removes tombstones is in progress: they are below this offset (rule 19)."""
         self._pushed_end = log.log_end_offset
         self._lost: set[int] = set()
+        self.unfit: frozenset[int] = frozenset()
+        """Other nodes that say that they cannot work. They are in the ISR only while it needs them (rule 72)."""
         self._change = _PendingIsrChange()
         self._progress: dict[int, FollowerProgress] = {}
         self._meet_replicas(now_ms)
@@ -595,6 +597,8 @@ class LeaderCore:
                 lagging.add(node)
             if progress.is_on_trial:
                 progress.judge(now_ms, self._lag_max_ms)
+        if self.unfit and len(self._view.isr - lagging - self.unfit) >= self._view.min_insync_replicas:
+            lagging |= self.unfit & self._view.isr
         if not lagging and self._is_complete():
             return []
         starts = self._remind() + self._take_over_start() + self._settle_start()
@@ -639,7 +643,7 @@ class LeaderCore:
         if self._is_isr_full or self._change.pending is not None:
             return []
         for node, progress in self._progress.items():
-            if node not in self._view.isr and self._may_join(progress):
+            if node not in self._view.isr and self._may_join(progress) and (self._is_frozen or node not in self.unfit):
                 node_epoch = self._node_epoch_counted(progress)
                 if (node, node_epoch, self._view.partition_epoch) not in self._change.refused:
                     return self._propose(self._view.isr | {node}, ((node, node_epoch),), ())

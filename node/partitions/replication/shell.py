@@ -382,11 +382,16 @@ class ReplicaShell:
         """The metadata changed, and it includes this node's registration."""
         self.run(lambda core: core.on_view(view, node_epoch, self._dependencies.now_ms()))
 
-    def tick(self, now_ms: int, *, checkpoint: bool = True) -> None:
-        """Called every few hundred ms. With `checkpoint`, write the high watermark if it has moved."""
+    def tick(self, now_ms: int, *, checkpoint: bool = True, unfit: frozenset[int] = frozenset()) -> None:
+        """Called every few hundred ms. With `checkpoint`, write the high watermark if it has moved.
+
+        `unfit`: see `LeaderCore.unfit`.
+        """
         core = self.core
         if core is None or (self.is_quiescent and not (checkpoint and core.has_checkpoint)):
             return
+        if core.leader is not None:
+            core.leader.unfit = unfit
         try:
             if not self.failed and (outputs := core.tick(now_ms, checkpoint=checkpoint)):
                 self.perform(outputs)

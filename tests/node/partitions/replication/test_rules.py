@@ -805,6 +805,19 @@ def test_rule_72_who_was_removed_for_lag_joins_only_when_it_has_what_it_lacked()
     assert proposals(leader.on_fetch(B, session(B, 2), at(10, EPOCH))) == [(A, B)]
 
 
+def test_rule_72_an_unfit_follower_is_in_sync_only_while_it_is_needed() -> None:
+    leader = leader_of(bounds())
+    join(leader, B, 0)
+    join(leader, C, 0)
+    leader.unfit = frozenset({B, C})
+    assert proposals(leader.tick(1)) == []
+    leader.unfit = frozenset({C})
+    assert proposals(leader.tick(2)) == [(A, B)]
+    assert proposals(leader.on_view(view_of((A, B), 2), 3) + leader.tick(4)) == []
+    leader.on_unreachable(B)
+    assert proposals(leader.on_view(view_of((A,), 3), 5)) == [(A, C)]
+
+
 def test_rule_72_a_follower_keeps_up_for_twice_as_long_after_each_relapse_unless_it_is_needed() -> None:
     leader, now_ms, epoch, waits = leader_of(bounds()), 0, 1, []
     join(leader, B, 0)
