@@ -177,18 +177,17 @@ HEALING = [
         (FollowerProgress, "begin_trial", lambda _: None),
         watch_s=75.0,
     ),
-    _scripted(
-        "72 unfit followers stay",
-        "L1",
-        "each write waits for a follower whose disk crawls",
-        (LastingFault("slow_store", role="queue", value=0.25),),
-        (LinkTable, "unfit_suspects", lambda _: []),
-        watch_s=75.0,
-    ),
 ]
 
 MUTANTS = [
     *HEALING,
+    _mutant(
+        "72 unfit followers stay",
+        "L1",
+        "each write waits for a follower whose disk crawls",
+        800044,
+        (LinkTable, "unfit_suspects", lambda _: []),
+    ),
     _mutant(
         "always healthy",
         "H1-green",
