@@ -187,6 +187,10 @@ class Partition:
     def _forget_watcher(self, token: object) -> None:
         self._watchers.pop(token, None)
 
+    def wake_readers(self) -> None:
+        """Call the callbacks of `on_progress`, though nothing has changed here."""
+        self._notify_watchers()
+
     def _notify_watchers(self) -> None:
         for callback in list(self._watchers.values()):
             callback()

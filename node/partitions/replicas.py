@@ -397,13 +397,15 @@ class ReplicaManager:
                 self._busy[partition] = None  # behind the others
 
     def end_waits(self) -> None:
-        """Answer the appends of clients as if their time were over.
+        """Answer the appends of clients as if their time were over, and let readers find that the node does not serve.
 
         Those of coordinators wait on: after an unknown outcome, only another leadership could bring one back.
         """
-        for partition in list(self._busy):
+        for partition in list(self._partitions.values()):
             if (topic := self._acted.get(partition.key.topic_id)) is not None and not topic.internal:
-                partition.expire(sys.maxsize)
+                if partition in self._busy:
+                    partition.expire(sys.maxsize)
+                partition.wake_readers()
 
     # ---- for replicas and streams
 

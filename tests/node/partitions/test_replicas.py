@@ -111,6 +111,15 @@ async def test_a_tick_only_looks_at_partitions_in_which_something_happens(looks:
     assert answers, "acknowledged"
 
 
+async def test_rule_71_readers_at_the_end_of_a_log_look_again_when_waits_end() -> None:
+    node, woken = Node(), mock.Mock()
+    for _ in range(2 * CHECKPOINT_TICKS):
+        node.tick()
+    node.replicas.find(PartitionKey(TOPIC, 7)).on_progress(woken)
+    node.replicas.end_waits()
+    woken.assert_called_once_with()
+
+
 async def test_one_tick_only_looks_at_so_many_busy_partitions(
     looks: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
