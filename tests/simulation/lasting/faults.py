@@ -18,6 +18,8 @@ FREEZES_S = ((0.9, 0.1), (2.5, 0.3), (5.0, 0.5), (12.0, 2.0), (20.0, 5.0), (2.0,
 """How long a node stands still, and how long it then runs. The last one never runs."""
 LIVES_S = ((0.5, 1.0), (3.0, 0.1), (3.0, 2.0), (6.0, 1.0), (12.0, 0.1), (12.0, 4.0))
 """How long a node runs, and how long it is then down."""
+REBOOT_S = 2.0
+"""Only a machine dies without a word, and none is back sooner."""
 DELAYS_S = (0.1, 0.3, 0.6, 1.0, 2.0, 4.0)
 FLAPS_S = ((1.0, 1.0), (2.5, 2.5), (5.0, 1.0), (4.0, 6.0), (8.0, 3.0), (10.0, 20.0))
 """How long a link is dead, and how long it then works."""
@@ -161,9 +163,11 @@ class LastingFaults:
 
     def _crash_loop(self, machine, value):
         world, (up_s, down_s) = self._world, _chosen(LIVES_S, value)
+        is_silent = 1000 * value % 1 < 0.3
+        down_s = max(down_s, REBOOT_S) if is_silent else down_s
 
         def die():
-            world.lose(machine, silently=1000 * value % 1 < 0.3, restart_s=down_s)
+            world.lose(machine, silently=is_silent, restart_s=down_s)
             self._later(down_s + up_s, die)
 
         die()
