@@ -56,6 +56,7 @@ from penstock.node.services.records.publish import PublishHandler
 from penstock.node.services.rpc.server import GrpcHealthStatus, ListenError
 from penstock.node.services.subscriptions.service import SubscriptionService
 from penstock.node.settings.config import Endpoint, NodeConfig
+from penstock.protocol.connecting import Outage
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.keepalive import ChannelOptions
 from penstock.raft.cluster import RaftConfig
@@ -97,6 +98,7 @@ class Broker:
         self.config = config
         self._before_listening = before_listening
         self._platform = platform or HostPlatform()
+        self._outage = Outage()
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         self._first_served_s: float | None = None  # since the start; the metadata was current at that time
@@ -520,9 +522,10 @@ class Broker:
     def _on_session(self, node_epoch: int | None, serving: bool) -> None:
         trouble = "" if serving else self._session.trouble
         if trouble:
-            _log.warning("this node serves nobody for now: %s", trouble)
+            if self._outage.is_news("", loop_s()):
+                _log.warning("this node serves nobody for now: %s", trouble)
             self._spawn(self._end_waits())
-        elif serving:
+        elif serving and (self._outage.end(loop_s()) is not None or self._first_served_s is None):
             _log.info("serving, node_epoch %s", node_epoch)
         self._replicas.apply(self._view.image, node_epoch, self._view.take_deleted())
         self._groups.coordinators.refresh()

@@ -44,6 +44,7 @@ from penstock.node.cluster.links.table import LinkTable
 from penstock.node.network.api_messages import topic_message
 from penstock.node.process.clock import monotonic_ms, wait_with_timeout
 from penstock.node.settings.config import NodeLimits
+from penstock.protocol.connecting import Outage
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.cluster import AppliedRaftEntry
@@ -248,6 +249,7 @@ class Controller:
         self.has_served: Callable[[], bool] = bool
         self._voters = VoterReconciler(raft, view, lambda command: self.submit(command, COMMAND_TIMEOUT_S))
         self._term: ControllerTerm | None = None
+        self._outage = Outage()
         self._unsubscribe: Callable[[], None] = lambda: None
 
     @property
@@ -417,8 +419,10 @@ class Controller:
         try:
             outcome = await self.submit(command, COMMAND_TIMEOUT_S)
         except PenstockError as error:
-            _log.warning("the controller's command %s failed: %s", kind, error)
+            if self._outage.is_news(kind or "", self.clock() / 1000):
+                _log.warning("the controller's command %s failed: %s", kind, error)
             return False
+        self._outage.end(self.clock() / 1000)
         refusals = _refusals(outcome.result)
         if refusals:
             _log.info(

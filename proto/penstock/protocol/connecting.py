@@ -4,8 +4,8 @@ _CLOSED = ("socket closed", "connection reset", "cancelling all calls", "already
 """The last is what gRPC says to a write that still waited when its call ended."""
 CAUSES = 10
 """So many different ones are told of one outage."""
-REPEAT_S = 60.0
-"""A cause that comes and goes is told at most once in this time."""
+REPEAT_S, LONGEST_REPEAT_S = 60.0, 960.0
+"""A cause that comes and goes is told again after the first of these times, and then ever later."""
 
 
 def plain_reason(details: str) -> str:
@@ -29,17 +29,20 @@ class Outage:
     def __init__(self) -> None:
         self._began_s: float | None = None
         self._causes: set[str] = set()
-        self._told_s: dict[str, float] = {}
+        self._told: dict[str, tuple[float, float]] = {}
+        """When each recent cause may be told again, and after what pause."""
 
     def is_news(self, cause: str, now_s: float) -> bool:
         """It has failed. Return whether to tell that: this cause was told neither since it last worked, nor of late."""
         if self._began_s is None:
             self._began_s = now_s
-        self._told_s = {told: at_s for told, at_s in self._told_s.items() if now_s - at_s < REPEAT_S}
-        if cause in self._causes or cause in self._told_s or max(len(self._causes), len(self._told_s)) >= CAUSES:
+        self._told = {told: times for told, times in self._told.items() if now_s < sum(times)}
+        due_s, pause_s = self._told.get(cause, (now_s, REPEAT_S / 2))
+        if cause in self._causes or now_s < due_s or len(self._causes | self._told.keys() | {cause}) > CAUSES:
             return False
         self._causes.add(cause)
-        self._told_s[cause] = now_s
+        pause_s = min(2 * pause_s, LONGEST_REPEAT_S)
+        self._told[cause] = (now_s + pause_s, pause_s)
         return True
 
     def end(self, now_s: float) -> float | None:
