@@ -10,7 +10,7 @@ The size of an ISR is `PartitionInfo.copies`.
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
-from penstock.raft.metadata.image import NO_LEADER, NodeInfo, PartitionInfo
+from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo
 from penstock.v1 import common_pb2 as common
 
 
@@ -62,3 +62,13 @@ def is_full(nodes: Mapping[int, NodeInfo], node_id: int) -> bool:
     """Whether the node's store is full and refuses appends, according to the metadata."""
     node = nodes.get(node_id)
     return node is not None and node.store_state == common.STORE_STATE_FULL
+
+
+def is_needed(image: MetadataImage, node_id: int) -> bool:
+    """Whether a partition with a replica on the node has too few in-sync replicas elsewhere."""
+    return any(
+        info.copies([member for member in info.isr if member != node_id]) < topic.config.min_insync_replicas
+        for topic in image.topics.values()
+        for info in topic.partitions
+        if node_id in info.replicas
+    )

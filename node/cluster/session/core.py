@@ -12,8 +12,9 @@ After its start it also waits until it has heard the cluster's time, because its
 would delete early what it stamps (rule 30). It asks often meanwhile, and not for long: the others may all be down.
 
 A node whose metadata stays behind what others have applied would send clients to former leaders. After a session
-timeout it neither serves nor asks until it has caught up, so it is fenced (rule 71). If that happens again and
-again, it stays away ever longer (rule 72).
+timeout it neither serves nor asks until it has caught up, so it is fenced (rule 71).
+
+A node that is fenced again and again waits ever longer before it registers, unless it is needed (rule 72).
 """
 
 from dataclasses import dataclass
@@ -28,8 +29,8 @@ REFUSED_RETRY_MS = 1_000
 TIME_WAIT_MS = 3_000
 """How long a node that has started waits for the cluster's time, at most."""
 FORGIVEN_SESSIONS = 10
-"""A node that has kept up with the metadata for so many session timeouts has no relapses any more."""
-LONGEST_PAUSE_SESSIONS = 8
+"""A node that has been registered for so many session timeouts has no relapses any more."""
+LONGEST_PAUSE_SESSIONS = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,8 +94,8 @@ class BrokerLifecycleCore:
         self._awaited: tuple[int, int] | None = None
         """A version of the metadata that others have applied and this node has not, and when it heard of that."""
         self._relapses = Relapses(FORGIVEN_SESSIONS * session_timeout_ms)
-        self._resume_ms: int | None = 0
-        """When this node may ask again after its metadata was behind. None: it has not caught up."""
+        self._resume_ms = 0
+        """When this node may register again after it was fenced."""
 
     # ---- questions
 
@@ -118,6 +119,10 @@ class BrokerLifecycleCore:
         """Return whether this node may lead, follow and answer (rule 26)."""
         return self._may_serve() and self._is_heard(now_ms) and (self._awaited is None or not self.lag(now_ms))
 
+    def is_resting(self, now_ms: int) -> bool:
+        """Return whether this node waits after a relapse before it registers again."""
+        return now_ms < self._resume_ms
+
     def lag(self, now_ms: int) -> str:
         """Say how this node's metadata stays behind, or nothing."""
         if self._awaited is None or now_ms - self._awaited[1] < self._session_timeout_ms:
@@ -140,7 +145,7 @@ class BrokerLifecycleCore:
         """Return when `tick` must be called next or serving ends; None: not before the next event."""
         times = []
         if not self.is_waiting and not self.left and not self._is_held(now_ms):
-            times.append(max(self._due_ms or 0, 0 if self.draining else self._resume_ms or 0))
+            times.append(max(self._due_ms or 0, self._resume_ms))
         if self._heard_ms is not None and self.is_serving(now_ms):
             since_ms = self._heard_ms if self._awaited is None else min(self._heard_ms, self._awaited[1])
             times.append(since_ms + self._session_timeout_ms)
@@ -166,7 +171,9 @@ class BrokerLifecycleCore:
 
     def tick(self, now_ms: int) -> list[Output]:
         """Time passed."""
-        if self.left or self.is_waiting or self._stays_away(now_ms) or now_ms < (self._due_ms or now_ms):
+        if self.left or self.is_waiting or (self._due_ms is not None and now_ms < self._due_ms):
+            return []
+        if self._is_held(now_ms) or self.is_resting(now_ms):
             return []
         self._sent_ms = now_ms
         if self.node_epoch is None or self._must_register:
@@ -181,6 +188,7 @@ class BrokerLifecycleCore:
         self._answered(now_ms)
         self.node_epoch = self._latest_node_epoch = node_epoch
         self._must_register = False
+        self._relapses.on_back(now_ms)
         return [RegistrationAccepted(node_epoch)]
 
     def on_time(self) -> None:
@@ -197,7 +205,7 @@ class BrokerLifecycleCore:
         """The heartbeat was answered. `known`: this node_epoch is the node's current one, and not fenced."""
         self._answered(now_ms)
         if not known:
-            self._register_again(now_ms)
+            self._on_fenced(now_ms)
         if self._asked_to_drain:
             self.leaderships = leaderships if known else 0
 
@@ -217,7 +225,7 @@ class BrokerLifecycleCore:
             return
         self._latest_node_epoch = max(self._latest_node_epoch, in_view.node_epoch)
         if in_view == (self.node_epoch, True):
-            self._register_again(now_ms)
+            self._on_fenced(now_ms)
 
     def on_version(self, version: int, now_ms: int) -> None:
         """Other nodes have applied this version of the metadata."""
@@ -235,6 +243,10 @@ class BrokerLifecycleCore:
         if self.is_registered and self._in_view is not None and self._in_view.node_epoch == self.node_epoch:
             self._register_again(now_ms)
 
+    def end_rest(self) -> None:
+        """A partition needs this node."""
+        self._resume_ms = 0
+
     def hurry(self, now_ms: int) -> None:
         """Contact the controller at once. If a request is in flight, the next one follows immediately."""
         self._due_ms = now_ms
@@ -243,22 +255,12 @@ class BrokerLifecycleCore:
     def drain(self, now_ms: int) -> None:
         """This node wants to stop."""
         self.draining = True
+        self.end_rest()
         self.hurry(now_ms)
 
     def leave(self) -> None:
         """This node stops serving and sends nothing more."""
         self.left = True
-
-    def _stays_away(self, now_ms: int) -> bool:
-        if self._is_held(now_ms):
-            self._relapses.on_failed(now_ms)
-            self._resume_ms = None
-            return True
-        if self._resume_ms is None:
-            sessions = min(2**self._relapses.count // 4, LONGEST_PAUSE_SESSIONS)
-            self._resume_ms = now_ms + sessions * self._session_timeout_ms
-            self._relapses.on_back(self._resume_ms)
-        return now_ms < self._resume_ms and not self.draining
 
     def _answered(self, now_ms: int) -> None:
         sent_ms = now_ms if self._sent_ms is None else self._sent_ms
@@ -270,6 +272,13 @@ class BrokerLifecycleCore:
             interval_ms = min(interval_ms, RETRY_MS)
         self._due_ms = now_ms if self._is_urgent else sent_ms + interval_ms
         self._is_urgent = False
+
+    def _on_fenced(self, now_ms: int) -> None:
+        if self.is_registered and not self.draining:
+            self._relapses.on_failed(now_ms)
+            sessions = min(2**self._relapses.count // 8, LONGEST_PAUSE_SESSIONS)
+            self._resume_ms = now_ms + sessions * self._session_timeout_ms
+        self._register_again(now_ms)
 
     def _register_again(self, now_ms: int) -> None:
         if not self.draining:  # a node that is stopping does not register again

@@ -25,6 +25,7 @@ from penstock.protocol.reasons import Reason
 from penstock.protocol.versions import NodeVersion
 from penstock.raft.metadata.command import KAFKA_LEVEL, MACHINE_LEVEL, SUPPORTED_LEVEL, all_support
 from penstock.raft.metadata.image import MetadataImage
+from penstock.raft.metadata.isr import is_needed
 from penstock.raft.metadata.view import MetadataCache
 from penstock.storage import StoreIdentity
 from penstock.v1 import common_pb2
@@ -237,6 +238,8 @@ class BrokerLifecycleManager:
         while True:
             now_ms = self._clock()
             self._changed.clear()
+            if self._core.is_resting(now_ms) and is_needed(self._view.image, self._node_id):
+                self._core.end_rest()
             for output in self._core.tick(now_ms):
                 self._spawn(self._perform(output))
             self._announce()

@@ -242,19 +242,18 @@ def test_rule_71_a_node_whose_metadata_stays_behind_lets_its_session_end() -> No
     assert core.tick(4 * SESSION_MS) == [SendBrokerHeartbeat(7, draining=False)]
 
 
-def test_rule_72_a_node_whose_metadata_falls_behind_again_and_again_stays_away_ever_longer() -> None:
+def test_rule_72_a_node_that_is_fenced_again_and_again_stays_away_ever_longer_unless_it_is_needed() -> None:
     core, now_ms, pauses = registered(), 0, []
-    for version, well_ms in enumerate((0, 0, 0, 0, 0, 0, 0, 10 * SESSION_MS), 10):
-        core.on_version(version, now_ms := now_ms + well_ms)
-        now_ms += SESSION_MS
-        assert core.tick(now_ms) == []
-        core.on_applied(version)
-        caught_up_ms = now_ms
+    for node_epoch, well_ms in enumerate((0, 0, 0, 0, 0, 0, 0, 10 * SESSION_MS), 7):
+        fenced_ms = now_ms = now_ms + well_ms
+        core.on_view(RegistrationInMetadata(node_epoch, fenced=True), now_ms)
+        if node_epoch == 12:
+            core.end_rest()
         while not core.tick(now_ms):
             now_ms = core.next_wake_ms(now_ms)
-        core.on_heartbeat(now_ms, 0, known=True)
-        pauses.append((now_ms - caught_up_ms) // SESSION_MS)
-    assert pauses == [0, 0, 1, 2, 4, 8, 8, 0]
+        core.on_registered(node_epoch + 1, now_ms)
+        pauses.append((now_ms - fenced_ms) // SESSION_MS)
+    assert pauses == [0, 0, 1, 2, 4, 0, 4, 0]
 
 
 def test_rule_71_a_node_that_is_always_a_little_behind_serves_on() -> None:

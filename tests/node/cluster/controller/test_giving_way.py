@@ -5,6 +5,7 @@ import pytest
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.cluster.controller.election import FORGIVEN_DELAYS, NO_SUSPECTS, PendingElectionTracker, successions
 from penstock.node.cluster.controller.handover import successors
+from penstock.raft.metadata.isr import is_needed
 from tests.raft.metadata.metadata_world import World
 
 DELAY_MS, STALL_MS, PROOF_MS = 10_000, 9_000, 8_000
@@ -119,6 +120,14 @@ def test_rule_70_a_leader_stays_if_no_other_could_do_better(fault):
     for node in (2, 3):
         getattr(cluster.world, fault)(node)
     assert cluster.wait() is None
+
+
+def test_rule_72_a_node_is_needed_where_the_others_are_too_few():
+    world = World.with_nodes(4)
+    world.create("t", (1, 2, 3))
+    assert not any(is_needed(world.image, node) for node in (1, 2, 3, 4))
+    world.fence(3)
+    assert [is_needed(world.image, node) for node in (1, 2, 3, 4)] == [True, True, False, False]
 
 
 def test_rule_72_a_preferred_leader_waits_twice_as_long_after_each_relapse():
