@@ -95,8 +95,11 @@ class FollowerProgress:
         self.steady_ms = None
 
     def judge(self, now_ms: int, lag_max_ms: int) -> None:
-        """End the trial if the follower has kept up for long enough: twice as long after each relapse."""
-        if self.is_late or not self.aligned or self.relapses is None:
+        """End the trial if the follower has kept up for long enough: twice as long after each relapse.
+
+        It may lag only half as much as in the ISR. Else one that is near the limit would pass, and fail soon after.
+        """
+        if 2 * (now_ms - self.window_ms) >= lag_max_ms or not self.aligned or self.relapses is None:
             self.steady_ms = None
         elif self.steady_ms is None:
             self.steady_ms = now_ms

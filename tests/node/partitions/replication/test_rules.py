@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from penstock.node.cluster.relapses import Relapses
 from penstock.node.partitions.replication.epochs import LeaderEpochCache, LeaderEpochEnd, LogBounds
 from penstock.node.partitions.replication.events import (
     NO_EPOCH,
@@ -38,7 +39,7 @@ from penstock.node.partitions.replication.events import (
     WriteLogTruncation,
 )
 from penstock.node.partitions.replication.follower import FollowerCore
-from penstock.node.partitions.replication.leader import LeaderCore
+from penstock.node.partitions.replication.leader import FollowerProgress, LeaderCore
 from penstock.node.partitions.replication.replica import ReplicaCore, ReplicaRole
 
 A, B, C = 1, 2, 3
@@ -803,6 +804,20 @@ def test_rule_72_who_was_removed_for_lag_joins_only_when_it_has_what_it_lacked()
     assert proposals(leader.on_view(view_of((A,), 2), 3_200) + leader.tick(3_300)) == []
     assert proposals(leader.on_open(B, session(B, 2), at(0))) == []
     assert proposals(leader.on_fetch(B, session(B, 2), at(10, EPOCH))) == [(A, B)]
+
+
+@pytest.mark.parametrize(("lag_ms", "joins"), [(LAG_MS // 3, True), (2 * LAG_MS // 3, False)])
+def test_rule_72_a_follower_that_is_near_the_limit_stays_on_trial(lag_ms: int, joins: bool) -> None:
+    progress = FollowerProgress(0, 0, relapses=Relapses(LAG_MS))
+    progress.relapses.count = 2
+    progress.begin_trial()
+    progress.align(0)
+    for now_ms in range(0, 10 * LAG_MS, 100):
+        if now_ms % lag_ms == 0:
+            progress.acked = now_ms
+        assert not progress.lags(now_ms, now_ms + 1, LAG_MS)
+        progress.judge(now_ms, LAG_MS)
+    assert progress.is_on_trial != joins
 
 
 def test_rule_72_an_unfit_follower_is_in_sync_only_while_it_is_needed() -> None:
