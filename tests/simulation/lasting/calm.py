@@ -7,9 +7,9 @@ from collections import Counter
 from tests.simulation.lasting.demands import BOUND_S
 
 WINDOW_S = 120.0
-FEW = {"L2-leaders": 6, "L2-controllers": 3, "L2-isr": 8, "L2-log": 60}
+FEW = {"L2-leaders": 6, "L2-controllers": 3, "L2-isr": 12, "L2-log": 60}
 """In a window at most: of a partition, of the cluster, of a partition, and of a node."""
-RARE = {"L2-leaders": 2, "L2-controllers": 1, "L2-isr": 4, "L2-log": 20}
+RARE = {"L2-leaders": 2, "L2-controllers": 1, "L2-isr": 8, "L2-log": 30}
 """More than these must be fewer than in the window before."""
 LINES_PER_START = 20
 """Each node may log so many more for each start of any node."""

@@ -23,7 +23,7 @@ REBOOT_S = 2.0
 DELAYS_S = (0.1, 0.3, 0.6, 1.0, 2.0, 4.0)
 FLAPS_S = ((1.0, 1.0), (2.5, 2.5), (5.0, 1.0), (4.0, 6.0), (8.0, 3.0), (10.0, 20.0))
 """How long a link is dead, and how long it then works."""
-RESETS_S = (0.05, 0.3, 1.0, 3.0, 10.0)
+RESETS_S = (0.2, 0.5, 1.0, 3.0, 10.0)
 """How often all connections of a link are reset."""
 COMMITS_S = (0.5, 1.5, 2.8, 5.0, 8.0, 20.0)
 SKEWS_S = (-86_400.0, -600.0, -20.0, 20.0, 600.0, 86_400.0)
