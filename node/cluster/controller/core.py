@@ -16,6 +16,7 @@ from penstock.node.cluster.controller.election import (
     ELECTIONS_PER_COMMAND,
     NO_SUSPECTS,
     PendingElectionTracker,
+    departures,
     successions,
 )
 from penstock.node.cluster.controller.heartbeats import ClusterWallTime, HeartbeatReports, NodeSession, NodeSessionTable
@@ -42,7 +43,6 @@ class ControllerTimeouts:
     session_timeout_ms: int
     heartbeat_interval_ms: int
     preferred_leader_delay_ms: int
-    replica_lag_max_ms: int = 3_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,8 +75,6 @@ class ControllerCore:
         """Whether all nodes may have just started. The shell knows."""
         self.skips_producer_ids = image.feature_level > 0
         """Until the first block of a term, unless the term founds the cluster (rule 15)."""
-        self._proof_ms = timing.replica_lag_max_ms + 2 * timing.session_timeout_ms
-        """Within this time, a leader sees a follower's log or has it removed from the ISR."""
         self._first_sessions_end_ms = now_ms + timing.session_timeout_ms
         self._reassignments = ReassignmentTracker()
         self._reports = HeartbeatReports()
@@ -164,7 +162,7 @@ class ControllerCore:
     def check_started(self, image: MetadataImage, running: Collection[int], now_ms: int) -> None:
         """Raise NO_CONTROLLER while nodes are about to register: new partitions would be refused, or lack replicas.
 
-        `running`: the voters that this node has a stream with.
+        `running`: the voters that this node has a stream with, and those that have never registered.
         """
         live = {node.node_id for node in image.nodes.values() if not node.fenced}
         if not live or (self._is_starting(now_ms) and not live.issuperset(running)):
@@ -179,13 +177,17 @@ class ControllerCore:
         is_new = known is not None and not known.fenced and registration.start_ids[-1:] != [known.start_id]
         return is_new and not self._is_starting(now_ms)
 
-    def replace_former(self, image: MetadataImage, node_id: int, now_ms: int) -> list[pb.MetadataCommand]:
-        """Return elections for what such a node leads (rule 27).
+    def replace_former(self, image: MetadataImage, node_id: int) -> list[pb.MetadataCommand]:
+        """Return what takes such a node's leaderships, and the places in ISRs that can do without it (rule 27).
 
-        It stays in the ISR, and gets no leadership until it has had the time to show its log to the next leader.
+        It gets them back by showing its log to the leaders.
         """
-        self._leaders.distrust(node_id, now_ms + self._proof_ms)
-        return _elect(list(successions(image, node_id, self._leaders.unproven(now_ms), self.suspects)))
+        by_leader: dict[int, list[pb.IsrChange]] = {}
+        for change in departures(image, node_id):
+            by_leader.setdefault(change.leader, []).append(change)
+        parts = (part for changes in by_leader.values() for part in _parts(changes, ELECTIONS_PER_COMMAND))
+        shrink = [pb.MetadataCommand(alter_isr=pb.AlterIsr(changes=part)) for part in parts]
+        return _elect(list(successions(image, node_id, self.suspects))) + shrink
 
     def on_registered(self, image: MetadataImage, node_id: int, now_ms: int, wall_ms: int = 0) -> None:
         """A registration that this controller received was applied. `wall_ms`: the node's clock, as it reported it."""

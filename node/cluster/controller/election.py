@@ -61,7 +61,7 @@ def choose_leader(
         }
         leader = min(in_sync, key=cost.__getitem__)
         return LeaderChoice(leader, initial_isr(leader, in_sync, nodes))
-    live.sort(key=lambda node_id: (is_full(nodes, node_id), node_id in avoid, suspects.get(node_id, 0)))
+    live.sort(key=lambda node_id: (is_full(nodes, node_id), suspects.get(node_id, 0)))
     for node_id in live:
         if node_id in info.elr:
             return LeaderChoice(node_id, (node_id,))
@@ -159,12 +159,10 @@ class PendingElectionTracker:
         """Partitions that have a `rescuer`: since when, in which leader epoch, and which one."""
         self._rescues: dict[Key, int] = {}
         """How many leaders a partition has had in vain since it last had its minimum."""
-        self._short_since: dict[Key, tuple[int, int]] = {}
-        """Partitions that have an ELR, and since which version of the metadata and which time."""
+        self._short_since: dict[Key, int] = {}
+        """Partitions that have an ELR, and since which version of the metadata."""
         self._started: dict[int, int] = {}
         """The first registration of each node's present process, if that was in this term."""
-        self._proven_ms: dict[int, int] = {}
-        """Nodes that have kept their places through a restart: when leaders have seen their logs, or removed them."""
         self._relapses: defaultdict[int, Relapses] = defaultdict(
             lambda: Relapses(FORGIVEN_DELAYS * preferred_leader_delay_ms)
         )
@@ -173,8 +171,8 @@ class PendingElectionTracker:
         """Nodes that should not lead: they are about to stop, or their store is full."""
         self._fit: set[int] = set()
         """The live nodes that need not give way."""
-        self._standings: set[tuple[int, bool, bool, bool, int, bytes]] = set()
-        """Each node with all that elections depend on."""
+        self._standings: set[tuple[int, bool, bool, bool, int]] = set()
+        """Each node with all that `needs_leader` and `better_leader` read of it."""
         self._returned_ms = -PREFERRED_PAUSE_MS
         """When leaderships went back to preferred leaders last."""
 
@@ -194,14 +192,6 @@ class PendingElectionTracker:
                     if info is not was or not changed.isdisjoint(info.replicas):
                         self._look_at((topic_id, info.partition), info, now_ms)
 
-    def distrust(self, node_id: int, until_ms: int) -> None:
-        """A node may run on an old copy of its disk, and is still in sync. It leads only where no other can."""
-        self._proven_ms[node_id] = until_ms
-
-    def unproven(self, now_ms: int) -> list[int]:
-        """Return the nodes that are distrusted."""
-        return [node for node, until_ms in self._proven_ms.items() if now_ms < until_ms]
-
     def rest_ms(self, now_ms: int) -> int | None:
         """Return how long nothing is due, unless the image changes. None: for ever."""
         if self._leaderless:
@@ -216,10 +206,8 @@ class PendingElectionTracker:
     def due(self, now_ms: int) -> list[pb.Election]:
         """Return the elections to hold now, at most one for a partition. Those that nobody can lead are left out."""
         rescued = {key for key in self._stalled if self._rescue_due_ms(key) <= now_ms}
-        moves = sorted(key for key in self._movable if self._gives_way(key) and self._move_due_ms(key) <= now_ms)
-        moves += self._returning(now_ms)
-        unproven = self.unproven(now_ms)
-        elections = [self._elect(key, unproven) for key in sorted(self._leaderless)]
+        moves = sorted(key for key in self._movable if self._gives_way(key)) + self._returning(now_ms)
+        elections = [self._elect(key) for key in sorted(self._leaderless)]
         elections += [self._rescue(key, now_ms) for key in sorted(rescued)]
         elections += [self._move(key) for key in moves if key not in rescued]
         return [election for election in elections if election is not None]
@@ -228,7 +216,7 @@ class PendingElectionTracker:
         """Return the nodes whose change may matter to elections."""
         former, suspects = self._standings, self._suspects
         self._standings = {
-            (node, info.fenced, info.draining, is_full(nodes, node), suspects.get(node, -1), info.start_id)
+            (node, info.fenced, info.draining, is_full(nodes, node), suspects.get(node, -1))
             for node, info in nodes.items()
         }
         self._giving_way = {node for node, info in nodes.items() if info.draining or is_full(nodes, node)}
@@ -259,9 +247,7 @@ class PendingElectionTracker:
         else:
             self._leaderless.discard(key)
         if not is_settled and (better := better_leader(info, self._image.nodes, self._suspects)) is not None:
-            # A suspect may not have seen a restarted node's log, and a leader that must go should not wait for it.
-            is_held = info.leader in self._giving_way and now_ms < self._proven_ms.get(better, 0)
-            if self._started and (is_held or self._is_outranked(key, better)):
+            if self._started and self._is_outranked(key, better):  # a suspect may not have seen a restarted node's log
                 by_age = replace(info, replicas=tuple(sorted(info.replicas, key=lambda one: self._started.get(one, 0))))
                 better = better_leader(by_age, self._image.nodes, self._suspects) or better
             since_ms, former = self._movable.get(key, (now_ms, better))
@@ -275,23 +261,17 @@ class PendingElectionTracker:
         """Only a partition that is below its minimum has an ELR.
 
         A member that has started since may run on an old copy of its disk, and be slow to catch up for that reason. It
-        replaces only a leader that is known to be worse off, and only if no other member can.
+        replaces only a leader that is known to be worse off.
         """
         since_ms, epoch, _ = self._stalled.pop(key, (now_ms, info.leader_epoch, 0))
         if not info.elr:
             self._rescues.pop(key, None)
             self._short_since.pop(key, None)
             return
-        image = self._image
-        version, short_ms = self._short_since.setdefault(key, (image.version, now_ms))
-        if key in self._leaderless:
-            return
-        minimum, proven = image.topics[key[0]].config.min_insync_replicas, self._proven_ms
-        trusted = [one for one in info.elr if self._started.get(one, 0) < version and proven.get(one, 0) <= short_ms]
-        node = rescuer(info, trusted, minimum, image.nodes, self._suspects)
-        if node is None:
-            better = [one for one in info.elr if self._is_outranked(key, one)]
-            node = rescuer(info, better, minimum, image.nodes, self._suspects)
+        version, image = self._short_since.setdefault(key, self._image.version), self._image
+        trusted = tuple(one for one in info.elr if self._started.get(one, 0) < version or self._is_outranked(key, one))
+        minimum = image.topics[key[0]].config.min_insync_replicas
+        node = None if key in self._leaderless else rescuer(info, trusted, minimum, image.nodes, self._suspects)
         if node is not None:
             self._stalled[key] = (since_ms if epoch == info.leader_epoch else now_ms, info.leader_epoch, node)
 
@@ -308,7 +288,7 @@ class PendingElectionTracker:
     def _move_due_ms(self, key: Key) -> int:
         since_ms, node = self._movable[key]
         delay_ms = self._preferred_leader_delay_ms << min(self._relapses[node].count, MOST_DOUBLINGS)
-        return max(since_ms if self._gives_way(key) else since_ms + delay_ms, self._proven_ms.get(node, 0))
+        return since_ms if self._gives_way(key) else since_ms + delay_ms
 
     def _rescue_due_ms(self, key: Key) -> int:
         since_ms, _, node = self._stalled[key]
@@ -325,10 +305,10 @@ class PendingElectionTracker:
             self._relapses[self._movable[key][1]].on_back(now_ms)
         return due[:PREFERRED_AT_ONCE]
 
-    def _elect(self, key: Key, unproven: Collection[int]) -> pb.Election | None:
+    def _elect(self, key: Key) -> pb.Election | None:
         topic, info, nodes = self._image.topics[key[0]], self._info(key), self._image.nodes
         is_unclean = topic.config.unclean_leader_election
-        choice = choose_leader(info, nodes, unclean_allowed=is_unclean, avoid=unproven, suspects=self._suspects)
+        choice = choose_leader(info, nodes, unclean_allowed=is_unclean, suspects=self._suspects)
         return None if choice is None else election(key[0], info, choice, nodes)
 
     def _move(self, key: Key) -> pb.Election:
@@ -359,18 +339,40 @@ def election(topic_id: bytes, info: PartitionInfo, choice: LeaderChoice, nodes: 
     return result
 
 
-def successions(
-    image: MetadataImage, node_id: int, unproven: Collection[int], suspects: Suspects
-) -> Iterator[pb.Election]:
-    """Yield an election for each partition that the node leads and another in-sync replica could. The ISR stays."""
+def successions(image: MetadataImage, node_id: int, suspects: Suspects = NO_SUSPECTS) -> Iterator[pb.Election]:
+    """Yield an election for each partition that a restarted node leads, and another in-sync replica could (rule 27)."""
     nodes = image.nodes
-    for topic_id, topic in image.topics.items():
+    for topic in image.topics.values():
         for info in (info for info in topic.partitions if info.leader == node_id):
-            others = replace(info, isr=tuple(one for one in info.isr if one != node_id), elr=())
-            choice = choose_leader(others, nodes, avoid=unproven, suspects=suspects)
-            if choice is not None and (is_full(nodes, node_id) or not is_full(nodes, choice.leader)):
-                isr = initial_isr(choice.leader, (one for one in info.isr if is_live(nodes, one)), nodes)
-                yield election(topic_id, info, LeaderChoice(choice.leader, isr), nodes)
+            choice = choose_leader(info, nodes, avoid=(node_id,), suspects=suspects)
+            if choice is not None and choice.leader != node_id:
+                isr = _isr_without(node_id, topic, replace(info, isr=choice.isr)) or choice.isr
+                yield election(topic.topic_id, info, LeaderChoice(choice.leader, isr), nodes)
+
+
+def departures(image: MetadataImage, node_id: int) -> Iterator[pb.IsrChange]:
+    """Yield a change for each ISR in which a restarted node follows, and which can do without it (rule 27)."""
+    for topic in image.topics.values():
+        for info in topic.partitions:
+            if info.leader not in {NO_LEADER, node_id} and (isr := _isr_without(node_id, topic, info)):
+                yield pb.IsrChange(
+                    topic_id=topic.topic_id,
+                    partition=info.partition,
+                    leader=info.leader,
+                    leader_epoch=info.leader_epoch,
+                    partition_epoch=info.partition_epoch,
+                    isr=isr,
+                )
+
+
+def _isr_without(node_id: int, topic: TopicInfo, info: PartitionInfo) -> tuple[int, ...]:
+    """Return the other members. Nothing: the node is none, or records may depend on it.
+
+    The others may be dead or have lost a disk, and nobody knows it yet. Then an unclean election could pass it over.
+    """
+    others = tuple(member for member in info.isr if member != node_id)
+    is_spare = info.copies(others) >= max(2, topic.config.min_insync_replicas)
+    return others if node_id in info.isr and is_spare and not topic.config.unclean_leader_election else ()
 
 
 def preferred_election(image: MetadataImage, asked: common.TopicPartition) -> pb.Election | pb.ChangeResult:

@@ -238,10 +238,7 @@ class Controller:
         self.rng = rng or random.SystemRandom()
         self.clock = clock
         self._timing = ControllerTimeouts(
-            limits.session_timeout_ms,
-            limits.heartbeat_interval_ms,
-            limits.preferred_leader_delay_ms,
-            limits.replica_lag_max_ms,
+            limits.session_timeout_ms, limits.heartbeat_interval_ms, limits.preferred_leader_delay_ms
         )
         self._refuses = refuses
         self.links: LinkTable | None = None
@@ -466,17 +463,14 @@ class Controller:
             return registration_command(image, request, self.raft.voters, core.former_starts)
 
         try:
-            for _ in range(ATTEMPTS):
-                if not self.active_core().is_replacing(self.view.image, registration, self.clock()):
-                    break
+            if is_replacing := self.active_core().is_replacing(self.view.image, registration, self.clock()):
                 await self._planned(plan, timeout_s)  # a request that is refused or late changes nothing
-                elections = self.active_core().replace_former(self.view.image, registration.node_id, self.clock())
-                if not elections:
-                    break
-                await asyncio.gather(*(self.submit(command, timeout_s) for command in elections))
+                await self._replace_former(registration.node_id, timeout_s)
             outcome = await self._submit_planned(plan, timeout_s)
         except StaleRegistrationError as overtaken:
             return pb.RegisterResponse(present_node_epoch=overtaken.node_epoch)
+        if is_replacing:  # a leader may have taken it in again, for what the former process had
+            await self._replace_former(registration.node_id, timeout_s)
         core = self.active_core()
         core.on_registered(outcome.image, registration.node_id, self.clock(), request.wall_time_ms)
         self.wake()
@@ -486,6 +480,12 @@ class Controller:
         )
         answer.clocks_pending = not answer.wall_time_ms and len(outcome.image.nodes) > 1
         return answer
+
+    async def _replace_former(self, node_id: int, timeout_s: float) -> None:
+        for _ in range(ATTEMPTS):
+            if not (commands := self.active_core().replace_former(self.view.image, node_id)):
+                return
+            await asyncio.gather(*(self.submit(command, timeout_s) for command in commands))
 
     async def heartbeat(self, request: pb.HeartbeatRequest, timeout_s: float) -> pb.HeartbeatResponse:
         """Record that a node is alive. Raises NO_CONTROLLER also if other voters may have replaced this one unseen."""
@@ -769,8 +769,9 @@ class Controller:
     # ---- planning and submitting for a call
 
     def _check_started(self) -> None:
-        running = [voter for voter in self.raft.voters if self.raft.is_connected(voter)]
-        self.active_core().check_started(self.view.image, running, self.clock())
+        image = self.view.image
+        running = [voter for voter in self.raft.voters if voter not in image.nodes or self.raft.is_connected(voter)]
+        self.active_core().check_started(image, running, self.clock())
 
     async def _change_topic(
         self,

@@ -8,7 +8,7 @@ from penstock.node.cluster.controller.handover import successors
 from penstock.raft.metadata.isr import is_needed
 from tests.raft.metadata.metadata_world import World
 
-DELAY_MS, STALL_MS, PROOF_MS = 10_000, 9_000, 8_000
+DELAY_MS, STALL_MS = 10_000, 9_000
 
 
 class Cluster:
@@ -81,37 +81,14 @@ def test_rule_70_a_suspect_gives_way_to_the_replica_that_has_run_longest():
     assert cluster.wait({1: 1}) == (0, 3)
 
 
-def restarted(suspects):
-    """Node 1 leads, and starts again before it is missed."""
-    cluster = Cluster()
-    cluster.tracker.update(cluster.world.image, 0, suspects)
-    cluster.tracker.distrust(1, PROOF_MS)
-    cluster.world.do(elect_leaders=pb.ElectLeaders(elections=successions(cluster.world.image, 1, [1], suspects)))
-    return cluster
-
-
-def test_rule_27_a_restarted_leader_is_not_followed_by_a_suspect():
-    cluster = restarted({2: 1})
-    assert (cluster.world.partition().leader, cluster.world.partition().isr) == (3, (1, 2, 3))
-
-
-@pytest.mark.parametrize("has_registered", [False, True])
-def test_rule_27_a_restarted_node_replaces_no_suspect_before_it_could_show_its_log(has_registered):
-    cluster = restarted({2: 1, 3: 1})
-    if has_registered:
-        cluster.world.restart(1, "on a snapshot")
-    assert cluster.world.partition().leader == 2
-    assert cluster.wait({2: 1, 3: 1}) == (PROOF_MS, 1)
-
-
-def test_rule_27_a_restarted_node_comes_last_when_its_successor_fails():
-    fenced, stalled = restarted({}), restarted({})
-    fenced.world.restart(1, "on a snapshot")
-    fenced.world.fence(2)
-    assert fenced.wait() == (0, 3)
-    stalled.world.restart(1, "on a snapshot")
-    stalled.world.alter_isr([2])
-    assert stalled.wait({2: 1}) == (0, 3)
+def test_rule_27_a_restarted_leader_is_followed_by_the_best_replica_and_gets_nothing_back_from_a_suspect():
+    cluster, suspects = Cluster(), {2: 2, 3: 1}
+    cluster.world.do(elect_leaders=pb.ElectLeaders(elections=successions(cluster.world.image, 1, suspects)))
+    cluster.world.restart(1, "on a snapshot")
+    assert cluster.world.partition().leader == 3
+    assert cluster.wait(suspects) is None
+    cluster.world.alter_isr([3])
+    assert cluster.world.partition().elr == (2,)
 
 
 @pytest.mark.parametrize("fault", ["fence", "note_store"])

@@ -45,7 +45,7 @@ async def test_a_topic_is_created_with_its_defaults(driver: ControllerDriver) ->
 
 async def test_fewer_nodes_than_three_are_the_default_replication_factor() -> None:
     driver = ControllerDriver()
-    driver.raft.gone.add(3)
+    del driver.raft.voters[3], driver.raft.voter_journals[3]
     await driver.rule(nodes=2)
     topic = (await driver.create()).topic
     assert (topic.replication_factor, topic.config.min_insync_replicas) == (2, 1)
@@ -60,11 +60,11 @@ async def test_a_controller_without_a_live_node_is_about_to_have_one_and_does_no
     await driver.controller.stop()
 
 
-async def test_a_new_controller_places_no_replicas_while_voters_that_run_are_about_to_register() -> None:
+async def test_a_new_controller_places_no_replicas_while_voters_are_about_to_register() -> None:
     driver = ControllerDriver()
-    await driver.rule(nodes=1)
+    driver.raft.gone.add(3)
+    await driver.rule(nodes=2)
     assert (await refusal(driver.create())).reason is Reason.NO_CONTROLLER
-    await driver.register(2)
     await driver.register(3)
     assert (await driver.create()).topic.replication_factor == 3
     await driver.controller.stop()
@@ -823,7 +823,48 @@ async def test_rule_27_a_leader_that_is_back_within_its_session_follows_unless_a
     assert partition().leader == leader
     answer = await driver.register(leader, again.node_epoch, start_ids=[node.start_id, id16("next")])
     assert answer.kept_places
-    assert (partition().leader == leader, partition().isr) == (leads_on, (1, 2, 3))
+    assert (partition().leader == leader, leader in partition().isr) == (leads_on, leads_on)
+
+
+@pytest.mark.parametrize("node_id", [1, 3], ids=["leader", "follower"])
+@pytest.mark.parametrize(
+    ("replicas", "config", "stays"),
+    [
+        ([1, 2, 3], {}, False),
+        ([1, 2, 3], {"min_insync_replicas": 1}, False),
+        ([1, 2, 3], {"min_insync_replicas": 3}, True),
+        ([1, 2, 3], {"unclean_leader_election": True}, True),
+        ([1, 3], {}, True),
+    ],
+)
+async def test_rule_27_a_node_that_is_back_within_its_session_leaves_each_isr_that_can_do_without_it(
+    driver: ControllerDriver, node_id: int, replicas: list[int], config: dict, stays: bool
+) -> None:
+    topic_id = (await driver.create(assignments=assigned(replicas), config=config)).topic.topic_id
+    driver.controller.active_core().may_follow_outage = False
+    node = driver.view.image.nodes[node_id]
+    await driver.register(node_id, node.node_epoch, start_ids=[node.start_id, id16("next")])
+    (info,) = driver.view.image.topics[topic_id].partitions
+    assert (info.leader != node_id, node_id in info.isr, info.elr) == (True, stays, ())
+    assert info.leader_epoch == (node_id == 1)
+
+
+async def test_rule_27_a_leader_does_not_take_a_restarted_node_in_for_what_its_former_process_had(
+    driver: ControllerDriver,
+) -> None:
+    topic_id = (await driver.create(assignments=assigned([1, 2, 3]))).topic.topic_id
+    driver.controller.active_core().may_follow_outage = False
+    node = driver.view.image.nodes[3]
+
+    def take_in() -> None:
+        change = metadata.IsrChange(topic_id=topic_id, leader=1, partition_epoch=1, isr=[1, 2, 3])
+        change.node_epochs.add(node_id=3, node_epoch=node.node_epoch)
+        driver.raft.apply(encode(metadata.MetadataCommand(alter_isr=metadata.AlterIsr(changes=[change]))))
+
+    driver.raft.before_apply += [lambda: None, take_in]
+    await driver.register(3, node.node_epoch, start_ids=[node.start_id, id16("next")])
+    (info,) = driver.view.image.topics[topic_id].partitions
+    assert (info.isr, info.partition_epoch) == ((1, 2), 3)
 
 
 async def test_rule_71_a_controller_whose_consensus_stands_still_answers_no_heartbeat(driver: ControllerDriver) -> None:
