@@ -462,14 +462,18 @@ class Controller:
             core.check_registration(image, registration, self.clock())
             return registration_command(image, request, self.raft.voters, core.former_starts)
 
+        first: list[metadata.MetadataCommand] = []
         try:
             if is_replacing := self.active_core().is_replacing(self.view.image, registration, self.clock()):
                 await self._planned(plan, timeout_s)  # a request that is refused or late changes nothing
-                await self._replace_former(registration.node_id, timeout_s)
-            outcome = await self._submit_planned(plan, timeout_s)
+                first = self.active_core().replace_former(self.view.image, registration.node_id)
+            # All at once, in this order. In between, an idle leader would take the former process in again.
+            *_, outcome = await asyncio.gather(
+                *(self.submit(command, timeout_s) for command in first), self._submit_planned(plan, timeout_s)
+            )
         except StaleRegistrationError as overtaken:
             return pb.RegisterResponse(present_node_epoch=overtaken.node_epoch)
-        if is_replacing:  # a leader may have taken it in again, for what the former process had
+        if is_replacing:  # other changes may have overtaken some of the first
             await self._replace_former(registration.node_id, timeout_s)
         core = self.active_core()
         core.on_registered(outcome.image, registration.node_id, self.clock(), request.wall_time_ms)
