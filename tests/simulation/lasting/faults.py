@@ -5,7 +5,7 @@ from functools import partial
 from penstock.raft.metadata.image import OFFSETS_TOPIC, QUEUES_TOPIC, TRANSACTIONS_TOPIC
 from tests.simulation.kernel.network import Firewall
 from tests.simulation.lasting.clients import ORDERS
-from tests.simulation.lasting.plan import EVERY_LINK_KIND
+from tests.simulation.lasting.plan import COPIES, EVERY_LINK_KIND
 
 COORDINATED = {"group": OFFSETS_TOPIC, "queue": QUEUES_TOPIC, "transactions": TRANSACTIONS_TOPIC}
 FIREWALLS = {
@@ -27,8 +27,6 @@ RESETS_S = (0.2, 0.5, 1.0, 3.0, 10.0)
 """How often all connections of a link are reset."""
 COMMITS_S = (0.5, 1.5, 2.8, 5.0, 8.0, 20.0)
 SKEWS_S = (-86_400.0, -600.0, -20.0, 20.0, 600.0, 86_400.0)
-COPIES = ("old_copy", "twin_copy")
-"""These forget votes and records. The guarantee covers that only while all other nodes have everything."""
 
 
 def _chosen(choices, value):

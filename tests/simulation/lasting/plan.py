@@ -42,6 +42,8 @@ UNSTEADY_LINK_KINDS = ("delayed", "flapping", "resets")
 EVERY_LINK_KIND = (*LINK_KINDS, *UNSTEADY_LINK_KINDS)
 UNSTEADY_NODE_KINDS = ("slow_store", "journal_hangs")
 """These leave a node working in part, or part of the time."""
+COPIES = ("old_copy", "twin_copy")
+"""These forget votes and records. The guarantee covers that only while all other nodes are sound and in sync."""
 MIXED, NONE = "mixed_links", "none"
 KINDS = (NONE, *LINK_KINDS, *NODE_KINDS, MIXED, "firewall_drops", "packets_dropped")
 KINDS += (*UNSTEADY_LINK_KINDS, *UNSTEADY_NODE_KINDS)
@@ -133,7 +135,8 @@ def plan_of(seed):
     first = kind or KINDS[seed % len(KINDS)]
     lasting = _draw(rng, shape.nodes, LastingFault(first, 0, role or rng.choice(ROLES), way=ways))
     if shape.nodes == 5 and lasting and rng.random() < 0.8:
-        lasting += _draw(rng, shape.nodes, LastingFault(kind or rng.choice(KINDS), 1, rng.choice(ROLES), way=ways))
+        second = _draw(rng, shape.nodes, LastingFault(kind or rng.choice(KINDS), 1, rng.choice(ROLES), way=ways))
+        lasting += [] if any(fault.kind in COPIES for fault in (*lasting, *second)) else second
     return (*(action for action in usual if action.kind in USUAL), *lasting)
 
 

@@ -48,17 +48,18 @@ class Truth:
 
     # ---- progress
 
-    def is_covered(self, replicas):
-        return sum(machine.node_id in replicas for machine in self._world.core) >= MIN_INSYNC
+    def is_covered(self, replicas, *more):
+        return sum(machine.node_id in replicas for machine in {*self._world.core, *more}) >= MIN_INSYNC
 
     def core_has_all_of(self, machine):
         """Whether each partition of the machine has enough replicas in the core."""
         infos = (info for topic in self._world.checks.image.topics.values() for info in topic.partitions)
         return all(self.is_covered(info.replicas) for info in infos if machine.node_id in info.replicas)
 
-    def _is_demanded(self, activity):
+    def _is_demanded(self, activity, *more):
         image = self._world.checks.image
-        return all(self.is_covered(image.partition(image.topic_ids[name], at).replicas) for name, at in activity.needs)
+        infos = (image.partition(image.topic_ids[name], at) for name, at in activity.needs)
+        return all(self.is_covered(info.replicas, *more) for info in infos)
 
     def _going_on(self):
         """The activities that clients still try."""
@@ -67,9 +68,10 @@ class Truth:
             ids.discard(self.stopped[0].node_id)
         return [activity for activity in self._world.workload.activities if activity.node_id in ids]
 
-    def working(self):
-        """The activities that have got something done of late."""
-        return [one for one in self._going_on() if one.done_at > max(self.onset, self._now - BOUND_S / 2)]
+    def working(self, machine):
+        """The activities that have got something done of late, and need no faulty node but this one."""
+        since = max(self.onset, self._now - BOUND_S / 2)
+        return [one for one in self._going_on() if one.done_at > since and self._is_demanded(one, machine)]
 
     def waits_since(self, time):
         """Whether something that is demanded has not been done since then."""

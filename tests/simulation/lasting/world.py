@@ -156,7 +156,7 @@ class LastingWorld(World):
         machine = self.scheduler.rng("stop").choice([one for one in allowed if one in self.core] or allowed)
         self.trace("may go offline", machine.host)
         self.checks.count("nodes stopped by advice")
-        self.truth.stopped, self.truth.calm_since = (machine, self.truth.working()), None
+        self.truth.stopped, self.truth.calm_since = (machine, self.truth.working(machine)), None
         self.truth.onset, machine.is_out = self.scheduler.now, True
         if machine.broker is not None:
             machine.process.loop.run(machine.broker.stop)
