@@ -59,7 +59,7 @@ class Truth:
     def _is_demanded(self, activity, *more):
         image = self._world.checks.image
         infos = (image.partition(image.topic_ids[name], at) for name, at in activity.needs)
-        return all(self.is_covered(info.replicas, *more) for info in infos)
+        return all(self.is_covered(info.replicas, *(one for one in more if one.node_id in info.isr)) for info in infos)
 
     def _going_on(self):
         """The activities that clients still try."""
