@@ -65,7 +65,7 @@ class MetadataUpdater:
         self._connections = connections
         self._clock = clock
         self._rng = rng
-        self._caller = RetryingCaller(connections, self.addresses, clock, rng)
+        self._caller = RetryingCaller(connections, self._informants, clock, rng)
         self._controller_caller = RetryingCaller(connections, self._controller_first, clock, rng)
         self._wanted: dict[str, None] = {}
         self._stale = asyncio.Event()
@@ -100,6 +100,13 @@ class MetadataUpdater:
         usual = (*known[start:], *known[:start], *self._bootstrap[boot:], *self._bootstrap[:boot])
         cluster = self._connections.cluster
         return tuple(dict.fromkeys((*usual, *(cluster.addresses if cluster.is_missed else ()))))
+
+    def _informants(self) -> tuple[str, ...]:
+        """Return whom to ask for metadata. If most brokers are fenced, the rest may be cut off, and know no better."""
+        usual, every = self.addresses(), tuple(self.catalog.brokers.values())
+        if 2 * len(self.catalog.live) > len(every) or not every:
+            return usual
+        return tuple(dict.fromkeys((self._rng.choice(every), *usual)))
 
     def _start_afresh(self, _: PenstockError) -> None:
         """Listeners hear of it with the next cluster's metadata."""

@@ -76,3 +76,17 @@ def test_a_registration_at_a_version_that_had_none_shows_that_the_cluster_went_b
     catalog.learn(ClusterMetadata(metadata_version=13, brokers=[{"node_id": 1, "node_epoch": 5}]), None)
     later = ClusterMetadata(metadata_version=14, brokers=[{"node_id": 1, "node_epoch": node_epoch}])
     assert catalog.is_contradicted_by(later) == went_back
+
+
+@pytest.mark.parametrize(("fenced", "asked_first"), [({1}, "23"), ({1, 2}, "123")])
+async def test_fenced_brokers_are_asked_too_if_they_are_the_most(cluster: Cluster, fenced, asked_first) -> None:
+    """The last live one may be cut off, and never learn that the others are back."""
+    known = ClusterMetadata(metadata_version=1_000)
+    for node_id, last in enumerate("123", 1):
+        known.brokers.add(node_id=node_id, host=f"127.0.0.{last}", port=1, fenced=node_id in fenced)
+    async with Consumer(cluster.bootstrap()) as consumer:
+        metadata = consumer._runtime.session.metadata
+        metadata.catalog.learn(known, [])
+        firsts = {metadata._informants()[0] for _ in range(200)}
+        metadata.catalog.clear()
+    assert firsts == {f"127.0.0.{last}:1" for last in asked_first}
