@@ -5,7 +5,7 @@ from functools import partial
 from penstock.raft.metadata.image import OFFSETS_TOPIC, QUEUES_TOPIC, TRANSACTIONS_TOPIC
 from tests.simulation.kernel.network import Firewall
 from tests.simulation.lasting.clients import ORDERS
-from tests.simulation.lasting.plan import COPIES, EVERY_LINK_KIND
+from tests.simulation.lasting.plan import COPIES, EVERY_LINK_KIND, UNSTEADY_LINK_KINDS
 
 COORDINATED = {"group": OFFSETS_TOPIC, "queue": QUEUES_TOPIC, "transactions": TRANSACTIONS_TOPIC}
 FIREWALLS = {
@@ -53,6 +53,10 @@ class LastingFaults:
     @property
     def need_sync(self):
         return any(fault.kind in COPIES for fault in self._faults)
+
+    @property
+    def have_unsteady_links(self):
+        return any(fault.kind in UNSTEADY_LINK_KINDS for fault in self._faults)
 
     def take_snapshots(self):
         self._snapshots = {node_id: machine.snapshot() for node_id, machine in self._world.nodes.items()}

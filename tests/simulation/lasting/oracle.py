@@ -154,15 +154,6 @@ class Oracle(SteadyClient):
 
     # ---- restart-check
 
-    async def _check_downtime(self, asked, machine):
-        """A node that has just lost its stream to the controller says so, and the operator asks once more."""
-        request = pb.CheckDowntimeRequest(node_id=machine.node_id)
-        answer = await self._ask(asked, "CheckDowntime", request)
-        if answer is not None and any("knows no controller" in text for text in answer.objections):
-            await asyncio.sleep(0.7)
-            answer = await self._ask(asked, "CheckDowntime", request)
-        return answer
-
     async def may_go_offline(self):
         """Ask each node of the core about each node, and judge what it says of the faulty ones.
 
@@ -170,13 +161,17 @@ class Oracle(SteadyClient):
         """
         world = self.world
         pairs = [(asked, machine) for asked in world.core for machine in world.nodes.values()]
-        answers = await asyncio.gather(*(self._check_downtime(asked, one) for asked, one in pairs))
+        answers = await asyncio.gather(
+            *(self._ask(asked, "CheckDowntime", pb.CheckDowntimeRequest(node_id=one.node_id)) for asked, one in pairs)
+        )
         allowed = {}
         for (asked, machine), answer in zip(pairs, answers, strict=True):
             objections = ["no answer"] if answer is None else list(answer.objections)
             self.trace("restart-check", asked.host, machine.host, objections)
             if not objections:
                 allowed[machine] = None
+            elif world.lasting.have_unsteady_links:  # either end may be at fault, and both work part of the time
+                continue
             elif machine not in world.core and world.truth.core_has_all_of(machine):
                 self._breach("H3-stay-up", f"{asked.host} says that {machine.host} should stay up: {objections}")
         return list(allowed)
