@@ -158,10 +158,8 @@ class ClusterHealthReporter:
         if has_served:
             self._onsets.observe(parts.view.image, parts.controller(), now_ms)
             self._flapping.observe(parts.view.image, now_ms)
-        own, unsteady = (
-            parts.conditions.progress(),
-            [*self._flapping.problems(now_ms), *self._flapping.warnings(now_ms)],
-        )
+        own = parts.conditions.progress()
+        unsteady = [*self._flapping.problems(now_ms), *self._flapping.warnings(now_ms)]
         shared = with_links(self._onsets.summary, self._of_links())
         self._lasting.observe([*shared, *unsteady, *own.problems, *own.warnings], now_ms)
 
