@@ -29,6 +29,8 @@ from penstock.raft.metadata.image import MetadataImage, NodeInfo
 
 PROBE_PAUSE_MS = 100
 """Time between two probes of a silent node's address."""
+REGISTRATIONS_MS = 3_000
+"""So long a starting cluster waits for its voters before it places replicas, however long a session is."""
 STALL_SESSIONS = 3
 """A leader has so many session timeouts to gather the minimum of in-sync replicas."""
 
@@ -75,6 +77,7 @@ class ControllerCore:
         """Whether all nodes may have just started. The shell knows."""
         self.skips_producer_ids = image.feature_level > 0
         """Until the first block of a term, unless the term founds the cluster (rule 15)."""
+        self._registrations_end_ms = now_ms + REGISTRATIONS_MS
         self._first_sessions_end_ms = now_ms + timing.session_timeout_ms
         self._reassignments = ReassignmentTracker()
         self._reports = HeartbeatReports()
@@ -165,7 +168,8 @@ class ControllerCore:
         `running`: the voters that this node has a stream with, and those that have never registered.
         """
         live = {node.node_id for node in image.nodes.values() if not node.fenced}
-        if not live or (self._is_starting(now_ms) and not live.issuperset(running)):
+        is_early = self._is_starting(now_ms) and now_ms < self._registrations_end_ms
+        if not live or (is_early and not live.issuperset(running)):
             raise PenstockError(Reason.NO_CONTROLLER, "the cluster is just starting; try again")
 
     def is_replacing(self, image: MetadataImage, registration: pb.Registration, now_ms: int) -> bool:

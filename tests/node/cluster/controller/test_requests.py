@@ -8,7 +8,7 @@ import pytest
 from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.controller import shell
-from penstock.node.cluster.controller.core import PROBE_PAUSE_MS, ControllerDecision
+from penstock.node.cluster.controller.core import PROBE_PAUSE_MS, REGISTRATIONS_MS, ControllerDecision
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC
 from penstock.protocol.reasons import Reason
@@ -67,6 +67,14 @@ async def test_a_new_controller_places_no_replicas_while_voters_are_about_to_reg
     assert (await refusal(driver.create())).reason is Reason.NO_CONTROLLER
     await driver.register(3)
     assert (await driver.create()).topic.replication_factor == 3
+    await driver.controller.stop()
+
+
+async def test_a_voter_that_stays_away_delays_the_first_topic_only_briefly_however_long_a_session_is() -> None:
+    driver = ControllerDriver(session_timeout_ms=60_000)
+    await driver.rule(nodes=2)
+    driver.now_ms += REGISTRATIONS_MS
+    assert (await driver.create()).topic.replication_factor == 2
     await driver.controller.stop()
 
 
