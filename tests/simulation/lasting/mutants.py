@@ -185,7 +185,7 @@ MUTANTS = [
         "72 unfit followers stay",
         "L1",
         "each write waits for a follower whose disk crawls",
-        800044,
+        810106,
         (LinkTable, "unfit_suspects", lambda _: []),
     ),
     _mutant(
