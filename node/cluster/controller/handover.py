@@ -16,17 +16,22 @@ _log = logging.getLogger("penstock.node.cluster.controller.shell")
 INTERVAL_S = 0.5
 
 
-def successors(node_id: int, voters: Collection[int], suspects: Suspects) -> list[int]:
-    """Return the voters that would be better controllers than this node, the best first."""
+def successors(node_id: int, voters: Collection[int], suspects: Suspects, tries: int = 0) -> list[int]:
+    """Return the voters that would be better controllers than this node, the best first.
+
+    After `tries` in vain, another one comes first: the request may be lost on the way to one of them each time.
+    """
     better = [voter for voter in voters if suspects.get(voter, 0) < suspects.get(node_id, 0)]
-    return sorted(better, key=lambda voter: (suspects.get(voter, 0), voter))
+    better.sort(key=lambda voter: (suspects.get(voter, 0), voter))
+    first = tries % len(better) if better else 0
+    return better[first:] + better[:first]
 
 
 async def follow_links(
     links: LinkTable, core: ControllerCore, raft: RaftMembershipClient, wake: asyncio.Event, clock: Callable[[], int]
 ) -> None:
     """Run until the term ends. `wake` makes the core decide again."""
-    due_ms = 0
+    due_ms = tries = 0
     while True:
         now_ms = clock()
         suspects = links.suspects(now_ms)
@@ -37,7 +42,8 @@ async def follow_links(
             wake.set()
         if links.node_id in suspects and now_ms >= due_ms:
             due_ms, voters = now_ms + links.timeout_ms, raft.voter_journals.keys() & links.running(now_ms)
-            await _hand_over(raft, successors(links.node_id, voters, suspects))
+            await _hand_over(raft, successors(links.node_id, voters, suspects, tries))
+            tries += 1
         await asyncio.sleep(INTERVAL_S)
 
 

@@ -128,4 +128,5 @@ def test_rule_72_a_leader_that_stalls_for_no_known_reason_stays_away_much_longer
 
 def test_rule_70_a_controller_hands_over_only_to_a_voter_that_is_better_off():
     assert successors(1, [1, 2, 3, 4], {1: 2, 2: 1, 4: 2}) == [3, 2]
+    assert [successors(1, [1, 2, 3], {1: 1}, tries)[0] for tries in range(3)] == [2, 3, 2]
     assert successors(3, [1, 2, 3], {1: 1, 2: 1}) == []
