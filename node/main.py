@@ -1,4 +1,4 @@
-"""The program `penstockd`: configure a machine's nodes, format a data directory, start a node, compact its store.
+"""The program `penstockd`: configure a machine's nodes, format a data directory, start a node, repair a stopped one.
 
 Exit codes: 0 ok, 1 failure, 2 usage or configuration.
 """
@@ -6,12 +6,14 @@ Exit codes: 0 ok, 1 failure, 2 usage or configuration.
 # Each command imports what it needs, so that it starts fast, and so that `main` can say which libraries are missing.
 # ruff: noqa: PLC0415
 
+import contextlib
 import faulthandler
 import gc
 import logging
 import os
 import shlex
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -194,17 +196,49 @@ def compact_store(
     node, use `penstock broker compact-store`.
     """
     from penstock.node.parts.store_compaction import compact_closed
+
+    with _stopped_node(config) as node_config:
+        before, after = compact_closed(node_config)
+    typer.echo(f"compacted {node_config.store_dir} from {before.disk_bytes} to {after.disk_bytes} bytes on disk")
+
+
+@app.command("replace-store")
+def replace_store(
+    config: Annotated[Path, typer.Option("--config", "-c", help="The node's configuration file (TOML).")],
+) -> None:
+    """Give a stopped node an empty store in place of a damaged or missing one.
+
+    The node keeps its metadata and its vote, and copies its partitions from the other nodes when it starts. The former
+    store is moved aside, not deleted.
+    """
+    from penstock.node.recovery import store_replacement
+
+    with _stopped_node(config) as node:
+        store_id, former, only_here = store_replacement.replace_store(node)
+    typer.echo(f"formatted {node.store_dir}, store id {store_id.hex()}; start the node, and its peers fill it")
+    if former is not None:
+        typer.echo(f"the former store is now {former}; delete it when the cluster is healthy, or for its space")
+    if only_here:
+        typer.echo(
+            f"warning: as far as this node knows, no other has all records of {', '.join(only_here)}. These partitions "
+            "stay offline until their topics allow unclean_leader_election, which gives up what only this node had",
+            err=True,
+        )
+
+
+@contextlib.contextmanager
+def _stopped_node(config: Path) -> "Iterator[NodeConfig]":
+    """Yield the configuration, and end the program with a message if the work on the node's files fails."""
     from penstock.node.settings import config as configuration
+    from penstock.raft.errors import RaftError
     from penstock.storage import StorageError
 
     try:
-        node_config = configuration.load(config)
-        before, after = compact_closed(node_config)
+        yield configuration.load(config)
     except configuration.ConfigError as error:
         _fail(str(error), code=2)
-    except StorageError as error:
+    except (StorageError, RaftError, OSError) as error:
         _fail(str(error))
-    typer.echo(f"compacted {node_config.store_dir} from {before.disk_bytes} to {after.disk_bytes} bytes on disk")
 
 
 def _fail(message: str, code: int = 1) -> None:

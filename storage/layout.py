@@ -53,9 +53,8 @@ MAX_OPEN_TRANSACTIONS = 10_000
 """In one log. They are in its row."""
 GARBAGE_ALL = 2**63 - 1
 REPAIR = (
-    "if `penstock cluster health` shows that no other node is being repaired: move this node's data directory away, "
-    "run `penstockd format --join --data-dir DIR --node-id ID --cluster-id CLUSTER` and start the node; it copies its "
-    "data from its peers"
+    "if `penstock cluster health` shows that no other node is being repaired: run `penstockd replace-store --config "
+    "FILE` and start the node; it keeps its vote, and copies its data from its peers"
 )
 
 LOCAL = struct.Struct(">I")

@@ -78,5 +78,5 @@ def test_every_changed_or_missing_byte_shows(count: int) -> None:
     content = heads + bytes(payloads)
     for at in range(len(content)):
         for changed in (content[:at] + bytes([content[at] ^ 1]) + content[at + 1 :], content[:at]):
-            with pytest.raises(DamagedStoreError, match="format --join"):
+            with pytest.raises(DamagedStoreError, match="replace-store"):
                 list(DecodedBlock(DATA, block, changed[: len(heads)], changed[len(heads) :]).rows(0, count))

@@ -92,7 +92,7 @@ def test_every_row_is_under_a_checksum(tmp_path: Path, space: str) -> None:
     for key, row in rows:
         for changed in flipped(row):
             put(store, space, key, changed)
-            with pytest.raises(DamagedStoreError, match="format --join"):
+            with pytest.raises(DamagedStoreError, match="replace-store"):
                 read_space(space, key, log)
         put(store, space, key, row)
     store.close()
@@ -109,7 +109,7 @@ def test_identity_and_start_ids_are_under_a_checksum(tmp_path: Path) -> None:
     for key, row in rows:
         for changed in flipped(row):
             raw_put(tmp_path / "store", key, changed)
-            with pytest.raises(DamagedStoreError, match="format --join"):
+            with pytest.raises(DamagedStoreError, match="replace-store"):
                 Store.open(tmp_path / "store", options())
         raw_put(tmp_path / "store", key, row)
     Store.open(tmp_path / "store", options()).close()
@@ -198,7 +198,7 @@ def test_a_state_store_of_an_earlier_commit_is_refused(tmp_path: Path, durabilit
     store.close()
     latest = written(file)
     restore(file, earlier)
-    with pytest.raises(DamagedStoreError, match=r"there was a commit.*format --join"):
+    with pytest.raises(DamagedStoreError, match=r"there was a commit.*replace-store"):
         Store.open(tmp_path / "store", chosen)
     restore(file, latest)
     Store.open(tmp_path / "store", chosen).close()
@@ -272,7 +272,7 @@ def own(stores: Path, tmp_path: Path) -> Path:
 @pytest.mark.parametrize("name", [DATA_FILE, JOURNAL_FILE, SEGMENTS, FIRST])
 def test_a_missing_file_is_noticed_at_the_start(own: Path, name: str) -> None:
     (own / name).rename(own.parent / "away")
-    with pytest.raises(DamagedStoreError, match=r"is missing.*format --join"):
+    with pytest.raises(DamagedStoreError, match=r"is missing.*replace-store"):
         Store.open(own, options())
     (own.parent / "away").rename(own / name)
     assert len(batches_of(own)) == 8
@@ -282,7 +282,7 @@ def test_a_missing_file_is_noticed_at_the_start(own: Path, name: str) -> None:
 @pytest.mark.parametrize("share", [0, 0.5, 0.8])
 def test_a_file_that_was_cut_short_is_noticed_at_the_start(own: Path, name: str, share: float) -> None:
     os.truncate(own / name, int(share * len(written(own / name))))
-    with pytest.raises(DamagedStoreError, match="format --join"):
+    with pytest.raises(DamagedStoreError, match="replace-store"):
         Store.open(own, options())
 
 
@@ -292,7 +292,7 @@ def test_an_older_file_or_one_of_another_store_is_noticed(stores: Path, own: Pat
     length = (own / name).stat().st_size
     copy(stores / source / name, own / name)
     os.truncate(own / name, max(length, (own / name).stat().st_size))  # the length alone shall not tell
-    with pytest.raises(DamagedStoreError, match="format --join"):
+    with pytest.raises(DamagedStoreError, match="replace-store"):
         batches_of(own)
 
 
@@ -320,7 +320,7 @@ def test_a_segment_that_is_damaged_under_a_running_store(own: Path, how: str) ->
         told: list[DamagedStoreError] = []
         store.on_damage(told.append)
         RUNNING[how](own)
-        with pytest.raises(DamagedStoreError, match="format --join") as raised:
+        with pytest.raises(DamagedStoreError, match="replace-store") as raised:
             store.logs()[0].read(0, 1, 1)
         assert told == [raised.value]
         with pytest.raises(DamagedStoreError):
@@ -346,7 +346,7 @@ def test_only_a_last_group_that_nobody_calls_synced_may_be_torn(own: Path, group
     if not noted:
         (own / LOCK_FILE).unlink()
     if noted or group == -2:
-        with pytest.raises(DamagedStoreError, match=r"missing in the journal.*format --join"):
+        with pytest.raises(DamagedStoreError, match=r"missing in the journal.*replace-store"):
             batches_of(own)
     else:
         assert batches_of(own) == whole[:-1]

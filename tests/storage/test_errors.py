@@ -65,7 +65,7 @@ def test_some_other_lmdb_file(tmp_path: Path) -> None:
 def test_no_lmdb_file_at_all(tmp_path: Path, content: bytes) -> None:
     path = formatted(tmp_path / "store")
     (path / DATA_FILE).write_bytes(content)
-    with pytest.raises(DamagedStoreError, match="format --join"):
+    with pytest.raises(DamagedStoreError, match="replace-store"):
         Store.open(path, options())
     assert files(path)[DATA_FILE] == content
 

@@ -50,7 +50,7 @@ def test_a_changed_bit_of_a_batch_shows(local: int, batch: LogBatch, undo: bytes
     key = layout.offset_key(local, batch.base_offset)
     row = bytearray(layout.pack_batch(key, batch, 0, undo) + batch.payload)
     row[place % len(row)] ^= 1 << bit
-    with pytest.raises(DamagedStoreError, match="format --join"):
+    with pytest.raises(DamagedStoreError, match="replace-store"):
         layout.unpack_batch(key, memoryview(row))
     row[place % len(row)] ^= 1 << bit
     with pytest.raises(DamagedStoreError):

@@ -277,7 +277,7 @@ async def test_damage_ends_it(running: Any) -> None:
     node, process = await running("damage")
     await ask(node)
     lines = await said(process, "the node must end")
-    assert "format --join" in lines
+    assert "replace-store" in lines
     await process.communicate()
     assert process.returncode == 70
 

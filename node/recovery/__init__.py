@@ -1,0 +1,1 @@
+"""What operators do to the data directory of a stopped node after a loss: a new store, or a cluster of its own."""

@@ -1,0 +1,75 @@
+"""Gives a stopped node an empty store, and leaves its consensus journal, and so its vote, as it is.
+
+Invariants: the former store is never deleted. After a crash there is the former store, none, or the new one, and each
+of them may be replaced again. The new store has a new id, so the node loses its places in ISRs and ELRs (rule 27).
+"""
+
+import contextlib
+import fcntl
+import itertools
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from penstock.node.recovery.stored_metadata import read_metadata
+from penstock.node.settings.config import NodeConfig
+from penstock.raft.journal import RaftJournal
+from penstock.raft.metadata.image import MetadataImage
+from penstock.storage import StorageError, Store, StoreLockedError
+from penstock.storage.directory import LOCK_FILE
+from penstock.storage.segment_files import sync_directory
+
+
+class StoreReplacement(NamedTuple):
+    """What `replace_store` has done."""
+
+    store_id: bytes
+    former: Path | None
+    """Where the former store is now. None: there was none."""
+    only_here: list[str]
+    """The partitions that no other node can lead."""
+
+
+def replace_store(config: NodeConfig) -> StoreReplacement:
+    """Move the store aside and format a new one. Raises JournalError, StorageError, OSError."""
+    journal = RaftJournal.open(config.raft_dir, config.node_id)  # its lock keeps the node from starting
+    try:
+        only_here = led_only_by(read_metadata(journal), config.node_id)
+        place = config.store_dir.resolve()  # a link to another disk stays one
+        former = _move_aside(place) if place.is_dir() and any(place.iterdir()) else None
+        identity = Store.format(place, cluster_id=journal.identity.cluster_id, node_id=config.node_id)
+    finally:
+        journal.abandon()
+    return StoreReplacement(identity.store_id, former, only_here)
+
+
+def led_only_by(image: MetadataImage, node_id: int) -> list[str]:
+    """Return the partitions in which no other replica is in sync or eligible, as `topic/index`."""
+    return [
+        f"{topic.name}/{info.partition}"
+        for topic in sorted(image.topics.values(), key=lambda topic: topic.name)
+        for info in topic.partitions
+        if {*info.isr, *info.elr} == {node_id}
+    ]
+
+
+def _move_aside(place: Path) -> Path:
+    if place.is_mount():
+        raise StorageError(f"{place} is a mount point: move its files away, or mount an empty disk, and try again")
+    names = (place.with_name(f"{place.name}.replaced-{number}") for number in itertools.count(1))
+    with _locked(place):
+        former = place.rename(next(name for name in names if not name.exists()))
+    sync_directory(place.parent)
+    return former
+
+
+@contextlib.contextmanager
+def _locked(place: Path) -> Iterator[None]:
+    """A node that starts, or compacts its store, holds only this lock. `Store.open` would refuse a damaged store."""
+    with contextlib.ExitStack() as stack:
+        if (place / LOCK_FILE).exists():
+            try:
+                fcntl.flock(stack.enter_context((place / LOCK_FILE).open("rb")), fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError as error:
+                raise StoreLockedError(f"{place} is in use by another process; stop that one first") from error
+        yield
