@@ -3,6 +3,7 @@
 Each probe has a new connection, as a follower's stream and a restarted node need one. The nodes exchange their
 reports first in small messages, so that a link which passes only those tells that both run, and then in large ones.
 Where no new connection works, they exchange them on that of consensus: a node may be the controller by that alone.
+A call may take longer than a probe, so one connection to each peer is held after its probe, to see whether it lasts.
 """
 
 import asyncio
@@ -36,6 +37,8 @@ class LinkProber(services.LinkServiceServicer):
         self._connected = connected
         self._watched: dict[int, tuple[asyncio.Task[None], asyncio.Event]] = {}
         """The task that probes each peer, and what makes it do so at once."""
+        self._held: dict[int, tuple[grpc.aio.Channel, int]] = {}
+        """The channel of an earlier probe of each peer, and since when it is held."""
 
     def tick(self, peers: Collection[int], unfit: str, now_ms: int) -> None:
         """Probe these nodes from now on, and no others. See `LinkTable.tick`."""
@@ -62,6 +65,13 @@ class LinkProber(services.LinkServiceServicer):
         return pb.ProbeResponse(reports=self.table.reports_for(caller, now_ms), padding=request.padding)
 
     async def _watch(self, peer: int, hurry: asyncio.Event) -> None:
+        try:
+            await self._keep_probing(peer, hurry)
+        finally:
+            if peer in self._held:
+                await self._held.pop(peer)[0].close()
+
+    async def _keep_probing(self, peer: int, hurry: asyncio.Event) -> None:
         failure = ""
         while True:
             await wait_with_timeout(hurry, self.table.interval_ms / (2000 if failure else 1000))
@@ -95,12 +105,24 @@ class LinkProber(services.LinkServiceServicer):
             for padding in (b"", PADDING):
                 await self._exchange(channel, peer, padding, deadline_ms)
                 answers += 1
+            channel = self._hold(peer, channel)
         except grpc.aio.AioRpcError as error:
             if error.code() is not grpc.StatusCode.UNIMPLEMENTED:  # an older version has answered
                 return "only small messages are answered" if answers else plain_reason(error.details() or "")
         finally:
-            await channel.close()
+            if channel is not None:
+                await channel.close()
         return ""
+
+    def _hold(self, peer: int, channel: grpc.aio.Channel) -> grpc.aio.Channel | None:
+        """Hold the channel of a probe that has passed, unless an earlier one is held on. Return the one to close."""
+        now_ms = monotonic_ms()
+        held, since_ms = self._held.get(peer, (None, now_ms))
+        is_open = held is not None and held.get_state() is grpc.ChannelConnectivity.READY
+        if held is not None and self.table.on_held(peer, since_ms, now_ms, is_open=is_open):
+            return channel
+        self._held[peer] = (channel, now_ms)
+        return held
 
     async def _exchange(self, channel: grpc.aio.Channel, peer: int, padding: bytes, deadline_ms: int) -> None:
         request = pb.ProbeRequest(reports=self.table.reports_for(peer, monotonic_ms()), padding=padding)

@@ -18,6 +18,10 @@ LINK_WEIGHT = 840
 UNFIT_WEIGHT = 1_000_000_000
 """More than all links of a node can weigh."""
 WHY_CHARACTERS = 300
+LASTING_TIMEOUTS = 3
+"""A connection has lasted if it is open for so many session timeouts."""
+BREAKS = 3
+"""When so many connections in a row have not lasted, all probes count as failed until one has lasted twice as long."""
 
 
 class BrokenLink(NamedTuple):
@@ -60,6 +64,8 @@ class LinkTable:
         self._running = _Span(now_ms, now_ms)
         self._unfit: _Span | None = None
         self._failing: dict[int, _Span] = {}
+        self._breaks: dict[int, int] = {}
+        """How many connections in a row to each peer have not lasted."""
         self._reports: dict[int, tuple[int, pb.LinkReport]] = {}
         """With the time at which each was made."""
         self._suspects: dict[int, tuple[int, int]] = {}
@@ -82,6 +88,7 @@ class LinkTable:
         if self._peers != peers:
             self._peers = frozenset(peers)
             self._failing = {node: span for node, span in self._failing.items() if node in peers}
+            self._breaks = {node: count for node, count in self._breaks.items() if node in peers}
             self._reports = {node: report for node, report in self._reports.items() if node in peers}
         self._running = self._own(now_ms)
         self._unfit = _Span(self._unfit.first_ms if self._unfit else now_ms, now_ms, unfit) if unfit else None
@@ -98,9 +105,26 @@ class LinkTable:
             if node in self._peers and (node not in self._reports or self._reports[node][0] <= made_ms):
                 self._reports[node] = (made_ms, report)
 
+    def on_held(self, peer: int, since_ms: int, now_ms: int, *, is_open: bool) -> bool:
+        """A probe has passed, and the connection of an earlier one is still open or not. Return whether to hold it on.
+
+        A break counts only if both nodes have run all the time. The probe has just brought the peer's word on that.
+        """
+        breaks = self._breaks.pop(peer, 0)
+        lasting_ms = LASTING_TIMEOUTS * self.timeout_ms * (2 if breaks >= BREAKS else 1)
+        if peer not in self._reports or now_ms - since_ms >= lasting_ms:
+            return False
+        made_ms, report = self._reports[peer]
+        if max(made_ms - report.running_ms, self._own(now_ms).first_ms) > since_ms:
+            return False
+        self._breaks[peer] = breaks if is_open else breaks + 1
+        return is_open
+
     def on_probed(self, peer: int, sent_ms: int, now_ms: int, failure: str) -> bool:
         """A probe has ended, with a `failure` or without. Return whether that is news for the other nodes."""
         former = self._failing.pop(peer, None)
+        if not failure and self._breaks.get(peer, 0) >= BREAKS:
+            failure = "connections break within seconds"
         if not failure or peer not in self._peers:
             return former is not None and former.last_ms - former.first_ms >= self.timeout_ms
         span = self._failing[peer] = _Span(former.first_ms if former else sent_ms, now_ms, failure[:WHY_CHARACTERS])

@@ -121,6 +121,16 @@ HEALING = [
         (RaftTransport, "connected_channel", lambda *_: None),
     ),
     _scripted(
+        "69 connections need not last",
+        "",
+        "a link looks sound whose connections last for a probe, but not for a write",
+        (
+            LastingFault("resets", role="group", value=0.2, way="in", peer=0),
+            LastingFault("delayed", role="group", value=0.2, way="in", peer=1),
+        ),
+        (LinkTable, "on_held", lambda *_, is_open: is_open),
+    ),
+    _scripted(
         "69 a disk may hang",
         "L1",
         "what a node says of itself does not count",

@@ -1,0 +1,138 @@
+"""What probes conclude from connections that break, on the simulated network."""
+
+import asyncio
+
+import pytest
+
+from penstock.internal.v1.links_pb2_grpc import add_LinkServiceServicer_to_server
+from penstock.node.cluster.links.shell import LinkProber
+from penstock.node.cluster.links.table import LinkTable
+from penstock.node.cluster.peers import CHANNEL_OPTIONS
+from penstock.node.process.clock import monotonic_ms
+from penstock.node.services.rpc.server import SERVER_OPTIONS
+from tests.simulation.cluster.clocks import ProcessTime, in_place
+from tests.simulation.kernel.loop import SimLoop
+from tests.simulation.kernel.network import Network
+from tests.simulation.kernel.rpc import SimChannel, SimServer
+from tests.simulation.kernel.scheduler import Scheduler
+
+STEP_S = 0.1
+
+
+class Nodes:
+    """Three processes that only probe each other."""
+
+    def __init__(self):
+        self.scheduler = Scheduler(1)
+        self.network = Network(self.scheduler, self.scheduler.rng("network"))
+        self.loops, self.probers = {}, {}
+
+    def start(self, node, *, is_older=False):
+        if node in self.loops:
+            self.loops[node].close()
+            self.network.lose_host(f"n{node}", silently=False)
+        loop = self.loops[node] = SimLoop(self.scheduler, f"n{node}", lambda: 1e-5)
+        loop.run(loop.create_task, self._serve(node, is_older=is_older))
+
+    async def _serve(self, node, *, is_older):
+        def dial(peer):
+            return SimChannel(self.network, f"n{node}", f"n{peer}:9093", CHANNEL_OPTIONS)
+
+        prober = self.probers[node] = LinkProber(LinkTable(node, 3_000, monotonic_ms()), dial)
+        server = SimServer(self.network, f"n{node}", (), SERVER_OPTIONS)
+        if not is_older:
+            add_LinkServiceServicer_to_server(prober, server)
+        server.add_insecure_port("0.0.0.0:9093")
+        await server.start()
+        while True:
+            prober.tick(() if is_older else {1, 2, 3} - {node}, "", monotonic_ms())
+            await asyncio.sleep(STEP_S)
+
+    def reset(self, connections=None):
+        """End connections of the link from 2 to 1: all, or these."""
+        for connection in self.network.connections("n2", "n1") if connections is None else connections:
+            for end in (connection.dialed, connection.served):
+                connection.ended(end, "connection reset")
+
+    def run(self, seconds, fault=lambda: None, every_s=STEP_S):
+        """Return each set of nodes that node 3 has doubted meanwhile."""
+        seen = set()
+        for step in range(round(seconds / STEP_S)):
+            if step % round(every_s / STEP_S) == 0:
+                fault()
+            self.scheduler.run_until(self.scheduler.now + STEP_S)
+            seen.add(tuple(sorted(self.probers[3].table.doubted(int(1000 * self.scheduler.now)))))
+        return seen
+
+    def broken(self):
+        return [link[:3] for link in self.probers[3].table.broken(int(1000 * self.scheduler.now))]
+
+
+@pytest.fixture
+def nodes():
+    made = Nodes()
+    with in_place(ProcessTime(), made.scheduler):
+        for node in (1, 2, 3):
+            made.start(node)
+        made.run(11.3)
+        yield made
+        for loop in made.loops.values():
+            assert not loop.errors
+            loop.close()
+
+
+BROKEN = [(2, 1, "connections break within seconds")]
+
+
+@pytest.mark.parametrize("every_s", [0.5, 3, 7])
+def test_rule_69_a_link_whose_connections_never_last_is_broken(nodes, every_s):
+    assert nodes.run(6 * every_s + 21, nodes.reset, every_s) == {(), (1, 2)}
+    assert nodes.broken() == BROKEN
+    assert nodes.run(60, nodes.reset, 12) == {(1, 2)}, "a link that is only a little better stays broken"
+    nodes.run(20)
+    assert nodes.run(30) == {()}
+
+
+@pytest.mark.parametrize(("age_s", "broken"), [(5, BROKEN), (15, []), (60, [])])
+def test_a_proxy_may_end_connections_but_not_young_ones(nodes, age_s, broken):
+    born = {}
+
+    def end_old_ones():
+        now = nodes.scheduler.now
+        nodes.reset([one for one in nodes.network.connections("n2", "n1") if now - born.setdefault(one, now) >= age_s])
+
+    assert nodes.run(130, end_old_ones) == ({(), (1, 2)} if broken else {()})
+    assert nodes.broken() == broken
+
+
+def test_two_breaks_now_and_then_break_no_link(nodes):
+    for _ in range(5):
+        assert nodes.run(6, nodes.reset, 3) | nodes.run(15) == {()}
+
+
+@pytest.mark.parametrize("every_s", [3, 5, 7])
+def test_rule_69_connections_that_end_with_their_process_break_no_link(nodes, every_s):
+    assert nodes.run(60, lambda: nodes.start(1), every_s) | nodes.run(30) == {()}
+
+
+@pytest.mark.parametrize("node", [1, 2])
+def test_connections_that_end_while_a_node_is_frozen_break_no_link(nodes, node):
+    def freeze():
+        nodes.loops[node].pause(nodes.scheduler.now + 2)
+        nodes.reset()
+
+    assert nodes.run(60, freeze, 7) | nodes.run(30) == {()}
+
+
+def test_an_older_version_is_no_suspect(nodes):
+    nodes.start(1, is_older=True)
+    assert nodes.run(60, nodes.reset, 0.5) == {()}
+
+
+def test_one_connection_is_held_and_none_to_a_node_that_has_left(nodes):
+    counts = []
+    nodes.run(60, lambda: counts.append(len(nodes.network.connections("n2", "n1"))))
+    assert (min(counts), max(counts)) == (1, 2)
+    nodes.probers[2].tick = lambda _, *rest, tick=nodes.probers[2].tick: tick({3}, *rest)
+    nodes.run(1)
+    assert not nodes.network.connections("n2", "n1")
