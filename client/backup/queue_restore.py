@@ -47,6 +47,16 @@ def _refusal(queue: str, why: str) -> BackupError:
     return BackupError(f"queue {queue!r} cannot be restored: {why}. Run this again afterwards, or use --no-queues")
 
 
+async def queue_names(cluster: BackupAdmin) -> set[str] | None:
+    """Return the names of a cluster's queues. None: its version has no queues."""
+    try:
+        return {queue.name for queue in await cluster.list_queues()}
+    except PenstockError as error:
+        if error.reason is not Reason.UNSUPPORTED:
+            raise
+        return None
+
+
 class QueueRestore:
     """The part of a restore that is about queues. Its methods raise BackupError and PenstockError."""
 
@@ -90,14 +100,10 @@ class QueueRestore:
         return [planned.saved.name for planned in self._planned]
 
     async def _existing(self, wanted: Sequence[QueueBackup]) -> set[str]:
-        try:
-            return {queue.name for queue in await self._cluster.list_queues()}
-        except PenstockError as error:
-            if error.reason is not Reason.UNSUPPORTED:
-                raise
-            if not wanted:
-                return set()
-            raise _refusal(wanted[0].name, "the cluster's version has no queues: upgrade it") from error
+        names = await queue_names(self._cluster)
+        if names is None and wanted:
+            raise _refusal(wanted[0].name, "the cluster's version has no queues: upgrade it")
+        return names or set()
 
     def _topics_of(self, saved: QueueBackup) -> list[TopicToRestore]:
         return [target for target in self._found if target.topic.name in saved.topics]

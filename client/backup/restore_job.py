@@ -6,6 +6,7 @@ the topic's setting `restoring`.
 """
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
@@ -24,11 +25,12 @@ from penstock.client.backup.backup_format import (
     merged,
     without_gaps,
 )
+from penstock.client.backup.backup_plan import chosen
 from penstock.client.backup.cluster import BackupAdmin, RestoreLogWriter
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError
 from penstock.client.backup.queue_plan import state_at_start
-from penstock.client.backup.queue_restore import QueueRestore
+from penstock.client.backup.queue_restore import QueueRestore, queue_names
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository, incomplete
 from penstock.client.backup.restore_plan import (
@@ -43,15 +45,16 @@ from penstock.client.backup.restore_plan import (
     requests,
     targets,
 )
-from penstock.client.errors import InvalidRequestError
+from penstock.client.errors import UnknownGroupError
 from penstock.client.records import CommitPoint, TopicPartition
 from penstock.internal.v1 import data_pb2
+from penstock.protocol.errors import PenstockError
 from penstock.protocol.topology import ClusterTopology
 from penstock.v1 import backup_service_pb2
 from penstock.v1.queue_service_pb2 import QueueStatePage
 
 NAMED = 5
-"""So many ranges of offsets are in an error. `verify` lists all."""
+"""So many ranges of offsets, topics or groups are in an error."""
 
 
 class BackupReader:
@@ -142,6 +145,7 @@ class BackupReader:
 
 
 PARTITIONS_AT_ONCE = 4
+GROUPS_AT_ONCE = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +165,8 @@ class RestoreOptions:
     skips_damaged: bool = False
     """Restore the rest of a damaged backup."""
     with_queues: bool = True
+    skipped_groups: Sequence[str] = ()
+    """Patterns of groups whose offsets are not restored."""
 
 
 @dataclass(slots=True)
@@ -199,7 +205,7 @@ class RestoreJob:
         """Restore a backup. Raises BackupError and PenstockError."""
         present = {topic.name: topic for topic in await self._cluster.list_topics()}
         found = _targets(manifest, wishes, present)
-        groups = offsets_for(manifest.offsets, found)
+        groups = await self._plan_groups(offsets_for(manifest.offsets, found), wishes.skipped_groups)
         self.result.topics = [target.name for target in found]
         self.result.groups = len(groups)
         self.result.total_records = sum(one.end - one.log_start for target in found for one in target.topic.partitions)
@@ -218,8 +224,8 @@ class RestoreJob:
         )
         if not validate_only:
             for _, name in found:
-                if name in present and present[name].config.restoring != mark:
-                    await self._cluster.alter_topic(name, {"restoring": mark})
+                if name in present and (wishes.config or present[name].config.restoring != mark):
+                    await self._cluster.alter_topic(name, {**wishes.config, "restoring": mark})
             await self._fill(found, mark, source, wishes)
             for group, offsets in groups.items():
                 await self._commit(group, offsets)
@@ -293,17 +299,48 @@ class RestoreJob:
 
     # ---- groups
 
+    async def _plan_groups(
+        self, groups: dict[str, list[GroupOffsetBackup]], skipped: Sequence[str]
+    ) -> dict[str, list[GroupOffsetBackup]]:
+        """Return the groups that get offsets. Raises BackupError if one cannot: it would read the topics again."""
+        for group in chosen(groups, skipped) if skipped else ():
+            del groups[group]
+            self.result.notes.append(f"group {group!r} is left out: it gets no offsets in the restored topics")
+        if not groups:
+            return groups
+        queues = await queue_names(self._cluster) or set()
+        problems = [f"{name!r} is the name of a queue" for name in queues & groups.keys()]
+
+        async def check(group: str) -> None:
+            with contextlib.suppress(UnknownGroupError):
+                if (await self._cluster.describe_group(group, lag=False)).members:
+                    problems.append(f"group {group!r} has members")
+
+        present = {one.group_id for one in await self._cluster.list_groups()}
+        await for_each(sorted(present & groups.keys()), check, GROUPS_AT_ONCE)
+        if problems:
+            text = f"offsets cannot be restored: {_some(sorted(problems))}"
+            raise BackupError(f"{text}. Nothing was changed. {_WAYS_OUT}")
+        return groups
+
     async def _commit(self, group: str, offsets: Sequence[GroupOffsetBackup]) -> None:
         points = {
             TopicPartition(one.topic, one.partition): CommitPoint(one.offset, metadata=one.metadata) for one in offsets
         }
         try:
             errors = [one.error for one in await self._cluster.alter_offsets(group, points) if one.error is not None]
-        except InvalidRequestError as error:  # a queue has its name
-            self.result.notes.append(f"group {group} is left out: {error}")
-            return
+        except PenstockError as error:
+            errors = [error]
         if errors:
-            self.result.notes.append(f"group {group} keeps its offsets: {errors[0]}")
+            text = f"the offsets of group {group!r} are not restored: {errors[0].message}"
+            raise BackupError(f"{text}. The topics have their records, and stay closed to producers. {_WAYS_OUT}")
+
+
+_WAYS_OUT = "Stop the consumers and run this again, or leave groups out with --skip-groups"
+
+
+def _some(names: Sequence[str]) -> str:
+    return ", ".join(names[:NAMED]) + (f" and {len(names) - NAMED} more" if len(names) > NAMED else "")
 
 
 def _targets(
@@ -315,8 +352,7 @@ def _targets(
     marks = [mark_of(manifest.name, skips_damaged=skips) for skips in (False, True)]
     existing = [name for _, name in found if name in begun and begun[name] not in marks]
     if existing and not options.skips_existing:
-        some = ", ".join(existing[:5]) + (f" and {len(existing) - 5} more" if len(existing) > 5 else "")
-        text = f"nothing is overwritten, but these topics exist: {some}"
+        text = f"nothing is overwritten, but these topics exist: {_some(existing)}"
         raise BackupError(f"{text}. Choose others (--topics), other names (--rename), or --skip-existing")
     left = [target for target in found if target.name not in existing]
     for topic, name in left:

@@ -53,7 +53,7 @@ def mark_of(backup: str, *, skips_damaged: bool) -> str:
 def targets(manifest: BackupManifest, patterns: Sequence[str], renames: Mapping[str, str]) -> list[TopicToRestore]:
     """Return the topics to be restored: those that match a pattern or are renamed, or all. Raises BackupError."""
     names = [topic.name for topic in manifest.topics]
-    unknown = [name for name in renames if name not in names]
+    unknown = [name for name in (*renames, *filter(set("*?[").isdisjoint, patterns)) if name not in names]
     if unknown:
         raise BackupError(f"backup {manifest.name} has no topic {unknown[0]!r}")
     found = {*chosen(names, [*patterns, *renames])}

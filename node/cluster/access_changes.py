@@ -7,10 +7,12 @@ from typing import Protocol
 
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1 import metadata_pb2 as metadata
+from penstock.node.guard.access.audit import note_settings
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.access import AccessControlImage, AclInfo, acl_record
 from penstock.raft.metadata.command import ACCESS_LEVEL, check_level
+from penstock.raft.metadata.quotas import entity_of
 from penstock.raft.metadata.view import MetadataCache
 
 
@@ -71,6 +73,10 @@ class AccessChangeSubmitter:
 
     async def alter_quotas(self, quotas: metadata.AlterQuotas, timeout_s: float) -> None:
         """Set and remove limits of users, clients and addresses."""
+        for change in quotas.changes:
+            entity = entity_of(change.entity)
+            new = dict.fromkeys(change.removed) | {one.key: one.value for one in change.put}
+            note_settings({**dict.fromkeys(new), **self._view.image.quotas.get(entity, {})}, new, **entity._asdict())
         await self._submit(controller_pb2.AlterAccessRequest(quotas=quotas), timeout_s)
 
     async def _submit(self, request: controller_pb2.AlterAccessRequest, timeout_s: float) -> bool:

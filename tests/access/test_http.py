@@ -8,7 +8,10 @@ from confluent_kafka.schema_registry import Schema, SchemaRegistryClient, Schema
 
 from penstock.client.local.cluster import DevCluster
 from penstock.v1 import access_service_pb2 as pb
+from penstock.v1 import topic_service_pb2 as topics
+from penstock.v1.topic_service_pb2_grpc import TopicServiceStub
 from tests.access.callers import Caller
+from tests.access.console_caller import ConsoleCaller
 from tests.access.http_caller import HttpCaller
 from tests.access.passwords import password
 
@@ -95,3 +98,24 @@ def test_changes_and_refusals_are_in_the_audit_log(root: Caller, registry_url: s
     assert {line["call"] for line in seen} == {"POST /subjects/*/versions"}
     assert seen[0]["resources"] == ["WRITE subject 'audited'"]
     assert "Order" not in str(seen)
+
+
+def test_settings_are_in_the_audit_log_from_grpc_and_from_the_console(root: Caller, secured: DevCluster) -> None:
+    service, console = (
+        TopicServiceStub(root.channel),
+        ConsoleCaller(f"http://127.0.0.1:{secured.plan.nodes[0].console_port}"),
+    )
+    console.log_in(root.metadata)
+    root.call(service.CreateTopic, topics.CreateTopicRequest(name="set", partitions=1, config={"retention_bytes": 9}))
+    for dry in (True, False):
+        lower = topics.AlterTopicRequest(name="set", config={"retention_bytes": 5}, validate_only=dry)
+        root.call(service.AlterTopic, lower)
+    for dry in (True, False):
+        reset = topics.AlterTopicRequest(name="set", reset=["retention_bytes"], validate_only=dry)
+        assert console.ask("AlterTopic", reset).status == 200
+    lines = [json.loads(line) for line in (secured.data_dir(1) / "audit.log").read_text().splitlines()]
+    assert [(line["event"], line["settings"]) for line in lines if line["call"] == "AlterTopic"] == [
+        (event, [{"name": "retention_bytes", "old": old, "new": new}])
+        for old, new in ((9, 5), (5, 0))
+        for event in ("dry run", "change")
+    ]

@@ -118,4 +118,5 @@ def test_each_call_is_judged_once_by_the_node_that_was_asked(
         for node_id, lines in audited(cluster, friends).items()
     }
     is_change = RULES[full_name(row)].is_change
-    assert noted == ({node_id: [("change", HOST)] for node_id in cluster.node_ids} if is_change else {})
+    event = "dry run" if getattr(request, "validate_only", False) else "change"
+    assert noted == ({node_id: [(event, HOST)] for node_id in cluster.node_ids} if is_change else {})

@@ -229,10 +229,12 @@ def test_groups_and_queues_that_have_taken_each_others_names(shell, admin, jobs,
     admin.create_topic("other", 1)
     admin.alter_offsets(jobs.queue, {TopicPartition("other", 0): 0})
     admin.create_queue("readers")
-    assert "is a consumer group" in shell.refusal("backup", "restore", saved)
-    restored = shell("backup", "restore", saved, "--no-queues")
-    assert (restored["queues"], len(restored["topics"])) == ([], 2)
-    assert "'readers' is a queue" in restored["notes"][0]
+    assert "'readers' is the name of a queue" in shell.refusal("backup", "restore", saved, "--no-queues")
+    restore = ("backup", "restore", saved, "--skip-groups", "readers")
+    assert "is a consumer group" in shell.refusal(*restore)
+    restored = shell(*restore, "--no-queues")
+    assert (restored["queues"], len(restored["topics"]), restored["groups"]) == ([], 2, 0)
+    assert "'readers' is left out" in restored["notes"][0]
     admin.delete_group(jobs.queue)
 
 

@@ -298,6 +298,9 @@ def restore(  # noqa: PLR0913  the options of the command
         bool, typer.Option("--queues/--no-queues", help="The queues of the restored topics, with their open jobs.")
     ] = True,
     skip_existing: Annotated[bool, typer.Option("--skip-existing", help="Leave out topics that exist.")] = False,
+    skip_groups: Annotated[
+        list[str] | None, typer.Option(metavar="PATTERN", help="Leave out the offsets of these groups. Repeatable.")
+    ] = None,
     skip_damaged: Annotated[
         bool, typer.Option("--skip-damaged", help="Restore the rest of a damaged backup, and list what it has lost.")
     ] = False,
@@ -305,8 +308,8 @@ def restore(  # noqa: PLR0913  the options of the command
 ) -> int:
     """Restore topics with their records at the same offsets, and all else that a backup has.
 
-    What exists is never changed. If it is interrupted, run it again. Producers can write to the topics when all is
-    complete. Exit code 10: all is restored but what a damaged backup has lost.
+    What exists is never changed. Stop the topics' groups first. If it is interrupted, run it again. Producers can write
+    to the topics when all is complete. Exit code 10: all is restored but what a damaged backup has lost.
 
     \b
     Examples:
@@ -323,6 +326,7 @@ def restore(  # noqa: PLR0913  the options of the command
         skips_existing=skip_existing,
         skips_damaged=skip_damaged,
         with_queues=queues,
+        skipped_groups=skip_groups or (),
     )
     pace = pace_of(rate)
 

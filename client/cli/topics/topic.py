@@ -24,6 +24,7 @@ from penstock.client.cli.common.arguments import (
     TopicOption,
     TopicsOption,
     confirm,
+    confirm_on_terminal,
     each,
     finish,
     one_topic,
@@ -34,6 +35,7 @@ from penstock.client.cli.common.partition_logs import PartitionLogSizes
 from penstock.client.cli.common.reassignments import Wait, carry_out
 from penstock.client.cli.common.terminal import terminal
 from penstock.client.cli.settings import Format, Settings, command
+from penstock.client.cli.topics.deletions import DeletionWarning, deletions_by
 from penstock.client.cli.topics.keys import KeyRemappingWarning, moved_keys
 from penstock.protocol.mirror_setting import MirrorSetting
 from penstock.protocol.printable import printable
@@ -266,7 +268,7 @@ def describe(
     return ask(settings, once)
 
 
-@command(app, "alter", "bootstrap", "timeout", "dry_run")
+@command(app, "alter", "bootstrap", "timeout", "dry_run", "yes")
 def alter(  # noqa: PLR0913  the options of the command
     settings: Settings,
     *,
@@ -284,6 +286,8 @@ def alter(  # noqa: PLR0913  the options of the command
 ) -> int:
     """Change settings of a topic, or its replication factor.
 
+    If the new settings delete records, it says how many at most, and asks on a terminal.
+
     \b
     Examples:
       penstock topic alter orders --config retention_ms=86400000 --reset retention_bytes
@@ -300,8 +304,15 @@ def alter(  # noqa: PLR0913  the options of the command
         if replication_factor is not None:
             plan = await admin.plan_replication_factor(wanted, replication_factor)
             return await carry_out(settings, admin, plan, wait=wait)
-        changed = await admin.alter_topic(wanted, values, reset=reset or (), validate_only=settings.dry_run)
-        _show_changed(settings, changed, "changed", dry="could be changed")
+        changed = await admin.alter_topic(wanted, values, reset=reset or (), validate_only=True)
+        deleted = await deletions_by(admin, changed)
+        if deleted is not None and (not settings.dry_run or settings.format is Format.TSV):
+            say(deleted.text)
+        if not settings.dry_run:
+            if deleted is not None:
+                confirm_on_terminal(settings, "Deleted records do not come back. Change the settings?")
+            changed = await admin.alter_topic(wanted, values, reset=reset or ())
+        _show_changed(settings, changed, "changed", dry="could be changed", more=deleted)
         return EXIT_OK
 
     return ask(settings, once)
@@ -487,7 +498,7 @@ def _show_changed(
     done: str,
     *,
     dry: str,
-    more: KeyRemappingWarning | None = None,
+    more: KeyRemappingWarning | DeletionWarning | None = None,
     missing: Sequence[MissingReplicas] = (),
 ) -> None:
     verb = dry if settings.dry_run else done

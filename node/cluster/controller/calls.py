@@ -21,7 +21,9 @@ from penstock.internal.v1 import controller_pb2 as pb
 from penstock.internal.v1 import controller_pb2_grpc as services
 from penstock.internal.v1.metadata_pb2 import REFUSAL_STALE, REFUSAL_UNSPECIFIED
 from penstock.node.cluster.controller.shell import Controller
+from penstock.node.cluster.controller.topics import requested_settings
 from penstock.node.cluster.forwarding import Effect, Forwarder, Owner
+from penstock.node.guard.access.audit import note_settings
 from penstock.node.process.clock import loop_s
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -164,6 +166,7 @@ class ControllerClient:
 
         Returns when clients can use the topic, at every node.
         """
+        note_settings(*requested_settings(None, request.config))
         if not request.request_id:
             named = v1.CreateTopicRequest()
             named.CopyFrom(request)
@@ -178,6 +181,9 @@ class ControllerClient:
 
     async def alter_topic(self, request: v1.AlterTopicRequest, timeout_s: float) -> v1.AlterTopicResponse:
         """Change settings of a topic."""
+        image = self._local.view.image
+        topic = image.topics.get(image.topic_ids.get(request.name, b""))
+        note_settings(*requested_settings(topic, request.config, request.reset))
         response = await self._alter_topic(pb.AlterTopicRequest(request=request), timeout_s)
         return response.response
 

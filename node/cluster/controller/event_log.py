@@ -8,9 +8,11 @@ from logging import INFO, WARNING
 from typing import NamedTuple, Protocol, TypeVar
 
 from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.node.cluster.controller.topics import setting_values
 from penstock.protocol.mirror_setting import MirrorSetting
-from penstock.raft.metadata.image import MetadataImage, TopicInfo
+from penstock.raft.metadata.image import MetadataImage, TopicConfig, TopicInfo
 from penstock.raft.metadata.mirrors import describe_source
+from penstock.raft.metadata.records import config_of
 
 
 class EventLogLine(NamedTuple):
@@ -70,13 +72,20 @@ def _of_topics(command: pb.MetadataCommand, before: MetadataImage) -> str | None
             return f"topic {_name(before, more.topic_id)} has {total} partitions instead of {more.present_partitions}"
         case "alter_topic_config":
             altered = command.alter_topic_config
-            topic = before.topics.get(altered.topic_id)
-            if topic is not None and topic.config.restoring and not altered.config.restoring:
-                return f"topic {topic.name!r} is no longer being restored from backup {topic.config.restoring!r}"
-            if topic is not None and topic.config.mirror != altered.config.mirror:
-                return _of_mirror(topic, altered.config.mirror)
-            return f"the settings of topic {_name(before, altered.topic_id)} were changed"
+            if (topic := before.topics.get(altered.topic_id)) is not None:
+                return _of_settings(topic, config_of(altered.config))
     return None
+
+
+def _of_settings(topic: TopicInfo, config: TopicConfig) -> str:
+    old, new, lines = setting_values(topic.config), setting_values(config), []
+    if topic.config.restoring and not config.restoring:
+        lines.append(f"topic {topic.name!r} is no longer being restored from backup {old.pop('restoring')!r}")
+    if old.pop("mirror") != config.mirror:
+        lines.append(_of_mirror(topic, config.mirror))
+    if changes := [f"{name} from {value!r} to {new[name]!r}" for name, value in old.items() if value != new[name]]:
+        lines.append(f"the settings of topic {topic.name!r} were changed: {', '.join(changes)}")
+    return "; ".join(lines) or f"the settings of topic {topic.name!r} were changed, without effect"
 
 
 def _of_mirror(topic: TopicInfo, mirror: str) -> str:

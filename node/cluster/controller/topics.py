@@ -15,6 +15,7 @@ from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC, topic_name_problem
 from penstock.protocol.reasons import Reason
+from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata import mirrors, topic_config
 from penstock.raft.metadata.command import EXPLICIT_LEVEL, GROUP_LEVEL, MIRROR_LEVEL, QUEUE_LEVEL, TRANSACTION_LEVEL
@@ -250,6 +251,27 @@ def plan_alter(image: MetadataImage, request: v1.AlterTopicRequest) -> TopicChan
     )
     planned = TopicInfo(topic.topic_id, topic.name, config, topic.partitions, topic.internal, topic.config_epoch)
     return TopicChangePlan(pb.MetadataCommand(alter_topic_config=command), planned)
+
+
+def setting_values(config: TopicConfig) -> dict[str, object]:
+    """Return a topic's settings with the names and values that users write. None: no limit."""
+    values = {one: getattr(config, one.attribute) for one in TOPIC_SETTINGS}
+    return {one.name: one.choice_name(value) if one.choices else value for one, value in values.items()}
+
+
+def requested_settings(
+    topic: TopicInfo | None, asked: v1.TopicConfig, reset: Sequence[str] = ()
+) -> tuple[dict[str, object], dict[str, object]]:
+    """Return the present settings of a topic, if it is known, and those that a request names, if they are valid."""
+    factor = DEFAULT_REPLICATION_FACTOR if topic is None else factor_of(topic)
+    present = topic_config.defaults(factor) if topic is None else topic.config
+    named = {*reset, *(field.name for field, _ in asked.ListFields())}
+    try:
+        new = setting_values(topic_config.altered(present, asked, reset, max(factor, asked.min_insync_replicas)))
+    except topic_config.InvalidConfigError:
+        return {}, {}
+    old = {} if topic is None else setting_values(present)
+    return old, {one.name: new[one.name] for one in TOPIC_SETTINGS if one.field in named}
 
 
 def plan_add(image: MetadataImage, request: v1.AddPartitionsRequest, seed: int) -> TopicChangePlan:

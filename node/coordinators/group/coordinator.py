@@ -8,6 +8,7 @@ before a new group of that name can see them.
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Awaitable, Callable, Set
 from copy import deepcopy
 from dataclasses import dataclass, field
@@ -60,6 +61,8 @@ EXPIRY_MIN_MS = 500
 """Limits of the time between two checks for expired offsets, which is a tenth of the retention time."""
 EXPIRING_GROUPS = 32
 """So many expired groups are deleted at a time."""
+NAMED_GROUPS = 20
+"""The one line in the log about the offsets that a check finds expired names so many groups."""
 CROWDED_RETENTION_MS = 600_000
 """While the groups must make room, one that has neither members nor offsets is kept only for so long."""
 
@@ -410,13 +413,20 @@ class GroupCoordinator(BaseCoordinator):
         self._housekeeping.expire_fences(now_ms, self._dependencies.producer_expiry_ms)
         is_crowded = excess(len(self._dependencies.image().groups), MAX_GROUPS) > 0
         deletable, idle_ms = [], min(retention_ms, CROWDED_RETENTION_MS) if is_crowded else retention_ms
+        expired: Counter[str] = Counter()
         for group_id in [group.group_id for group in self._groups() if not group.members]:
             await pace.admit(MEMBER_ITEMS + len(self._housekeeping.of_group(group_id)))
             group = self._unused_group(group_id)
             if group is not None and self._housekeeping.is_deletable(group, now_ms, idle_ms):
                 deletable.append(group_id)
             elif group is not None:
-                self._housekeeping.expire(partial(self._unused_group, group_id), now_ms, retention_ms)
+                expired[group_id] = self._housekeeping.expire(
+                    partial(self._unused_group, group_id), now_ms, retention_ms
+                )
+        if expired := +expired:
+            text = "%d offset(s) of %d group(s) expire, without members or commits for offsets_retention_ms (%d): %s"
+            named = ", ".join(f"{count} of {name!r}" for name, count in expired.most_common(NAMED_GROUPS))
+            LOG.info(text, expired.total(), len(expired), retention_ms, named)
         for first in range(0, len(deletable), EXPIRING_GROUPS):
             some = deletable[first : first + EXPIRING_GROUPS]
             await asyncio.wait([self._spawn(self._delete_expired(group_id, now_ms, idle_ms)) for group_id in some])

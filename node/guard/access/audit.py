@@ -1,20 +1,25 @@
 """The audit log: who changed what, and who was refused, as a line of JSON each.
 
 The file is only for its owner. When it is full it is renamed, and the oldest is deleted. It never contains passwords,
-tokens or records: only users, addresses, calls and the names of resources. A refusal that is repeated within a minute
-is only counted.
+tokens or records: only users, addresses, calls, the names of resources, and settings. A refusal that is repeated within
+a minute is only counted.
 """
 
 import json
 import logging
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO, Any
 
+from penstock.node.guard.access.authorizer import CallerPermissions
 from penstock.node.guard.access.decisions import RequiredPermission
 from penstock.node.guard.access.identity import CallerIdentity
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
 
 _log = logging.getLogger("penstock.node.guard.access.audit")
 
@@ -28,6 +33,8 @@ MAX_UNKNOWN = 1_000
 other lines out of the files."""
 MAX_NEEDS = 100
 """Resources in one line."""
+_SETTINGS: ContextVar[list[dict[str, object]] | None] = ContextVar("settings", default=None)
+"""What the change that is being handled sets. None: no line is written for this call."""
 
 
 class AuditLog:
@@ -52,10 +59,9 @@ class AuditLog:
             self._repeated(key, count)
         self._file.close()
 
-    def changed(self, identity: CallerIdentity, call: str, needs: Iterable[RequiredPermission], outcome: str) -> None:
-        """Note an administrative call. `outcome`: `ok`, or the reason of its error."""
-        resources = [str(need) for _, need in zip(range(MAX_NEEDS), needs, strict=False)]
-        self._write({"event": "change", **_who(identity), "call": call, "resources": resources, "outcome": outcome})
+    def changed(self, identity: CallerIdentity, event: str, fields: Mapping[str, object]) -> None:
+        """Note an administrative call."""
+        self._write({"event": event, **_who(identity), **fields})
 
     def refused(self, identity: CallerIdentity, need: RequiredPermission, call: str) -> None:
         """Note that a caller may not do something."""
@@ -127,7 +133,7 @@ class NoAuditLog:
     def close(self) -> None:
         """Do nothing."""
 
-    def changed(self, identity: CallerIdentity, call: str, needs: Iterable[RequiredPermission], outcome: str) -> None:
+    def changed(self, identity: CallerIdentity, event: str, fields: Mapping[str, object]) -> None:
         """Do nothing."""
 
     def refused(self, identity: CallerIdentity, need: RequiredPermission, call: str) -> None:
@@ -135,6 +141,35 @@ class NoAuditLog:
 
     def unknown(self, host: str, call: str, why: str) -> None:
         """Do nothing."""
+
+
+@contextmanager
+def audited(
+    audit: AuditLog | NoAuditLog, caller: CallerPermissions, needs: Iterable[RequiredPermission], *, is_dry_run: bool
+) -> Iterator[None]:
+    """Enclose an administrative call, and write down how it ends. ACCESS_DENIED is written down already."""
+    outcome, settings = Reason.OUTCOME_UNKNOWN.name, list[dict[str, object]]()
+    _SETTINGS.set(settings)
+    try:
+        yield
+        outcome = "ok"
+    except PenstockError as error:
+        outcome = error.reason.name
+        raise
+    finally:
+        _SETTINGS.set(None)
+        if outcome != Reason.ACCESS_DENIED.name:
+            resources = [str(need) for _, need in zip(range(MAX_NEEDS), needs, strict=False)]
+            fields = {"call": caller.call, "resources": resources, "settings": settings, "outcome": outcome}
+            audit.changed(caller.identity, "dry run" if is_dry_run else "change", fields)
+
+
+def note_settings(old: Mapping[str, object], new: Mapping[str, object], **whose: str | None) -> None:
+    """Add settings to the line of the call that is being handled. Pass only checked ones: others may be secrets."""
+    if (settings := _SETTINGS.get()) is not None:
+        named = {kind: name for kind, name in whose.items() if name is not None}
+        for name, value in new.items():
+            settings.append({"name": name, **named, **({"old": old[name]} if name in old else {}), "new": value})
 
 
 def _who(identity: CallerIdentity) -> dict[str, str]:

@@ -1,16 +1,15 @@
 """What stands before each API of a node: finds out who calls, checks what a call needs, and writes it down."""
 
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import NamedTuple
 
-from penstock.node.guard.access.audit import AuditLog, NoAuditLog
+from penstock.node.guard.access.audit import AuditLog, NoAuditLog, audited
 from penstock.node.guard.access.authentication import Authenticator
 from penstock.node.guard.access.authorizer import Authorizer, CallerPermissions
 from penstock.node.guard.access.decisions import RequiredPermission
 from penstock.node.guard.access.identity import CallerIdentity, anonymous
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.reasons import Reason
 
 
 class CallerCredentials(NamedTuple):
@@ -52,23 +51,20 @@ class AccessGuard:
 
     @contextmanager
     def checked(
-        self, permissions: CallerPermissions, needs: Iterable[RequiredPermission], *, is_change: bool
+        self,
+        permissions: CallerPermissions,
+        needs: Iterable[RequiredPermission],
+        *,
+        is_change: bool,
+        request: object = None,
     ) -> Iterator[None]:
         """Enclose the work of a call. Raises ACCESS_DENIED before it begins. A change is written down at its end.
 
-        What is refused is written down already, and only counted when it is repeated.
+        What is refused is written down already, and only counted when it is repeated. `request`: a message of
+        the API, which may ask for a dry run.
         """
-        needs = tuple(needs)
-        outcome = Reason.ACCESS_DENIED.name
-        try:
+        needs, is_dry_run = tuple(needs), getattr(request, "validate_only", False)
+        with audited(self._audit, permissions, needs, is_dry_run=is_dry_run) if is_change else nullcontext():
             for need in needs:
                 permissions.check(*need)
-            outcome = Reason.OUTCOME_UNKNOWN.name
             yield
-            outcome = "ok"
-        except PenstockError as error:
-            outcome = error.reason.name
-            raise
-        finally:
-            if is_change and outcome != Reason.ACCESS_DENIED.name:
-                self._audit.changed(permissions.identity, permissions.call, needs, outcome)

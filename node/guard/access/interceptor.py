@@ -181,7 +181,8 @@ class AccessInterceptor(grpc.aio.ServerInterceptor):
     async def _unary(self, behavior: Any, method: str, request: Any, context: Context) -> Any:
         rule, permissions = RULES[method], PERMISSIONS.get()
         self._leases.check_expiry(permissions.identity)
-        with self._guard.checked(permissions, rule.needs(request, self._image()), is_change=rule.is_change):
+        needs = rule.needs(request, self._image())
+        with self._guard.checked(permissions, needs, is_change=rule.is_change, request=request):
             return await behavior(request, context)
 
     async def _stream(self, behavior: Any, request: Any, context: Context) -> None:

@@ -92,7 +92,7 @@ class JsonGrpcGateway:
         permissions = self._guard.permissions(identity, name)
         PERMISSIONS.set(permissions)
         with self._guard.checked(
-            permissions, method.rule.needs(request, self._image()), is_change=method.rule.is_change
+            permissions, method.rule.needs(request, self._image()), is_change=method.rule.is_change, request=request
         ):
             return await self._written(await pay(self._quotas, method.handler, request, context))
 

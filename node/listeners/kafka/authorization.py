@@ -8,7 +8,7 @@ table is refused.
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
-from penstock.node.guard.access.audit import AuditLog, NoAuditLog
+from penstock.node.guard.access.audit import AuditLog, NoAuditLog, audited
 from penstock.node.guard.access.authorizer import EVERYTHING, CallerPermissions
 from penstock.node.guard.access.call_rules import (
     ALTER,
@@ -26,8 +26,6 @@ from penstock.node.guard.access.call_rules import (
 )
 from penstock.node.guard.access.decisions import RequiredPermission
 from penstock.node.guard.access.identity import CallerIdentity
-from penstock.protocol.errors import PenstockError
-from penstock.protocol.reasons import Reason
 from penstock.v1 import access_service_pb2 as v1
 
 DESCRIBE_CONFIGS, IDEMPOTENT_WRITE = v1.OPERATION_DESCRIBE_CONFIGS, v1.OPERATION_IDEMPOTENT_WRITE
@@ -159,25 +157,18 @@ class RequestPermissions:
         return sum(1 << operation for operation in OPERATIONS[resource_type] if may(operation, resource_type, name))
 
     @contextmanager
-    def changing(self, resource_type: int, name: str, *, is_allowed: bool = False) -> Iterator[None]:
+    def changing(
+        self, resource_type: int, name: str, *, is_allowed: bool = False, is_dry_run: bool = False
+    ) -> Iterator[None]:
         """Check a permission unless it `is_allowed` anyway, and write to the audit log how the change ends.
 
         Raises ACCESS_DENIED, which is written down already.
         """
-        outcome = Reason.ACCESS_DENIED.name
-        try:
+        need = RequiredPermission(self._rule[resource_type], resource_type, name)
+        with audited(self._audit, self.caller, (need,), is_dry_run=is_dry_run):
             if not is_allowed:
                 self.check(resource_type, name)
-            outcome = Reason.OUTCOME_UNKNOWN.name
             yield
-            outcome = "ok"
-        except PenstockError as error:
-            outcome = error.reason.name
-            raise
-        finally:
-            if outcome != Reason.ACCESS_DENIED.name:
-                need = RequiredPermission(self._rule[resource_type], resource_type, name)
-                self._audit.changed(self.caller.identity, self.caller.call, (need,), outcome)
 
 
 def open_permissions(api: str) -> RequestPermissions:

@@ -10,6 +10,7 @@ from penstock.node.cluster.controller import ControllerClient
 from penstock.node.cluster.forwarding import after_write
 from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
 from penstock.node.coordinators.queue.local_coordinators import LocalQueueCoordinators
+from penstock.node.guard.access.audit import note_settings
 from penstock.node.guard.access.authorizer import CallerPermissions
 from penstock.node.process.clock import loop_s
 from penstock.node.requests.queues.router import CHECK_UNUSED, QueueRouter
@@ -32,6 +33,13 @@ _REASONS = {
 }
 
 Change = Callable[[QueueSettings], QueueSettings]
+
+
+def _note(old: QueueSettings | None, new: QueueSettings) -> None:
+    """Tell the audit log what changes. What is kept for Kafka's clients without effect may be any text."""
+    former = {} if old is None else old._asdict()
+    changed = {key: value for key, value in new._asdict().items() if key != "kept" and value != former.get(key)}
+    note_settings(former, changed)
 
 
 class QueueChanges:
@@ -81,6 +89,7 @@ class QueueChanges:
         self._coordinators.check_serving()
         check_name(self._view.image, name)
         settings = self._checked(settings, QueueSettings(ordered=settings.ordered), caller)
+        _note(None, settings)
         is_attempted = False
         while (present := self._view.image.queues.get(name)) is None:
             if validate_only:
@@ -103,6 +112,7 @@ class QueueChanges:
             with after_write(may_have_written=is_attempted):  # STALE may be the answer to a repetition
                 info = self._router.info(name)
                 settings = self._checked(change(info.settings), info.settings, caller)
+                _note(info.settings, settings)
                 await self._check_target(info, settings.dead_letter_topic, deadline_s)
                 altered = metadata.AlterQueue(
                     name=name, queue_epoch=info.queue_epoch, settings=settings_record(settings)

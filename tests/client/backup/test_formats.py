@@ -168,6 +168,7 @@ def test_which_topics_are_restored_under_which_names() -> None:
     for patterns, renames, text in (
         (["x*"], {}, "no topic of backup b matches"),
         ([], {"x": "y"}, "has no topic 'x'"),
+        (["a", "x"], {}, "has no topic 'x'"),
         (["b"], {"a": "b"}, "two topics would be named 'b'"),
     ):
         with pytest.raises(BackupError, match=text):

@@ -214,6 +214,36 @@ def test_one_refused_topic_does_not_stop_the_others(users: Users, named: None) -
         assert list(codes(fetched)) == [0, 29, 0]
 
 
+def test_the_audit_log_has_settings_but_no_secrets(users: Users, secured: DevCluster, named: None) -> None:
+    def alter(kind: int, name: str, key: str, value: str, *, dry: bool = False) -> None:
+        root.call("IncrementalAlterConfigs", resources=[(kind, name, [(key, 0, value)])], validate_only=dry)
+
+    quota = [([("user", "x")], [("producer_byte_rate", 5000.0, False)])]
+    with users.connect() as root:
+        root.call("CreateTopics", topics=[("set", 1, 1, [], [("retention.ms", "9000")])], timeout_ms=30_000)
+        alter(2, "set", "retention.ms", "1000", dry=True)
+        alter(2, "set", "retention.ms", "2000")
+        alter(2, "set", "ssl.key.password", "hunter2")
+        alter(4, "1", "ssl.key.password", "hunter2")
+        alter(32, "set-queue", "share.other", "hunter2")
+        alter(32, "set-queue", "share.record.lock.duration.ms", "45000")
+        root.call("AlterClientQuotas", entries=quota, validate_only=True)
+        root.call("AlterClientQuotas", entries=quota)
+    text = (secured.data_dir(1) / "audit.log").read_text()
+    assert "hunter2" not in text
+    lines = [json.loads(line) for line in text.splitlines()][-9:]
+    assert [(line["event"], line["settings"]) for line in lines[:5] + lines[6:]] == [
+        ("change", [{"name": "retention_ms", "new": 9000}]),
+        ("dry run", [{"name": "retention_ms", "old": 9000, "new": 1000}]),
+        ("change", [{"name": "retention_ms", "old": 9000, "new": 2000}]),
+        ("change", []),
+        ("change", []),
+        ("change", [{"name": "lease_ms", "old": 30_000, "new": 45_000}]),
+        ("dry run", []),
+        ("change", [{"name": "producer_byte_rate", "user": "x", "old": None, "new": 5000}]),
+    ]
+
+
 def test_changes_are_in_the_audit_log(users: Users, secured: DevCluster, named: None) -> None:
     creator = users.add("creator")
     with users.connect(creator) as client:

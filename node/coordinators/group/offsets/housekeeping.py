@@ -174,12 +174,13 @@ class OffsetHousekeeper:
         if expired():
             self._log.submit_internal(_HousekeepingWrite(expired, must_retry=False))
 
-    def expire(self, group: Callable[[], ConsumerGroupMetadata | None], now_ms: int, retention_ms: int) -> None:
-        """Delete the expired offsets of an empty group. `group` returns the group at the time of the call."""
+    def expire(self, group: Callable[[], ConsumerGroupMetadata | None], now_ms: int, retention_ms: int) -> int:
+        """Begin to delete an empty group's expired offsets, and count them. `group` returns the group as it is then."""
 
         def expired_offsets() -> Sequence[OffsetsRecord]:
             present = group()
             return [] if present is None else self._table.expired_offsets(present, now_ms, retention_ms)
 
-        if expired_offsets():
+        if count := len(expired_offsets()):
             self._log.submit_internal(_HousekeepingWrite(expired_offsets, must_retry=False))
+        return count

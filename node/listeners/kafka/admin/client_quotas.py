@@ -93,7 +93,7 @@ async def alter(
         except PenstockError as error:
             outcomes.append(_QuotaChangeResult(code_of(error), error.message))
     try:
-        with context.permissions.changing(CLUSTER, CLUSTER_NAME):
+        with context.permissions.changing(CLUSTER, CLUSTER_NAME, is_dry_run=request.validate_only):
             if command.changes and not request.validate_only:
                 await context.services.access.changes.alter_quotas(command, TIMEOUT_S)
     except PenstockError as error:

@@ -184,7 +184,7 @@ async def alter_configs(
     results = []
     for asked in request.resources:
         work = _replace(asked, context, validate_only=request.validate_only)
-        code, text = await _outcome(work, asked, context)
+        code, text = await _outcome(work, asked, context, is_dry_run=request.validate_only)
         results.append(replacing.AlterConfigsResourceResponse(code, text, asked.resource_type, asked.resource_name))
     return replacing.AlterConfigsResponse(0, results)
 
@@ -208,7 +208,7 @@ async def alter_some(
     results = []
     for asked in request.resources:
         work = _change(asked, context, validate_only=request.validate_only)
-        code, text = await _outcome(work, asked, context)
+        code, text = await _outcome(work, asked, context, is_dry_run=request.validate_only)
         results.append(incremental.AlterConfigsResourceResponse(code, text, asked.resource_type, asked.resource_name))
     return incremental.IncrementalAlterConfigsResponse(0, results)
 
@@ -228,12 +228,14 @@ async def _outcome(
     work: Coroutine[None, None, None],
     asked: replacing.AlterConfigsResource | incremental.AlterConfigsResource,
     context: RequestContext,
+    *,
+    is_dry_run: bool,
 ) -> tuple[ErrorCode, str | None]:
     """Do the work if the client may change these settings. Return code and message for how it ended."""
     kind = {TOPIC: RESOURCE_TOPIC, GROUP: RESOURCE_GROUP}.get(asked.resource_type)
     changed = (CLUSTER, CLUSTER_NAME) if kind is None else (kind, asked.resource_name)
     try:
-        with contextlib.closing(work), context.permissions.changing(*changed):
+        with contextlib.closing(work), context.permissions.changing(*changed, is_dry_run=is_dry_run):
             await work
     except PenstockError as error:
         return code_of(error), in_kafkas_words(error)

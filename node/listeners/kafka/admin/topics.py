@@ -89,7 +89,9 @@ async def create_topics(request: CreateTopicsRequest, context: RequestContext) -
 async def _create(topic: CreatableTopic, request: CreateTopicsRequest, context: RequestContext) -> CreatableTopicResult:
     permissions = context.permissions
     try:
-        with permissions.changing(TOPIC, topic.name, is_allowed=permissions.has_cluster):
+        with permissions.changing(
+            TOPIC, topic.name, is_allowed=permissions.has_cluster, is_dry_run=request.validate_only
+        ):
             wanted = _creation(topic, context, validate_only=request.validate_only)
             response = await context.services.controller.create_topic(wanted, controller_timeout_s(request.timeout_ms))
     except PenstockError as error:
@@ -161,7 +163,7 @@ async def _add(
 ) -> CreatePartitionsTopicResult:
     controller, timeout_s = context.services.controller, controller_timeout_s(request.timeout_ms)
     try:
-        with context.permissions.changing(TOPIC, topic.name):
+        with context.permissions.changing(TOPIC, topic.name, is_dry_run=request.validate_only):
             wanted = pb.AddPartitionsRequest(
                 name=topic.name,
                 partitions=max(0, topic.count_),

@@ -3,6 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 from typing import Any, get_type_hints
 
 import grpc
@@ -17,6 +18,7 @@ from penstock.node.cluster.controller.calls import RPCS
 from penstock.node.services.rpc.server import new_server
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import topic_service_pb2 as v1
 from tests.node.cluster.forwarders import forwarder_over
 
@@ -33,6 +35,8 @@ class Answers:
         self.requests: list[Any] = []
         self.first: deque[Exception | asyncio.Event] = deque()
         self.arrived = asyncio.Event()
+
+    view = SimpleNamespace(image=MetadataImage())
 
     def __getattr__(self, method: str) -> Any:
         answers = {

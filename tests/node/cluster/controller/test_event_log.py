@@ -61,13 +61,22 @@ async def test_the_life_of_a_topic(driver: ControllerDriver, caplog) -> None:
     ]
 
 
+async def test_the_end_of_a_restore_hides_no_other_setting(driver: ControllerDriver, caplog) -> None:
+    await driver.create(config={"restoring": "monday"})
+    await driver.alter(config={"cleanup_policy": "CLEANUP_POLICY_COMPACT"}, reset=["restoring"])
+    assert told(caplog)[-1] == (
+        "topic 'orders' is no longer being restored from backup 'monday'; "
+        "the settings of topic 'orders' were changed: cleanup_policy from 'delete' to 'compact'"
+    )
+
+
 async def test_a_restore_begins_and_ends(driver: ControllerDriver, caplog) -> None:
     await driver.create(config={"restoring": "monday"})
     await driver.alter(config={"retention_bytes": 1 << 30})
     await driver.alter(reset=["restoring"])
     assert [line for line in told(caplog) if "feature level" not in line] == [
         "topic 'orders' was created with 1 partition, and is being restored from backup 'monday'",
-        "the settings of topic 'orders' were changed",
+        "the settings of topic 'orders' were changed: retention_bytes from 0 to 1073741824",
         "topic 'orders' is no longer being restored from backup 'monday'",
     ]
 

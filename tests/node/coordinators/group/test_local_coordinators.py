@@ -424,6 +424,25 @@ async def test_rule_30_nothing_expires_while_the_clock_is_not_trusted(node: Node
     assert node.partition.written()[-1] == OffsetCommitRecord("g", PARTITION, None)
 
 
+async def test_offsets_that_expire_leave_one_line_however_many_groups_have_them(
+    node: Node, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "penstock.node.coordinators.group.coordinator")
+    groups = [f"g{number}" for number in range(30)]
+    old, new = OffsetCommitValue(4, commit_time_ms=WALL_MS), OffsetCommitValue(4, commit_time_ms=WALL_MS + 5_000)
+    node.partition.holds(*(OffsetCommitRecord(group, PARTITION, old) for group in groups))
+    node.partition.holds(OffsetCommitRecord("recent", PARTITION, new))
+    await leading(node, image_of(groups=[*groups, "recent"]))
+    node.now_ms = WALL_MS + 5_000
+    node.coordinators.tick(0)
+    async with asyncio.timeout(60):
+        while not (lines := [line for line in caplog.messages if "offsets_retention_ms" in line]):  # noqa: ASYNC110  a log has no event
+            await asyncio.sleep(0)
+    (line,) = lines
+    assert line.startswith("30 offset(s) of 30 group(s) expire")
+    assert line.count("1 of 'g") == 20
+
+
 async def test_a_group_whose_time_is_over_stays_where_something_is_being_committed(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:

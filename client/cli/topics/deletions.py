@@ -1,0 +1,64 @@
+"""Says how much new settings of a topic delete at most. Only asks the leaders for offsets and sizes."""
+
+from math import inf
+from typing import Any, NamedTuple
+
+from penstock.client import Admin, PenstockError, Timestamp, TopicConfig, TopicDescription
+from penstock.client.cli.common.times import offsets_at
+from penstock.client.clock import SystemClock
+from penstock.client.places import Place
+from penstock.protocol.limits import MAX_DURATION_MS
+
+MARGIN_MS = 60_000
+"""Records that get too old within this time count too: an answer takes a while, and clocks differ."""
+
+
+class DeletionWarning(NamedTuple):
+    """A warning of what a change of settings deletes, for people and for JSON."""
+
+    text: str
+    document: dict[str, Any]
+
+
+def _limits(config: TopicConfig) -> tuple[float, float, bool]:
+    """Return the retention that is in effect, in ms and bytes, and whether the topic is compacted."""
+    policy = "" if config.restoring else config.cleanup_policy
+    if "delete" not in policy or config.mirror:
+        return inf, inf, "compact" in policy
+    return config.retention_ms or inf, config.retention_bytes or inf, "compact" in policy
+
+
+async def deletions_by(admin: Admin, planned: TopicDescription) -> DeletionWarning | None:
+    """Return what is deleted if a topic becomes `planned`. None: nothing more than now. Errors become its text."""
+    (ms, size, compacts), name = _limits(planned.config), planned.name
+    if (ms, size, compacts) == (inf, inf, False):
+        return None
+    led = {one.partition: one.leader for one in planned.partitions if one.leader is not None}
+    lines: list[str] = []
+    figures: dict[str, Any] = {"records": None, "bytes": None, "is_known": len(led) == len(planned.partitions)}
+    why = f"{len(planned.partitions) - len(led)} partition(s) have no leader, and may lose all records"
+    try:
+        old_ms, old_size, compacted = _limits((await admin.describe_topic(name)).config)
+        if not ((begins := compacts and not compacted) or ms < old_ms or size < old_size):
+            return None
+        if begins or ms < old_ms:
+            young = Timestamp(max(0, SystemClock().wall_ms() - int(min(ms, MAX_DURATION_MS)) + MARGIN_MS))
+            places: tuple[Place, ...] = "earliest", "latest" if begins else young, "latest"
+            starts, kept, ends = [await offsets_at(admin, name, place, led) for place in places]
+            count = figures["records"] = sum(kept[index] - starts[index] for index in led)
+            how = "all but the latest of each key" if begins else "by their age"
+            lines += [f"up to {count:,} of {sum(ends.values()) - sum(starts.values()):,} records, {how}"] * (count > 0)
+        if size < old_size:
+            nodes = await admin.list_logs(led.values(), topics=[name])
+            sizes = [log.size_bytes for one in nodes for log in one.logs if led.get(log.partition) == one.node_id]
+            count = figures["bytes"] = sum(max(0, one - int(size)) for one in sizes)
+            more = ", and what is older than retention_ms behind them" if ms < inf else ""
+            lines += [f"up to {count:,} of {sum(sizes):,} bytes, by the size of the partitions{more}"] * (count > 0)
+            if len(sizes) < len(led):
+                silent = len(planned.partitions) - len(sizes)
+                figures["is_known"], why = False, f"no leader tells the size of {silent} partition(s)"
+    except PenstockError as error:
+        figures["is_known"], why = False, error.message
+    lines = [f"this change deletes from topic {name} {line}" for line in lines]
+    lines += [] if figures["is_known"] else [f"it is not known how much this change deletes from topic {name}: {why}"]
+    return DeletionWarning("\n".join(lines), {"deletes": figures}) if lines else None
