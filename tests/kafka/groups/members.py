@@ -13,7 +13,7 @@ from typing import Any, Self
 
 import pytest
 
-from penstock.client import Consumer
+from penstock.client import Consumer, RebalanceListener, TopicPartition
 
 aiokafka = pytest.importorskip("aiokafka")
 confluent_kafka = pytest.importorskip("confluent_kafka")
@@ -240,10 +240,20 @@ class Penstock(Member):
         asyncio.run(self._main())
 
     async def _main(self) -> None:
+        member = self
+
+        class Listener(RebalanceListener):
+            def on_assigned(self, partitions: tuple[TopicPartition, ...]) -> None:
+                member.share.add(member.name, {partition.partition for partition in partitions})
+
+            def on_revoked(self, partitions: tuple[TopicPartition, ...]) -> None:
+                member.share.remove(member.name, {partition.partition for partition in partitions})
+
+            on_lost = on_revoked
+
         settings = {"group": self.group, "client_id": self.name, "session_timeout_ms": SESSION_MS}
-        async with Consumer(self.bootstrap, topics=self.share.topic, **settings) as consumer:
+        async with Consumer(self.bootstrap, topics=self.share.topic, listener=Listener(), **settings) as consumer:
             while not self.must_stop:
-                self.share.put(self.name, {partition.partition for partition in consumer.assignment()})
                 self.read += [record.value or b"" for record in await consumer.poll(500, timeout=POLL_S)]
             self.leaves()
 
