@@ -174,7 +174,11 @@ class LogDivergedError(PenstockError):
 
 
 class LogDamagedError(PenstockError):
-    """A server sent damaged data: a wrong CRC, a gap in the offsets, or a falling leader epoch."""
+    """A server sent damaged data: a wrong CRC, a gap in the offsets, or a falling leader epoch.
+
+    With the reason RECORDS_LOST, no replica can read the records from `metadata["start_offset"]` to below
+    `metadata["end_offset"]`.
+    """
 
 
 _CLASSES: dict[Reason, type[PenstockError]] = {
@@ -231,6 +235,7 @@ _CLASSES: dict[Reason, type[PenstockError]] = {
     Reason.OFFSET_BELOW_START: OffsetOutOfRangeError,
     Reason.OFFSET_ABOVE_END: OffsetOutOfRangeError,
     Reason.DIVERGED: LogDivergedError,
+    Reason.RECORDS_LOST: LogDamagedError,
 }
 
 

@@ -32,6 +32,8 @@ from penstock.node.listeners.startup import start_listeners
 from penstock.node.network.tls.credentials import CertificateFileError, ClientListenerTls, InterNodeTls
 from penstock.node.partitions.cleanup.cleaner import RetentionCleaner, RetentionClock
 from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, LogCompactor
+from penstock.node.partitions.repair.repairer import Repairer
+from penstock.node.partitions.repair.service import RepairService
 from penstock.node.partitions.replicas import (
     TICK_MS,
     ReplicaManager,
@@ -64,7 +66,7 @@ from penstock.raft.metadata.command import uuid_given_by
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.machine import MetadataStateMachine
 from penstock.raft.metadata.view import MetadataCache
-from penstock.storage import ExpireProducers, ForgetStarts, Outcome, RecordStart
+from penstock.storage import DamagedBlockError, DamagedStoreError, ExpireProducers, ForgetStarts, Outcome, RecordStart
 from penstock.storage.disk_space import DiskSpaceState
 
 _log = logging.getLogger("penstock.node.broker")
@@ -153,6 +155,13 @@ class Broker:
         _log.critical("the node must end: %s", error, exc_info=error)
         self._platform.end_process()
 
+    def _on_damage(self, loop: asyncio.AbstractEventLoop, error: DamagedStoreError) -> None:
+        """Take damage, from any thread. A block is repaired while the node serves."""
+        if isinstance(error, DamagedBlockError):
+            loop.call_soon_threadsafe(self._repairer.on_damage, error)
+        else:
+            self._fatal(error)
+
     def _read_certificates(self) -> None:
         tls, peer_tls = self.config.tls, self.config.peer_tls
         try:
@@ -171,7 +180,6 @@ class Broker:
         config, platform = self.config, self._platform
         self._store, committer = await platform.in_thread(partial(platform.open_store, config))
         stack.callback(self._store.close)
-        self._store.on_damage(self._fatal)
         self._clean = platform.clean_mark(config, self._store.durability, self._store.start_ids())
         self._start_id = platform.unique_bytes()
         committer.commit([RecordStart(self._start_id)])  # rule 27: durable before it is sent
@@ -194,6 +202,7 @@ class Broker:
             return
         self._replicas.on_outcomes(outcomes)
         self._compactor.on_outcomes(outcomes)
+        self._repairer.writes.on_outcomes(outcomes)
 
     # ---- metadata
 
@@ -296,7 +305,7 @@ class Broker:
                 limits.compaction_interval_ms, limits.compaction_key_bytes, limits.internal_compaction_bytes
             ),
         )
-        self._compactor.on_damage = self._fatal
+        self._start_repairer(stack, reading)
         self._locator = PartitionLocator(
             config.node_id, self._view, self._replicas, lambda: self._session.serving, self._raft.barrier
         )
@@ -337,6 +346,13 @@ class Broker:
         stack.callback(self._transactions.close)
         self._queues = self._new_queues(reader)
         stack.callback(self._queues.close)
+
+    def _start_repairer(self, stack: contextlib.AsyncExitStack, channels: PeerChannelPool) -> None:
+        self._repairer = Repairer(self._replicas, self._store, lambda: self._view.image, channels.present)
+        stack.push_async_callback(self._repairer.close)
+        self._replicas.until_repaired = self._repairer.until_repaired
+        self._compactor.on_damage = partial(self._on_damage, asyncio.get_running_loop())
+        self._store.on_damage(self._compactor.on_damage)
 
     def _new_controller_client(self, channels: PeerChannelPool) -> ControllerClient:
         client = ControllerClient(
@@ -435,6 +451,8 @@ class Broker:
             access=self._access,
             quotas=self._quotas,
             links=self._links,
+            repairer=self._repairer,
+            repairs=RepairService(self._store, self._compactor.wanted.add),
             health=self._health,
             node_health=self._node_health,
             store_usage=self._store_usage,
@@ -572,6 +590,7 @@ class Broker:
     async def _tick(self) -> None:
         steps: dict[str, Callable[[int], object]] = {
             "watch the replicas": self._replicas.tick,
+            "repair damaged blocks": self._repairer.tick,
             "delete old records": self._cleaner.tick,
             "watch the groups": self._groups.coordinators.tick,
             "watch the transactions": self._transactions.tick,

@@ -109,6 +109,21 @@ def inline_blocks(rows: ChecksummedRows, data: int) -> Iterator[BlockIndexEntry]
         start = block.end
 
 
+def blocks_in(rows: ChecksummedRows, data: int, source: int) -> Iterator[BlockIndexEntry]:
+    """Yield a log's blocks in a segment, or INLINE or LEGACY. Raises DamagedStoreError if one is missing."""
+    segment = read_segment_row(rows, data, source)
+    if segment is None:
+        return
+    left = segment.live
+    for block in inline_blocks(rows, data) if source == INLINE else scan_blocks(rows, data, segment.start):
+        if block.segment == source:
+            yield block
+            left -= block.weight
+            if left <= 0:
+                return
+    raise layout.damaged(f"blocks of segment {source} of local partition {data} are missing in the index")
+
+
 def read_inline(rows: ChecksummedRows, data: int, block: BlockIndexEntry, *, payloads: bool) -> tuple[bytes, bytes]:
     """Return the heads of an inline block, and its payloads if they are wanted. Raises DamagedStoreError."""
     pieces = []

@@ -21,6 +21,7 @@ import google_crc32c
 
 from penstock.protocol.batch import NO_TIMESTAMP
 from penstock.storage import layout
+from penstock.storage.errors import DamagedStoreError
 from penstock.storage.layout import BATCH_ROW_BYTES, NO_MAXIMUM, NO_TIME, OFFSET_KEY, BatchHead, BatchRow
 from penstock.storage.types import APPEND_TIME, LogBatch
 
@@ -139,8 +140,7 @@ class DecodedBlock:
     def __init__(self, data: int, block: BlockIndexEntry, heads: bytes, payloads: bytes = b"") -> None:
         """Without `payloads`, only `heads` may be called. Raises DamagedStoreError."""
         if len(heads) != block.heads_bytes or google_crc32c.value(heads) != block.heads_crc:
-            text = f"the checksum of the block at offset {block.base} of local partition {data} is wrong"
-            raise layout.damaged(text)
+            raise layout.damaged("the checksum of a block is wrong")
         plain = heads[1:] if heads[:1] == _PLAIN else bytes(cramjam.zstd.decompress(heads[1:]))
         (count,) = _COUNT.unpack_from(plain)
         numbers = struct.unpack_from(f">{count}Q{2 * count}I", plain, _COUNT.size)
@@ -160,12 +160,26 @@ class DecodedBlock:
         """Yield batches with their heads. Raises DamagedStoreError."""
         for index in self._indexes(start, end):
             head = layout.head_of(self._head(index))
-            yield layout.batch_of(self._data, self._bases[index], head, self._payload(index)), head
+            try:
+                batch = layout.batch_of(self._data, self._bases[index], head, self._payload(index))
+            except DamagedStoreError as error:
+                error.what, error.offsets = (
+                    "the checksum of a batch is wrong",
+                    (self._bases[index], head.last_offset + 1),
+                )
+                raise
+            yield batch, head
 
     def rows(self, start: int, end: int) -> Iterator[BatchRow]:
         """Yield the rows from which the block was made. Raises DamagedStoreError: no damage is copied."""
         for index, (batch, _) in zip(self._indexes(start, end), self.batches(start, end), strict=True):
             yield OFFSET_KEY.pack(self._data, batch.base_offset), self._head(index), batch.payload
+
+    def unchecked_rows(self, start: int, end: int) -> Iterator[BatchRow]:
+        """Like `rows`. A damaged payload is yielded as it is, with the head whose CRC goes on showing the damage."""
+        for index in self._indexes(start, end):
+            size = self._payload_bounds[index + 1] - self._payload_bounds[index]
+            yield OFFSET_KEY.pack(self._data, self._bases[index]), self._head(index), self._payload(index).ljust(size)
 
     def _indexes(self, start: int, end: int) -> range:
         return range(max(0, bisect_right(self._bases, start) - 1), bisect_right(self._bases, end - 1))

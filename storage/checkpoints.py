@@ -31,14 +31,19 @@ from penstock.storage.block_index import (
     NEVER,
     SEGMENT_FROM_BYTES,
     SegmentTable,
-    inline_blocks,
-    read_segment_row,
-    scan_blocks,
+    blocks_in,
 )
 from penstock.storage.blocks import INLINE, LEGACY, BlockIndexEntry, EncodedBlock, encode, pack_block
 from penstock.storage.disk_space import OVERHEAD, RESUME_SHARE, DiskSpaceGuard, DiskSpaceState
 from penstock.storage.env import StoreEnvironment
-from penstock.storage.errors import CommitFailedError, DamagedStoreError, SegmentGoneError, StorageError, StoreFullError
+from penstock.storage.errors import (
+    CommitFailedError,
+    DamagedBlockError,
+    DamagedStoreError,
+    SegmentGoneError,
+    StorageError,
+    StoreFullError,
+)
 from penstock.storage.layout import BatchRow, LogRow
 from penstock.storage.legacy import LegacySpaceReclaimer
 from penstock.storage.memtable import ROW_WEIGHT, Memtable
@@ -97,6 +102,7 @@ class SegmentWriteResult(NamedTuple):
     blocks: list[EncodedBlock]
     target: ActiveSegment | None  # as it is now. None: the blocks go inline
     is_refused: bool = False  # the segment could not be written, and only the memtable is moved
+    damage: DamagedBlockError | None = None  # of the source or the target, if that is why
 
 
 def perform_move(move: SegmentWrite, snapshots: LogSnapshotSource, segments: SegmentAppender) -> SegmentWriteResult:
@@ -110,9 +116,14 @@ def perform_move(move: SegmentWrite, snapshots: LogSnapshotSource, segments: Seg
         legacy_end = blocks[-1].block.end if blocks and move.source == LEGACY else 0
         if move.target is None or 2 * sum(each.block.weight for each in blocks) < SEGMENT_FROM_BYTES:
             return SegmentWriteResult(replaced, legacy_end, blocks, None)
-        return SegmentWriteResult(
-            replaced, legacy_end, *_append(blocks, move.target, segments, is_cached=move.is_cached)
-        )
+        try:
+            appended = _append(blocks, move.target, segments, is_cached=move.is_cached)
+        except DamagedStoreError as error:
+            raise DamagedBlockError(move.row.key, 0, 0, move.target.segment, error.what) from error
+        return SegmentWriteResult(replaced, legacy_end, *appended)
+    except DamagedBlockError as error:
+        damage = DamagedBlockError(error.key, error.start, error.end, error.segment, error.what)  # holds no transaction
+        return SegmentWriteResult([], 0, encode(pending), None, is_refused=True, damage=damage)
     except (CommitFailedError, DamagedStoreError):
         raise
     except STRUCTURE_ERRORS as error:
@@ -158,21 +169,6 @@ def _read(move: SegmentWrite, snapshots: LogSnapshotSource) -> tuple[list[BlockI
         snapshots.check_gone(move.row.data, error)
         raise
     return replaced, found
-
-
-def blocks_in(rows: ChecksummedRows, data: int, source: int) -> Iterator[BlockIndexEntry]:
-    """Yield a log's blocks in a segment, or INLINE or LEGACY. Raises DamagedStoreError if one is missing."""
-    segment = read_segment_row(rows, data, source)
-    if segment is None:
-        return
-    left = segment.live
-    for block in inline_blocks(rows, data) if source == INLINE else scan_blocks(rows, data, segment.start):
-        if block.segment == source:
-            yield block
-            left -= block.weight
-            if left <= 0:
-                return
-    raise layout.damaged(f"blocks of segment {source} of local partition {data} are missing in the index")
 
 
 # ---- the legacy file
@@ -331,6 +327,8 @@ class Checkpointer:
         self._releasing: dict[int, None] = {}
         self._released_ms = 0
         self._due: list[tuple[int, int]] = []
+        self._damaged: dict[tuple[int, int], tuple[int, int]] = {}
+        """Sources with damage, by data id and segment. They wait until their log's cuts or first offset change."""
         self._legacy = LegacyMigrationScheduler(store.environment, store.segments, store.room)
         self._looked_ms: int | None = None
         self._executor: Executor | None = None
@@ -508,7 +506,7 @@ class Checkpointer:
         if not table.due:
             return
         now_ms = self._store.environment.now_ms()
-        while self._due and self._due[-1] not in table.due:
+        while self._due and (self._due[-1] not in table.due or self._awaits_repair(*self._due[-1])):
             self._due.pop()
         if self._looked_ms is None or abs(now_ms - self._looked_ms) >= self.release_ms:
             self._looked_ms = now_ms
@@ -525,10 +523,17 @@ class Checkpointer:
         ]
         return sorted(due, key=lambda key: -table.rows[key].live)
 
+    def _awaits_repair(self, data: int, source: int) -> bool:
+        row = self._store.row(self._store.locals.get(data, 0)) if (data, source) in self._damaged else None
+        if row is None or self._damaged[data, source] != (row.cuts, row.state.first_offset):
+            self._damaged.pop((data, source), None)
+        return (data, source) in self._damaged
+
     def _move(self, data: int, source: int) -> SegmentWrite | None:
         store = self._store
         local = store.locals.get(data)
-        if local is None:  # dropped or reset; sweeps delete what it had
+        is_damaged = self._awaits_repair(data, source)
+        if local is None or (is_damaged and source != INLINE):  # of one that is dropped or reset, sweeps delete all
             return None
         row, memtable = store.rows()[local], store.memtables.get(data)
         if source != INLINE:
@@ -538,7 +543,7 @@ class Checkpointer:
             return self._rewrite(
                 SegmentWrite(local, stored, None, source, None, store.segments.rows[data, source].live), source
             )
-        inline = store.segments.rows.get((data, INLINE))
+        inline = None if is_damaged else store.segments.rows.get((data, INLINE))
         size = (0 if memtable is None else memtable.size) + (
             0 if inline is None else min(inline.live, _MAX_MOVE_WEIGHT)
         )
@@ -582,7 +587,12 @@ class Checkpointer:
         committed: list[tuple[SegmentWrite, SegmentWriteResult]] = []
         try:
             results = [result for job in jobs for result in job.result()]
-            self.is_paused |= any(moved.is_refused for _, moved in results)
+            for (move, *_), moved in results:
+                self.is_paused |= moved.is_refused and moved.damage is None
+                if moved.damage is not None:
+                    row = self._store.row(move.local) or move.row
+                    self._damaged[move.row.data, moved.damage.segment] = (move.row.cuts, row.state.first_offset)
+                    self._store.environment.report_damage(moved.damage)
             with StateStoreTransaction(self._store) as state:
                 valid = [(each, moved) for each, moved in results if self._is_valid(state, each, moved)]
                 for each, moved in valid:

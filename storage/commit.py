@@ -7,7 +7,8 @@ disk failure, nothing is tried again: CommitFailedError ends the process.
     a group fails because of    then
     a full journal              it waits for checkpoints. If it does not fit even so, it goes to the state store
     a lack of space             its appends are refused, and everything else is performed, so that deleting still works
-    damage                      DamagedStoreError: the process must end
+    a damaged block             it is reported, and only the write that needs it fails, as after a bug
+    other damage                DamagedStoreError: the process must end
     the disk                    CommitFailedError: the process must end
     anything else (a bug)       its halves are tried separately, until only the write that causes it has failed
 """
@@ -21,6 +22,7 @@ from penstock.storage.disk_space import DiskSpaceState
 from penstock.storage.errors import (
     AppendFailedError,
     CommitFailedError,
+    DamagedBlockError,
     DamagedStoreError,
     StorageError,
     StoreFullError,
@@ -29,7 +31,7 @@ from penstock.storage.garbage import GarbageSweep
 from penstock.storage.pacing import DutyCycle
 from penstock.storage.state_transaction import StateStoreTransaction, fatal_on_error
 from penstock.storage.write_group import WriteGroup, log_of
-from penstock.storage.writes import Compact, ExpireProducers, Outcome, Write, appended_bytes
+from penstock.storage.writes import Compact, ExpireProducers, Outcome, Repair, Write, appended_bytes
 
 if TYPE_CHECKING:
     from penstock.storage.store import Store
@@ -78,7 +80,7 @@ class Committer:
         checkpoints = self._store.checkpoints
         for write in writes:
             # It would void the checkpoint, again and again, and all that it writes would stay inline.
-            if type(write) is Compact and checkpoints.is_moving(write.log.local):
+            if (type(write) is Compact or type(write) is Repair) and checkpoints.is_moving(write.log.local):
                 self._unless_full(checkpoints.finish)
         return self._commit(writes)
 
@@ -93,6 +95,9 @@ class Committer:
             full = error
             if len(writes) > 1 and self._store.room.state is not DiskSpaceState.FULL:  # a smaller group may fit
                 return self._halved(writes, error)
+        except DamagedBlockError as error:
+            self._store.environment.report_damage(error)
+            return self._halved(writes, error)
         except (CommitFailedError, DamagedStoreError):
             raise
         except Exception as error:  # noqa: BLE001  a bug in one write must not fail the others
@@ -150,7 +155,8 @@ class Committer:
         """Try both halves in order. A write that was tried alone has failed."""
         if len(writes) == 1:
             log = log_of(writes[0])
-            self._failed |= {log.local} if log is not None else set()
+            if log is not None and not isinstance(writes[0], Compact | Repair):  # no write relies on those
+                self._failed |= {log.local}
             return [Outcome(writes[0], log, error)]
         middle = len(writes) // 2
         return self._commit(writes[:middle]) + self._commit(writes[middle:])

@@ -431,13 +431,23 @@ def begin_at(batch: LogBatch, offset: int) -> LogBatch:
 
     For a replica whose log ends there. Raises ValueError if the records cannot be read.
     """
+    return _cut(batch, offset, batch.last_offset + 1)
+
+
+def part_of(batch: LogBatch, start: int, end: int) -> LogBatch:
+    """Return the batch if it lies in [start, end). Otherwise return the part that does, as `begin_at` would."""
+    start, end = max(start, batch.base_offset), min(end, batch.last_offset + 1)
+    return batch if (start, end - 1) == batch[:2] else _cut(batch, start, end)
+
+
+def _cut(batch: LogBatch, start: int, end: int) -> LogBatch:
     contents = contents_of(batch)
     if contents is None or batch.header.transactional:
         raise ValueError(
             f"cannot split the batch at offset {batch.base_offset}: it is part of a transaction, or not readable"
         )
-    kept = [survivor for survivor in contents.survivors() if survivor.offset >= offset]
-    return sealed(batch, offset, kept, batch.header._replace(**NOT_STAMPED._asdict()))
+    kept = [survivor for survivor in contents.survivors() if start <= survivor.offset < end]
+    return sealed(batch._replace(last_offset=end - 1), start, kept, batch.header._replace(**NOT_STAMPED._asdict()))
 
 
 def _merged(rows: list[StoredBatchRow], survivors: list[RetainedRecord]) -> LogBatch:

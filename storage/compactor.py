@@ -30,6 +30,7 @@ from penstock.storage.compaction import (
 from penstock.storage.directory import DATA_FILE, SEGMENTS
 from penstock.storage.env import MAP_BYTES
 from penstock.storage.errors import (
+    DamagedBlockError,
     DamagedStoreError,
     LogDroppedError,
     SegmentGoneError,
@@ -78,7 +79,7 @@ class ReadOnlyEnvironment:
         """Return the legacy file. Raises SegmentGoneError."""
         try:
             self._legacy = self._legacy or LegacyStoreFile(self._path / LEGACY_FILE)
-        except FileNotFoundError as error:
+        except (FileNotFoundError, DamagedStoreError) as error:
             raise SegmentGoneError(LEGACY) from error
         return self._legacy
 
@@ -103,6 +104,9 @@ def frames(request: pb.CompactionRequest) -> Iterator[pb.CompactionFrame]:
                 yield frame_of(item, run.content)
     except (StaleCompactionError, LogDroppedError) as error:
         yield pb.CompactionFrame(failure=pb.CompactionFailure(stale=True, message=str(error)))
+    except DamagedBlockError as error:
+        block = pb.DamagedBlock(start_offset=error.start, end_offset=error.end, segment=error.segment)
+        yield pb.CompactionFrame(failure=pb.CompactionFailure(block=block, message=error.what))
     except DamagedStoreError as error:
         yield pb.CompactionFrame(failure=pb.CompactionFailure(damaged=True, message=str(error)))
     except (StorageError, lmdb.Error, MemoryError, OSError) as error:

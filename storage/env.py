@@ -12,8 +12,9 @@ import logging
 import os
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -179,7 +180,9 @@ class StoreEnvironment:
         self.path = path
         self.options = options
         self.format = FORMAT_VERSION
-        self.on_damage: Callable[[DamagedStoreError], None] = lambda _: None
+        self.early_damage: deque[DamagedStoreError] = deque(maxlen=1_000_000)
+        """What is found before anybody listens."""
+        self.on_damage: Callable[[DamagedStoreError], None] = self.early_damage.append
         self.is_open = True
         """False from the beginning of `close` on, and when the state store has lost its map."""
         self.segments = SegmentFiles(path / SEGMENTS)
@@ -261,10 +264,11 @@ class StoreEnvironment:
         with self.begin() as txn:
             row = txn.get(b"legacy", db=self.db["store"])
             length = None if row is None else U64.unpack(unseal(b"legacy", row))[0]
-        if length is None:
+        with suppress(DamagedStoreError):  # its batches count as damaged then
+            self._legacy = None if length is None else LegacyStoreFile(file)
+        if self._legacy is None:
             self._unneeded_bytes = max(1, file.stat().st_blocks * 512)
             return
-        self._legacy = LegacyStoreFile(file)
         if self._legacy.pages.length != length:
             raise damaged(f"{file} is not the file that was migrated")
         self.legacy_space = LegacySpaceReclaimer(self._legacy.pages)

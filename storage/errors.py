@@ -1,5 +1,10 @@
 """The errors of the store. The messages of those that prevent a start say what to do."""
 
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from penstock.storage.types import PartitionKey
+
 
 class StorageError(Exception):
     """Base class of all errors of the store."""
@@ -27,6 +32,8 @@ class SegmentGoneError(StorageError):
     def __init__(self, segment: int) -> None:
         super().__init__(f"segment {segment} is gone")
         self.segment = segment
+        self.block: DamagedBlockError | None = None
+        """What cannot be read, if it is damage."""
 
 
 class UnreadableBatchError(SegmentGoneError):
@@ -48,6 +55,22 @@ class StoreLockedError(StorageError):
 
 class DamagedStoreError(StorageError):
     """The store's content contradicts itself or its checksums."""
+
+    what = ""
+    """The damage, without advice."""
+    offsets: tuple[int, int] | None = None
+    """Those of the batch, [start, end), if only its payload is damaged."""
+
+
+class DamagedBlockError(DamagedStoreError):
+    """The batches of [start, end) of one log cannot be read. The rest of the store goes on, and a `Repair` mends them.
+
+    `segment`: where they are, or INLINE or LEGACY. With an empty range, any block of that segment may be damaged.
+    """
+
+    def __init__(self, key: "PartitionKey", start: int, end: int, segment: int, what: str) -> None:
+        super().__init__(f"partition {key} is damaged at offset {start}: {what}")
+        self.key, self.start, self.end, self.segment, self.what = key, start, end, segment, what
 
 
 class OffsetBelowStartError(StorageError):

@@ -8,6 +8,7 @@ from itertools import chain, filterfalse, islice, takewhile
 from penstock.storage import layout
 from penstock.storage.block_index import scan_blocks
 from penstock.storage.blocks import INLINE, LEGACY, BlockIndexEntry, encode
+from penstock.storage.errors import DamagedBlockError
 from penstock.storage.layout import GARBAGE_ALL, LogRow
 from penstock.storage.state_transaction import StateStoreTransaction
 from penstock.storage.store_state import InMemoryStoreState
@@ -77,7 +78,10 @@ class GarbageSweep:
         elif block.segment == LEGACY:
             state.blocks.cut_legacy(data, block, block.base, below)
         elif block.segment == INLINE:
-            rest = encode(state.batches(row).rows_of(block, below, block.end))
+            try:
+                rest = encode(state.batches(row).rows_of(block, below, block.end, checked=False))
+            except DamagedBlockError:  # it goes with its repair, or with its last batch
+                return
             state.blocks.remove(data, block)
             state.blocks.insert(data, rest)
         state.blocks.note_deleted(data, block.segment, state.now_ms, row.state.size_bytes)

@@ -353,4 +353,6 @@ def unpack_marker_undo(undo: bytes) -> tuple[ProducerState | None, int]:
 
 def damaged(what: str) -> DamagedStoreError:
     """Return an error that names the damage and how to repair it."""
-    return DamagedStoreError(f"the store is damaged: {what}; {REPAIR}")
+    error = DamagedStoreError(f"the store is damaged: {what}; {REPAIR}")
+    error.what = what
+    return error

@@ -102,9 +102,20 @@ class LegacyStoreFile:
                     if expected >= end:
                         return
                     key = offset_key(data, expected)
-            raise damaged(f"{self.pages.path} has no batch at offset {expected} of local partition {data}")
+            raise damaged(f"{self.pages.path} has no batch at offset {expected}")
         except DamagedStoreError as error:
             raise UnreadableBatchError(LEGACY, expected, error) from error
+
+    def damaged_range(self, data: int, offset: int, start: int, end: int) -> tuple[int, int]:
+        """See LegacyFileReader."""
+
+        def can_read(at: int) -> bool:
+            try:
+                return any(self.whole(data, at, at + 1))
+            except UnreadableBatchError:
+                return False
+
+        return _nearest(can_read, offset, start - 1) + 1, _nearest(can_read, offset, end)
 
     def indexed_before(self, data: int, timestamp_ms: int) -> int:
         """See LegacyFileReader."""
@@ -119,6 +130,15 @@ class LegacyStoreFile:
             raise damaged(f"key {found.key.hex()} of {self.pages.path} is not in its key space")
         found_data, _, base_offset = _TIME_KEY.unpack(found.key)
         return int(base_offset) if found_data == data else 0
+
+
+def _nearest(can_read: Callable[[int], bool], bad: int, limit: int) -> int:
+    """Return an offset between `bad` and `limit` that can be read and follows one that cannot. Or else `limit`."""
+    good, step = limit, 1
+    while abs(good - bad) > 1:
+        at = bad + min(step, abs(good - bad) // 2) * (1 if good > bad else -1)
+        good, bad, step = (at, bad, step) if can_read(at) else (good, at, 2 * step)
+    return good
 
 
 def read_head(pages: LmdbPageReader, node: LmdbLeafNode) -> BatchHead:

@@ -11,6 +11,7 @@ import struct
 import weakref
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
+from functools import cached_property
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
@@ -74,11 +75,12 @@ class LmdbBranchPage(NamedTuple):
 class LmdbPageReader:
     """An open file, as of its last commit. It is closed when nobody has this object any more."""
 
-    def __init__(self, path: Path) -> None:
-        """Raises OSError, DamagedStoreError."""
+    def __init__(self, path: Path, descriptor: int | None = None) -> None:
+        """Raises OSError, DamagedStoreError. With the caller's `descriptor`, the file may lack its last pages."""
         self.path = path
-        self._descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-        weakref.finalize(self, os.close, self._descriptor)
+        self._descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC) if descriptor is None else descriptor
+        if descriptor is None:
+            weakref.finalize(self, os.close, self._descriptor)
         self._branches: dict[int, LmdbBranchPage] = {}
         first = self._meta(0)
         second = self._meta(_META.unpack(first)[2])
@@ -88,11 +90,14 @@ class LmdbPageReader:
         self.page_bytes: int = page_bytes
         self.length: int = (last_page + 1) * page_bytes
         """Of the file up to its last page."""
-        if (found := os.fstat(self._descriptor).st_size) < self.length:
+        if descriptor is None and (found := os.fstat(self._descriptor).st_size) < self.length:
             raise damaged(f"{path} was cut short: it has {found} of {self.length} bytes")
-        self._free, self._main = (self._tree(meta[at : at + _TREE.size]) for at in _TREES_AT)
-        self.trees = {node.key: self._tree(self.value(node)) for node in self.nodes(self._main) if _is_tree(node)}
+        self._free, self.main = (self._tree(meta[at : at + _TREE.size]) for at in _TREES_AT)
+
+    @cached_property
+    def trees(self) -> dict[bytes, LmdbTree]:
         """The key spaces, by name."""
+        return {node.key: self._tree(self.value(node)) for node in self.nodes(self.main) if _is_tree(node)}
 
     def _meta(self, position: int) -> bytes:
         meta = self._read(position, _META.size)
@@ -233,7 +238,7 @@ class LmdbPageReader:
     def free_runs(self) -> Iterator[PageRange]:
         """Yield the pages that belong to no tree. The list has no CRC, so all of it is checked before the first."""
         count = sum(len(listed) for listed in self._free_lists())
-        used = _META_PAGES + sum(tree.pages for tree in (self._free, self._main, *self.trees.values()))
+        used = _META_PAGES + sum(tree.pages for tree in (self._free, self.main, *self.trees.values()))
         if (used + count) * self.page_bytes != self.length:
             raise damaged(f"{self.path} has {used} pages in use and {count} free ones in {self.length} bytes")
         for listed in self._free_lists():
@@ -268,7 +273,7 @@ class LmdbPageReader:
     def _read(self, position: int, size: int) -> bytes:
         try:
             found = os.pread(self._descriptor, size, position)
-        except OSError as error:
+        except (OSError, OverflowError) as error:
             raise damaged(f"{self.path} cannot be read: {error}") from error
         if len(found) != size:
             raise damaged(f"{self.path} was cut short: it ends before byte {position + size}")

@@ -1,7 +1,8 @@
 """Reading one log. Any thread may do it. Each call is one short read transaction, so that no pages stay pinned.
 
 Everything that is read is checked: row checksums, and that each batch begins where the one before ended. If something
-is wrong, the caller gets a DamagedStoreError, never wrong data.
+is wrong, the caller gets a DamagedStoreError, never wrong data. If it is only a batch or a block, that is a
+DamagedBlockError.
 """
 
 import math
@@ -151,6 +152,12 @@ class Log:
             if room <= 0:
                 break
         return found
+
+    @_repeated
+    def look(self, read: Callable[[LogSnapshot], T]) -> T:
+        """Return what `read` makes of one snapshot. It may be called more than once. Raises DamagedStoreError."""
+        with self._snapshot() as snapshot:
+            return read(snapshot)
 
     @_repeated
     def summaries(self, start: int, end: int, limit: int) -> list[BatchSummary]:

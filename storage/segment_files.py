@@ -1,8 +1,8 @@
 """The segments of a store: LMDB files with blocks of one log, in one folder. Any thread may use them.
 
 A segment has two rows for each block: its heads under the key 2n, and its payloads under 2n + 1 (u32, big-endian). Rows
-are only appended. A file is open, and mapped, for one call. So the number of segments costs no descriptors and no
-address space, and each call chooses whether the kernel reads ahead.
+are only appended. A file is open for one call, so the number of segments costs no descriptors and no address space.
+LMDB only writes them. They are read without a map, so that a bad sector or pointer is an error and not a signal.
 
 LMDB's own locks would need a second file for each segment. Instead, calls of one process take turns, and `flock` keeps
 an append away from a reader in another process.
@@ -16,6 +16,7 @@ import re
 import struct
 import threading
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
@@ -26,6 +27,7 @@ from penstock import _system
 from penstock.storage.blocks import EncodedBlock
 from penstock.storage.errors import CommitFailedError, SegmentGoneError, SegmentRefusedError
 from penstock.storage.layout import damaged
+from penstock.storage.lmdb_pages import LmdbPageReader
 from penstock.storage.meta_pages import NEW_FILE, DamagedMetaPagesError, read_meta_page
 from penstock.storage.rows import STRUCTURE_ERRORS, unreadable
 
@@ -48,7 +50,7 @@ class SegmentFiles:
 
     def file(self, segment: int) -> Path:
         """Return the path of a segment."""
-        return self.path / f"{segment:012}.mdb"
+        return self.path / segment_name(segment)
 
     def lengths(self) -> dict[int, int]:
         """Return the length of each segment, by its id. Raises DamagedStoreError if the folder is missing."""
@@ -59,24 +61,20 @@ class SegmentFiles:
             raise damaged(f"{self.path} is missing") from error
 
     def read(self, segment: int, length: int, number: int, *, payloads: bool) -> tuple[bytes, bytes]:
-        """Return the heads of a block, and its payloads if they are wanted. `length`: what the file must have.
+        """Return the heads of a block, and its payloads if they are wanted. `length`: what the file was given.
 
         Raises SegmentGoneError, DamagedStoreError, StorageError.
         """
+        keys = [_KEY.pack(2 * number + part) for part in range(1 + payloads)]
         try:
-            with (
-                self._locked(segment, os.O_RDONLY, fcntl.LOCK_SH, length),
-                self._open(segment, 0, readonly=True, readahead=payloads) as environment,
-                environment.begin() as txn,
-            ):
-                found = txn.get(_KEY.pack(2 * number)), txn.get(_KEY.pack(2 * number + 1)) if payloads else b""
-        except _DAMAGE as error:
-            raise damaged(f"{self.file(segment)}: {error}") from error
-        except (OSError, lmdb.Error) as error:
+            with self._locked(segment, os.O_RDONLY, fcntl.LOCK_SH, 0) as descriptor:
+                pages = LmdbPageReader(self.file(segment), descriptor)
+                nodes = list(islice(pages.nodes(pages.main, keys[0]), len(keys)))
+                if [node.key for node in nodes] != keys or any(node.size > length for node in nodes):
+                    raise damaged(f"{self.file(segment)} lacks its block {number}")
+                return pages.value(nodes[0]), pages.value(nodes[1]) if payloads else b""
+        except OSError as error:
             raise unreadable(f"cannot read {self.file(segment)}", error) from error
-        if found[0] is None or found[1] is None:
-            raise damaged(f"{self.file(segment)} lacks its block {number}")
-        return found
 
     def append(self, segment: int, length: int, blocks: Sequence[EncodedBlock], *, is_cached: bool = True) -> int:
         """Add blocks under their numbers, durably, and return the file's length. `length` 0: create the file.
@@ -177,6 +175,11 @@ class SegmentFiles:
     def _free_bytes(self) -> int:
         stats = os.statvfs(self.path)
         return stats.f_bavail * stats.f_frsize
+
+
+def segment_name(segment: int) -> str:
+    """Return the name of a segment's file."""
+    return f"{segment:012}.mdb"
 
 
 def is_shortage(error: Exception) -> bool:

@@ -9,14 +9,14 @@ that moment waits for its end and begins again. It never waits for the disk ther
 import threading
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from operator import itemgetter
 from typing import Any, NamedTuple, Protocol
 
 from penstock.storage import layout
 from penstock.storage.block_index import block_before, read_inline, read_segment_row
 from penstock.storage.blocks import INLINE, LEGACY, BlockIndexEntry, DecodedBlock, unpack_block
-from penstock.storage.errors import DamagedStoreError, SegmentGoneError, UnreadableBatchError
+from penstock.storage.errors import DamagedBlockError, DamagedStoreError, SegmentGoneError, UnreadableBatchError
 from penstock.storage.layout import NO_TIME, OFFSET_KEY, BatchHead, BatchRow, LogRow
 from penstock.storage.memtable import Memtable
 from penstock.storage.producer_rows import read_producer
@@ -31,7 +31,8 @@ from penstock.storage.types import BatchSummary, LogBatch, LogState
 #
 # Everything that is read is checked: checksums, and that each block begins where the one before ended. Methods take a
 # range [start, end), and yield the batches from the one that contains `start` on, as long as they begin before `end`.
-# They raise DamagedStoreError, and SegmentGoneError if a file was removed since the transaction began.
+# They raise DamagedBlockError for batches that cannot be read, DamagedStoreError for damage of the index, and
+# SegmentGoneError if a file was removed since the transaction began.
 
 
 class SegmentReader(Protocol):
@@ -59,6 +60,10 @@ class LegacyFileReader(Protocol):
 
     def indexed_before(self, data: int, timestamp_ms: int) -> int:
         """Return the offset of a batch before which all timestamps are lower than `timestamp_ms`."""
+        ...
+
+    def damaged_range(self, data: int, offset: int, start: int, end: int) -> tuple[int, int]:
+        """Return a range around an offset that cannot be read. Its bounds are those of batches, or the given ones."""
         ...
 
 
@@ -98,10 +103,11 @@ class LogBatchReader:
     def whole(self, start: int, end: int) -> Iterator[tuple[LogBatch, BatchHead]]:
         """Yield batches with their heads."""
         for block in self.blocks(start, end):
-            if block.segment == LEGACY:
-                yield from self._files.legacy().whole(self._row.data, max(start, block.base), min(end, block.end))
-            else:
-                yield from self._decoded(block, payloads=True).batches(start, end)
+            with self._reading(block) as length:
+                if block.segment == LEGACY:
+                    yield from self._files.legacy().whole(self._row.data, max(start, block.base), min(end, block.end))
+                else:
+                    yield from self._decoded(block, length, payloads=True).batches(start, end)
         for key, row, payload in self._pending_rows(start, end):
             head, (data, base) = layout.head_of(row), OFFSET_KEY.unpack(key)
             yield layout.batch_of(data, base, head, payload), head
@@ -139,7 +145,9 @@ class LogBatchReader:
             start, end = (block.end, end) if block.max_so_far_ms < timestamp_ms else (start, block.base)
         for block in self.blocks(start, self.stored_end):
             if block.segment == LEGACY:
-                indexed = self._files.legacy().indexed_before(self._row.data, timestamp_ms)
+                indexed = 0
+                with self._reading(block), suppress(DamagedStoreError):  # the index only saves time
+                    indexed = self._files.legacy().indexed_before(self._row.data, timestamp_ms)
                 if indexed < block.end:
                     return max(start, block.base, indexed)
             elif block.max_time_ms >= timestamp_ms:
@@ -161,15 +169,17 @@ class LogBatchReader:
             block = unpack_block(key, body)
             yield block
 
-    def rows_of(self, block: BlockIndexEntry, start: int, end: int) -> Iterator[BatchRow]:
-        """Yield the checked rows of the block's batches in a range."""
+    def rows_of(self, block: BlockIndexEntry, start: int, end: int, *, checked: bool = True) -> Iterator[BatchRow]:
+        """Yield the rows of the block's batches in a range. Unless `checked`, their payloads may be damaged."""
         start, end = max(start, block.base), min(end, block.end)
         if start >= end:
             return
-        if block.segment == LEGACY:
-            yield from self._files.legacy().rows(self._row.data, start, end)
-        else:
-            yield from self._decoded(block, payloads=True).rows(start, end)
+        with self._reading(block) as length:
+            if block.segment == LEGACY:
+                yield from self._files.legacy().rows(self._row.data, start, end)
+            else:
+                decoded = self._decoded(block, length, payloads=True)
+                yield from decoded.rows(start, end) if checked else decoded.unchecked_rows(start, end)
 
     def _block_holding(self, offset: int) -> BlockIndexEntry:
         block = block_before(self._rows, self._row.data, offset + 1)
@@ -178,19 +188,45 @@ class LogBatchReader:
         return block
 
     def _heads_of(self, block: BlockIndexEntry, start: int, end: int) -> Iterator[tuple[int, BatchHead]]:
-        if block.segment == LEGACY:
-            return self._files.legacy().heads(self._row.data, max(start, block.base), min(end, block.end))
-        return self._decoded(block, payloads=False).heads(start, end)
+        with self._reading(block) as length:
+            if block.segment == LEGACY:
+                yield from self._files.legacy().heads(self._row.data, max(start, block.base), min(end, block.end))
+            else:
+                yield from self._decoded(block, length, payloads=False).heads(start, end)
 
-    def _decoded(self, block: BlockIndexEntry, *, payloads: bool) -> DecodedBlock:
+    def _decoded(self, block: BlockIndexEntry, length: int, *, payloads: bool) -> DecodedBlock:
         data = self._row.data
         if block.segment == INLINE:
             return DecodedBlock(data, block, *read_inline(self._rows, data, block, payloads=payloads))
-        segment = read_segment_row(self._rows, data, block.segment)
-        if segment is None:
-            raise layout.damaged(f"the row of segment {block.segment} is missing")
-        parts = self._files.segments.read(block.segment, segment.file_bytes, block.number, payloads=payloads)
+        parts = self._files.segments.read(block.segment, length, block.number, payloads=payloads)
         return DecodedBlock(data, block, *parts)
+
+    @contextmanager
+    def _reading(self, block: BlockIndexEntry) -> Iterator[int]:
+        """Enclose the reading of a block, whose damage costs only its batches. Give the length of its segment."""
+        length = 0
+        if block.segment not in (INLINE, LEGACY):
+            segment = read_segment_row(self._rows, self._row.data, block.segment)
+            if segment is None:
+                raise layout.damaged(f"the row of segment {block.segment} is missing")
+            length = segment.file_bytes
+        try:
+            yield length
+        except UnreadableBatchError as error:
+            offsets = self._files.legacy().damaged_range(self._row.data, error.offset, block.base, block.end)
+            error.block = self._damaged(block, error.damage.what, offsets)
+            raise
+        except SegmentGoneError as error:
+            error.block = self._damaged(block, "the file is missing or cannot be opened", None)
+            raise
+        except DamagedStoreError as error:
+            raise self._damaged(block, error.what, error.offsets) from error
+
+    def _damaged(self, block: BlockIndexEntry, what: str, offsets: tuple[int, int] | None) -> DamagedBlockError:
+        start, end = offsets or block[:2]
+        return DamagedBlockError(
+            self._row.key, min(max(start, self._row.state.first_offset), end), end, block.segment, what
+        )
 
     def _pending_rows(self, start: int, end: int) -> Iterator[BatchRow]:
         start, end, pending = max(start, self.stored_end), min(end, self._end), self._pending
@@ -280,10 +316,13 @@ class LogSnapshotSource:
         """Give the snapshot of a log. None: it was deleted."""
         with self.environment.reading():
             txn, row, memtable = self._begin(local)
-            with txn:
-                rows = ChecksummedRows(txn, self.environment.db)
+            rows = ChecksummedRows(txn, self.environment.db)
+            try:
                 pending = () if memtable is None else memtable.rows
                 yield row and LogSnapshot(rows, row, memtable, LogBatchReader(rows, self.environment, row, pending))
+            finally:
+                txn.abort()
+                rows.txn = txn = None  # it keeps its place in LMDB's reader table for as long as a traceback has it
 
     def _begin(self, local: int) -> tuple[Any, LogRow | None, Memtable | None]:
         txn = self.environment.begin()
@@ -296,14 +335,17 @@ class LogSnapshotSource:
 
     def check_gone(self, data: int, error: SegmentGoneError) -> None:
         """Raise DamagedStoreError if the state store still names a segment or a batch that was not found."""
+        if self._is_named(data, error):
+            raise damage_of(error) from None
+
+    def _is_named(self, data: int, error: SegmentGoneError) -> bool:
         with self.environment.reading(), self.environment.begin() as txn:
             rows = ChecksummedRows(txn, self.environment.db)
             if isinstance(error, UnreadableBatchError):
                 block = block_before(rows, data, error.offset + 1)
                 if block is None or block.segment != error.segment or block.end <= error.offset:
-                    return
-            if read_segment_row(rows, data, error.segment) is not None:
-                raise damage_of(error) from error
+                    return False
+            return read_segment_row(rows, data, error.segment) is not None
 
 
 class LiveLogSnapshotSource(LogSnapshotSource):
@@ -348,11 +390,7 @@ class LiveLogSnapshotSource(LogSnapshotSource):
 
 def damage_of(error: SegmentGoneError) -> DamagedStoreError:
     """Return the error for something that is gone although the state store names it."""
-    return (
-        DamagedStoreError(*error.damage.args)
-        if isinstance(error, UnreadableBatchError)
-        else missing_segment(error.segment)
-    )
+    return error.block or missing_segment(error.segment)
 
 
 def missing_segment(segment: int) -> DamagedStoreError:

@@ -147,7 +147,7 @@ class StateStoreTransaction:
         for block, bounds in touched.items():
             starts, ends = [row.state.first_offset, *bounds[1::2]], [*bounds[::2], block.end]
             for start, end in zip(starts, ends, strict=True):
-                kept += batches.rows_of(block, start, end)
+                kept += batches.rows_of(block, start, end, checked=False)
         for block in touched:
             self.blocks.remove(data, block)
             self.blocks.note_deleted(data, block.segment, self.now_ms, None)

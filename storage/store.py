@@ -7,16 +7,14 @@ from pathlib import Path
 import lmdb
 
 from penstock.storage import layout, writes
-from penstock.storage.blocks import FIRST_SEGMENT
+from penstock.storage.blocks import FIRST_SEGMENT, LEGACY
 from penstock.storage.checkpoints import Checkpointer
 from penstock.storage.directory import format_directory
 from penstock.storage.env import StoreEnvironment, StoreOptions
-from penstock.storage.errors import DamagedStoreError, SegmentGoneError
+from penstock.storage.errors import DamagedBlockError, DamagedStoreError, SegmentGoneError
 from penstock.storage.journal import JournalCursor
-from penstock.storage.legacy import LEGACY_FILE
 from penstock.storage.log import Log
 from penstock.storage.rows import unreadable
-from penstock.storage.snapshots import missing_segment
 from penstock.storage.state_transaction import StateStoreTransaction
 from penstock.storage.store_state import InMemoryStoreState
 from penstock.storage.types import StoreIdentity
@@ -30,22 +28,21 @@ from penstock.storage.write_group import WriteGroup
 
 
 def check_files(store: InMemoryStoreState) -> list[int]:
-    """Check that all files are there that the state store names, without opening them. Return the other segments.
+    """Report the files that the state store names and that are missing or too short. Return the other segments.
 
     Raises DamagedStoreError.
     """
     lengths = store.environment.segments.lengths()
-    for segment, needed in store.segments.files().items():
-        length = lengths.pop(segment, None)
-        if length is None:
-            raise missing_segment(segment)
-        if length < needed:
-            raise layout.damaged(f"the file of segment {segment} was cut short: it has {length} of {needed} bytes")
-    if store.segments.legacy:
+    for (data, segment), row in store.segments.rows.items():
+        is_there = segment < FIRST_SEGMENT or lengths.pop(segment, -1) >= row.file_bytes
         try:
-            store.environment.legacy()
-        except SegmentGoneError as error:
-            raise layout.damaged(f"{LEGACY_FILE} is missing") from error
+            if segment == LEGACY:
+                store.environment.legacy()
+        except SegmentGoneError:
+            is_there = False
+        if not is_there and data in store.locals:
+            key = store.rows()[store.locals[data]].key
+            store.environment.report_damage(DamagedBlockError(key, 0, 0, segment, "the file is missing or cut short"))
     return sorted(lengths)
 
 
@@ -121,5 +118,10 @@ class Store(InMemoryStoreState):
         self.environment.close()
 
     def on_damage(self, callback: Callable[[DamagedStoreError], None]) -> None:
-        """Call `callback` if a read of a log finds damage, on the thread that reads. The process must end then."""
+        """Call `callback` for damage, on the thread that finds it, and now for what was found since the store opened.
+
+        The process must end then, unless it is a DamagedBlockError.
+        """
         self.environment.on_damage = callback
+        while self.environment.early_damage:
+            callback(self.environment.early_damage.pop())

@@ -12,11 +12,13 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, ClassVar
 
 from penstock.protocol.tuples import new
-from penstock.storage import changes, layout
+from penstock.storage import changes, layout, repair
 from penstock.storage.changes import perform_usual, rewrite
 from penstock.storage.errors import (
     AppendFailedError,
+    DamagedBlockError,
     LogDroppedError,
+    SegmentGoneError,
     StaleCompactionError,
     StaleEpochError,
     StoreFullError,
@@ -26,6 +28,7 @@ from penstock.storage.log import Log
 from penstock.storage.memtable import ROW_WEIGHT, Memtable
 from penstock.storage.producer_rows import Identity, ProducerStateTable, take_expired, write_producer
 from penstock.storage.refusals import after_failure, check_epoch, check_start_id, dropped
+from penstock.storage.snapshots import LogBatchReader, damage_of
 from penstock.storage.state_transaction import StateStoreTransaction
 from penstock.storage.store_state import InMemoryStoreState
 from penstock.storage.types import LogState, PartitionKey
@@ -48,6 +51,7 @@ from penstock.storage.writes import (
     MoveStart,
     Outcome,
     RecordStart,
+    Repair,
     ResetLog,
     StageSeed,
     Truncate,
@@ -282,10 +286,24 @@ class WriteGroup:
         local, first = write.log.local, row.state.first_offset
         published = self._published(local, row.data)
         pending = (published.rows if published else []) + self._batches.get(local, [])
-        row = changes.move_start(self._state.batches(row, pending), row, write.log_start_offset)
+        row = self._started_at(self._state.batches(row, pending), row, write.log_start_offset)
         if row.state.first_offset > first:
             self._trimmed.add(local)
         return self._change_row(write.log, row, MOVE_START, write.leader_epoch, row.state.log_start_offset)
+
+    def _started_at(self, batches: LogBatchReader, row: LogRow, start: int) -> LogRow:
+        """Move the log start. If a damaged block hides where its batch begins, the first batch stays until a repair.
+
+        The write must not fail for that: a start performs it again, and the damage may have come meanwhile.
+        """
+        try:
+            return changes.move_start(batches, row, start)
+        except (DamagedBlockError, SegmentGoneError) as error:
+            self._store.environment.report_damage(damage_of(error) if isinstance(error, SegmentGoneError) else error)
+        start, state = min(start, row.state.log_end_offset), row.state
+        return row._replace(
+            state=state._replace(log_start_offset=start, high_watermark=max(state.high_watermark, start))
+        )
 
     def _checkpoint(self, write: CheckpointHighWatermark) -> Log:
         row = changes.checkpoint(self._row(write.log), write.high_watermark)
@@ -328,6 +346,14 @@ class WriteGroup:
         row = self._row(write.log)
         self._to_state_store(write.log.local)
         self._logs[write.log.local] = rewrite(self._state, row, write)
+        return write.log
+
+    def _repair(self, write: Repair) -> Log:
+        row = self._row(write.log)
+        self._to_state_store(write.log.local)
+        row = repair.replace_batches(self._state, row, write)
+        untrimmed = row._replace(state=row.state._replace(log_start_offset=row.state.first_offset))
+        self._logs[write.log.local] = self._started_at(self._state.batches(row), untrimmed, row.state.log_start_offset)
         return write.log
 
     def _flush(self, write: Flush) -> Log:
@@ -424,6 +450,7 @@ class WriteGroup:
         DiscardSeed: _discard_seed,
         MoveStart: _move_start,
         Compact: _compact,
+        Repair: _repair,
         Flush: _flush,
         DropLog: _drop,
         RecordStart: _record_start,

@@ -130,6 +130,44 @@ class Compact:
         return self.parts or (self,)
 
 
+class CopiedBatch(NamedTuple):
+    """A batch with what its row has besides."""
+
+    batch: LogBatch
+    undo: bytes = b""
+    tombstones_since_ms: int = layout.NO_TIME
+
+
+@dataclass(frozen=True, slots=True)
+class Repair:
+    """Replace the batches of [start, end), which may be unreadable, with those of other replicas. See storage.repair.
+
+    Fails with StaleCompactionError, without any change, if the log is no longer the one for which they were chosen.
+    """
+
+    log: Log
+    content: tuple[int, int, int]
+    """Data id, number of cuts and `tombstones_below` of the log when they were chosen."""
+    batches: tuple[CopiedBatch, ...]
+    """They cover the range without gaps."""
+    high_watermark: int
+    """The records below this offset are committed."""
+    cleaned_offset: int
+    """The log counts as compacted at most up to here afterwards."""
+    tombstones_below: int
+    """The tombstones that the batches lack are below this offset."""
+
+    @property
+    def start(self) -> int:
+        """The first offset that is replaced."""
+        return self.batches[0].batch.base_offset
+
+    @property
+    def end(self) -> int:
+        """The offset after the last one."""
+        return self.batches[-1].batch.last_offset + 1
+
+
 @dataclass(frozen=True, slots=True)
 class CheckpointHighWatermark:
     """Store the high watermark. It never goes back."""
@@ -196,6 +234,7 @@ Write = (
     | DiscardSeed
     | MoveStart
     | Compact
+    | Repair
     | CheckpointHighWatermark
     | ActIn
     | Flush

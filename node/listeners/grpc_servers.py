@@ -8,7 +8,14 @@ from functools import partial
 
 import grpc
 
-from penstock.internal.v1 import applied_pb2_grpc, controller_pb2_grpc, forward_pb2_grpc, links_pb2_grpc, raft_pb2_grpc
+from penstock.internal.v1 import (
+    applied_pb2_grpc,
+    controller_pb2_grpc,
+    forward_pb2_grpc,
+    links_pb2_grpc,
+    raft_pb2_grpc,
+    repair_pb2_grpc,
+)
 from penstock.node.cluster.controller import controller_service
 from penstock.node.cluster.downtime_checks import KnownFaults
 from penstock.node.cluster.metadata_propagation import AppliedMetadataVersionService
@@ -93,6 +100,7 @@ class GrpcServers:
         forward_pb2_grpc.add_ForwardServiceServicer_to_server(LeaderForwardService(parts.publisher, parts.reads), peer)
         parts.node_health.add_services(peer)
         links_pb2_grpc.add_LinkServiceServicer_to_server(parts.links, peer)
+        repair_pb2_grpc.add_RepairServiceServicer_to_server(parts.repairs, peer)
         applied_pb2_grpc.add_AppliedServiceServicer_to_server(
             AppliedMetadataVersionService(parts.view, parts.locator.leads), peer
         )

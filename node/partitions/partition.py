@@ -6,9 +6,10 @@ performs its effects. Runs in the loop thread only, without an await between a c
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from time import perf_counter
+from typing import TypeVar
 
 from penstock.node.partitions.participant import Ended, PartitionTransactionManager
 from penstock.node.partitions.producer_state import ProducerStateManager
@@ -34,6 +35,7 @@ from penstock.protocol.markers import marker
 from penstock.protocol.reasons import Reason
 from penstock.protocol.tuples import new
 from penstock.storage import (
+    DamagedBlockError,
     LogBatch,
     LogDroppedError,
     OffsetBelowStartError,
@@ -46,6 +48,7 @@ from penstock.storage.producers import DuplicateBatch, ProducerState, SequenceRe
 from penstock.v1 import common_pb2
 from penstock.v1.common_pb2 import ACKS_ALL
 
+Found = TypeVar("Found")
 WAITING_APPENDS = 100_000
 """Number of appends to one partition that may wait for an acknowledgement."""
 
@@ -202,7 +205,7 @@ class Partition:
 
         Batches that the reader does not get are empty (see `transactions.visible`). Recent batches come from the tail
         cache, older ones are read from the store in a thread. Raises OFFSET_BELOW_START, OFFSET_ABOVE_END, DIVERGED,
-        NOT_LEADER, STALE_LEADER_EPOCH.
+        NOT_LEADER, STALE_LEADER_EPOCH; for damaged batches LEADER_NOT_AVAILABLE or RECORDS_LOST.
         """
         end = self._readable_end(request)
         if end is None:
@@ -215,7 +218,9 @@ class Partition:
             if recent is not None:
                 return visible(hot, recent)
         try:
-            found, aborted = await self.shell.read_decided(request.offset, end, request.max_bytes)
+            found, aborted = await self._repaired(
+                partial(self.shell.read_decided, request.offset, end, request.max_bytes)
+            )
             if not has_transactions(found):
                 return found
             return visible(found, aborted if is_committed(request.isolation) else frozenset())
@@ -223,6 +228,16 @@ class Partition:
             raise self._below_start(request.offset) from None
         except LogDroppedError:
             raise PenstockError(Reason.NOT_LEADER, f"partition {self.name} was removed from this node") from None
+
+    async def _repaired(self, read: Callable[[], Awaitable[Found]]) -> Found:
+        """Read the store. Where that meets a damaged block, wait a moment for its repair, and read again."""
+        leader_epoch = self.leader_epoch
+        while True:
+            try:
+                return await read()
+            except DamagedBlockError as error:
+                await self._dependencies.until_repaired(error)
+                self._check_leading(leader_epoch)
 
     def check_position(self, request: PartitionReadRequest) -> None:
         """Raise what `read` would raise for a position, without reading."""
@@ -298,7 +313,7 @@ class Partition:
         if log is None:
             return latest
         search = partial(log.find_timestamp, timestamp_ms, latest.offset, committed=is_committed(isolation))
-        found = await asyncio.to_thread(search)
+        found = await self._repaired(partial(asyncio.to_thread, search))
         return latest if found is None else TimestampAndOffset(found[0], found[1], latest.leader_epoch)
 
     async def find_offset(self, offset: int, leader_epoch: int | None, isolation: int) -> TimestampAndOffset:
@@ -317,7 +332,7 @@ class Partition:
         if log is None or offset >= latest.offset:  # above it: what stands there is not decided yet
             return latest._replace(offset=max(offset, latest.offset))
         search = partial(log.find_offset, offset, latest.offset, committed=is_committed(isolation))
-        found = await asyncio.to_thread(search)
+        found = await self._repaired(partial(asyncio.to_thread, search))
         return latest if found is None else TimestampAndOffset(found[0], found[1], latest.leader_epoch)
 
     # ---- checks
@@ -680,7 +695,10 @@ class Partition:
         return None if self.shell.log is None else self.shell.log.producer(producer_id)
 
     def _load_end(self, producer_id: int) -> TransactionEnd | None:
-        return None if self.shell.log is None else self.shell.log.transaction_end(producer_id)
+        try:
+            return None if self.shell.log is None else self.shell.log.transaction_end(producer_id)
+        except DamagedBlockError:
+            return None
 
 
 def is_committed(isolation: int) -> bool:

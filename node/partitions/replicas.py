@@ -33,6 +33,7 @@ from penstock.storage import (
     ActIn,
     Append,
     CreateLog,
+    DamagedBlockError,
     DamagedStoreError,
     DropLog,
     ExpireProducers,
@@ -141,6 +142,8 @@ class ReplicaManager:
         self.store_is_full = dependencies.store_is_full
         self.registrar: TransactionRegistrar = NoOpTransactionRegistrar()
         """How leaders reach the coordinators of transactions. The broker sets it when it has them."""
+        self.until_repaired: Callable[[DamagedBlockError], Awaitable[None]] = _unrepaired
+        """See ReplicaDependencies. The broker sets it when it has the repairer."""
         self.counters = NodeCounters()
         self.source = ReplicationServer(self)
         self._store = store
@@ -456,8 +459,8 @@ class ReplicaManager:
         self._dependencies.fatal(error)
 
     async def read_cold(self, log: Log, start: int, end: int, max_bytes: int) -> list[LogBatch]:
-        """Read a log without blocking the event loop. If the store is damaged, the node ends."""
-        return await self._read(partial(log.read, start, end, max_bytes))
+        """Read a log without blocking the event loop. If more than a block is damaged, the node ends."""
+        return await self._read(partial(_before_damage, log.read, start, end, max_bytes))
 
     async def read_for_follower(self, follower: int, log: Log, start: int, max_bytes: int) -> list[LogBatch]:
         """Read a log for another node. If a reassignment adds that node, this waits for its turn."""
@@ -479,14 +482,15 @@ class ReplicaManager:
         self, log: Log, start: int, end: int, max_bytes: int
     ) -> tuple[list[LogBatch], frozenset[int]]:
         """Like `read_cold`. Also return the base offsets of the batches that are part of aborted transactions."""
-        return await self._read(partial(log.read_decided, start, end, max_bytes))
+        return await self._read(partial(_before_damage, log.read_decided, start, end, max_bytes))
 
     async def _read(self, read: Callable[[], Found]) -> Found:
         async with self._cold_reads:
             try:
                 return await asyncio.to_thread(read)
             except DamagedStoreError as error:
-                self._dependencies.fatal(error)
+                if not isinstance(error, DamagedBlockError):
+                    self._dependencies.fatal(error)
                 raise
 
     # ---- followers that disconnect
@@ -515,6 +519,20 @@ class ReplicaManager:
                         await asyncio.sleep(0)  # if the follower is back meanwhile, this task is cancelled
                 return
             await asyncio.sleep(PROBE_PAUSE_MS / 1000)
+
+
+def _before_damage(read: Callable[[int, int, int], Found], start: int, end: int, max_bytes: int) -> Found:
+    """Read a range. If a later batch than the first is damaged, read up to it."""
+    try:
+        return read(start, end, max_bytes)
+    except DamagedBlockError as error:
+        if error.start <= start:
+            raise
+        return read(start, error.start, max_bytes)
+
+
+async def _unrepaired(error: DamagedBlockError) -> None:
+    raise error
 
 
 def _started_again(former: MetadataImage, image: MetadataImage) -> set[int]:

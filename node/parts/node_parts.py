@@ -10,6 +10,8 @@ from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.network.budget import NodeBudget
 from penstock.node.network.tls.credentials import ClientListenerTls, InterNodeTls
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
+from penstock.node.partitions.repair.repairer import Repairer
+from penstock.node.partitions.repair.service import RepairService
 from penstock.node.partitions.replicas import ReplicaManager
 from penstock.node.parts.access import AccessControlSubsystem
 from penstock.node.parts.groups import ConsumerGroupSubsystem
@@ -58,6 +60,9 @@ class BrokerComponents:
     access: AccessControlSubsystem
     quotas: QuotaManager
     links: LinkProber
+    repairer: Repairer
+    repairs: RepairService
+    """Gives other nodes what they repair their logs with."""
     health: GrpcHealthStatus
     """gRPC's own service."""
     node_health: HealthSubsystem

@@ -19,6 +19,7 @@ from penstock.protocol.batch import ProducerStamp
 from penstock.storage import (
     Append,
     Committer,
+    DamagedBlockError,
     DamagedStoreError,
     Flush,
     Log,
@@ -92,7 +93,7 @@ def test_every_row_is_under_a_checksum(tmp_path: Path, space: str) -> None:
     for key, row in rows:
         for changed in flipped(row):
             put(store, space, key, changed)
-            with pytest.raises(DamagedStoreError, match="replace-store"):
+            with pytest.raises(DamagedStoreError, match="at offset" if space == "inline" else "replace-store"):
                 read_space(space, key, log)
         put(store, space, key, row)
     store.close()
@@ -269,7 +270,7 @@ def own(stores: Path, tmp_path: Path) -> Path:
     return tmp_path / "own"
 
 
-@pytest.mark.parametrize("name", [DATA_FILE, JOURNAL_FILE, SEGMENTS, FIRST])
+@pytest.mark.parametrize("name", [DATA_FILE, JOURNAL_FILE, SEGMENTS])
 def test_a_missing_file_is_noticed_at_the_start(own: Path, name: str) -> None:
     (own / name).rename(own.parent / "away")
     with pytest.raises(DamagedStoreError, match=r"is missing.*replace-store"):
@@ -278,12 +279,27 @@ def test_a_missing_file_is_noticed_at_the_start(own: Path, name: str) -> None:
     assert len(batches_of(own)) == 8
 
 
-@pytest.mark.parametrize("name", [JOURNAL_FILE, FIRST])
 @pytest.mark.parametrize("share", [0, 0.5, 0.8])
-def test_a_file_that_was_cut_short_is_noticed_at_the_start(own: Path, name: str, share: float) -> None:
-    os.truncate(own / name, int(share * len(written(own / name))))
+def test_a_journal_that_was_cut_short_is_noticed_at_the_start(own: Path, share: float) -> None:
+    os.truncate(own / JOURNAL_FILE, int(share * len(written(own / JOURNAL_FILE))))
     with pytest.raises(DamagedStoreError, match="replace-store"):
         Store.open(own, options())
+
+
+@pytest.mark.parametrize("share", [None, 0, 0.5, 0.8])
+def test_a_segment_that_is_missing_or_cut_short_is_reported_and_the_store_starts(
+    own: Path, share: float | None
+) -> None:
+    if share is None:
+        (own / FIRST).unlink()
+    else:
+        os.truncate(own / FIRST, int(share * len(written(own / FIRST))))
+    with contextlib.closing(Store.open(own, options())) as store:
+        told: list[DamagedBlockError] = []
+        store.on_damage(told.append)
+        damaged, other = store.logs()
+        assert [(each.key, each.segment) for each in told] == [(damaged.key, 2)]
+        assert len(other.read(0, 4, 2**30)) == 4
 
 
 @pytest.mark.parametrize("name", [DATA_FILE, JOURNAL_FILE, FIRST])
@@ -292,7 +308,7 @@ def test_an_older_file_or_one_of_another_store_is_noticed(stores: Path, own: Pat
     length = (own / name).stat().st_size
     copy(stores / source / name, own / name)
     os.truncate(own / name, max(length, (own / name).stat().st_size))  # the length alone shall not tell
-    with pytest.raises(DamagedStoreError, match="replace-store"):
+    with pytest.raises(DamagedStoreError, match="at offset" if name == FIRST else "replace-store"):
         batches_of(own)
 
 
@@ -320,7 +336,7 @@ def test_a_segment_that_is_damaged_under_a_running_store(own: Path, how: str) ->
         told: list[DamagedStoreError] = []
         store.on_damage(told.append)
         RUNNING[how](own)
-        with pytest.raises(DamagedStoreError, match="replace-store") as raised:
+        with pytest.raises(DamagedBlockError, match="at offset 0") as raised:
             store.logs()[0].read(0, 1, 1)
         assert told == [raised.value]
         with pytest.raises(DamagedStoreError):
@@ -328,12 +344,11 @@ def test_a_segment_that_is_damaged_under_a_running_store(own: Path, how: str) ->
 
 
 @pytest.mark.parametrize("bit", [12, 24, 40, 50, 63])
-def test_a_segment_that_claims_a_huge_size_is_damage_and_no_lack_of_memory(own: Path, bit: int) -> None:
+def test_a_segment_that_claims_a_huge_size_is_still_read(own: Path, bit: int) -> None:
     content = bytearray((own / FIRST).read_bytes())
     content[LAST_PAGE_AT + bit // 8] ^= 1 << bit % 8
     (own / FIRST).write_bytes(content)
-    with pytest.raises(DamagedStoreError, match="shorter than its pages"):
-        batches_of(own)
+    assert len(batches_of(own)) == 8
 
 
 @pytest.mark.parametrize("group", [-2, -1], ids=["before a later one", "the last"])

@@ -182,11 +182,10 @@ def test_to_a_former_version_the_state_store_is_newer_and_the_legacy_file_is_out
             check_commit_number(old, lock.fileno(), read_meta_page(old / LEGACY_FILE).commit)
 
 
-@pytest.mark.parametrize("lost", ["data.mdb", LEGACY_FILE])
-def test_a_migrated_store_that_lacks_a_file_is_refused(old: Path, lost: str) -> None:
+def test_a_migrated_store_that_lacks_its_state_store_is_refused(old: Path) -> None:
     with opened(old):
-        (old / lost).unlink()
-    with pytest.raises(DamagedStoreError, match=f"{lost} is missing"):
+        (old / "data.mdb").unlink()
+    with pytest.raises(DamagedStoreError, match=r"data\.mdb is missing"):
         Store.open(old)
 
 

@@ -119,7 +119,7 @@ def test_a_lack_of_descriptors_is_neither_damage_nor_a_loss(tmp_path: Path, left
                 append(store, log, each)
                 committer.update_room()
                 committer.sweep()
-            if left < 2:
+            if not left:
                 with pytest.raises(StorageError, match="Too many open files") as raised:
                     log.read(0, 1, 1)
                 assert type(raised.value) is StorageError

@@ -9,6 +9,7 @@ import sys
 import tomllib
 from importlib.metadata import packages_distributions
 from pathlib import Path
+from unittest import mock
 
 import lmdb
 import pytest
@@ -33,6 +34,12 @@ LACKS = [
 ADVICE = "the server's dependencies are not installed (re2); run: pip install '/path/to/penstock[node]'"
 
 
+def read_with(segments: SegmentFiles, monkeypatch: pytest.MonkeyPatch, error: OSError) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "open", mock.Mock(side_effect=error))
+        segments.read(1, 0, 0, payloads=True)
+
+
 @pytest.mark.parametrize(("kind", "number", "advice"), LACKS)
 def test_no_lack_is_damage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: type[Exception], number: int, advice: str
@@ -47,7 +54,7 @@ def test_no_lack_is_damage(
     monkeypatch.setattr(lmdb, "open", refuse)
     for use in (
         lambda: Store.open(tmp_path / "store", options()),
-        lambda: segments.read(1, 0, 0, payloads=True),
+        lambda: read_with(segments, monkeypatch, OSError(number, os.strerror(number))),
         lambda: RaftJournal.open(tmp_path / "raft"),
     ):
         with pytest.raises((StorageError, JournalError), match=advice) as raised:

@@ -21,11 +21,13 @@ from typing import NamedTuple, Protocol
 
 from penstock.internal.v1 import compaction_pb2 as pb
 from penstock.node.partitions import Partition
+from penstock.node.partitions.awaited_writes import AwaitedWrites
 from penstock.node.partitions.cleanup.cleaner import RetentionClock, retention_of
 from penstock.node.partitions.cleanup.policy import CompactionCandidate, due_logs
 from penstock.raft.metadata.image import MetadataImage, TopicConfig
 from penstock.storage import (
     Compact,
+    DamagedBlockError,
     DamagedStoreError,
     Flush,
     Log,
@@ -181,6 +183,9 @@ def _planned(log: Log, frame: pb.CompactionFrame) -> PlannedCompactionWrite:
         due_ms = end.due_ms if end.HasField("due_ms") else None
         return PlannedCompactionWrite(write, True, end.records_read, end.keys, due_ms, end.partial)  # noqa: FBT003  a NamedTuple
     failure = frame.failure
+    if failure.HasField("block"):
+        block = failure.block
+        raise DamagedBlockError(log.key, block.start_offset, block.end_offset, block.segment, failure.message)
     if failure.damaged:
         raise DamagedStoreError(failure.message)
     if failure.stale:
@@ -245,7 +250,7 @@ class LogCompactor:
     ) -> None:
         self._partitions = partitions
         self._image = image
-        self._submit = submit
+        self._writes = AwaitedWrites(submit)
         self._planner = planner
         self._wall = wall
         self._limits = limits
@@ -253,9 +258,9 @@ class LogCompactor:
         self._waiting_since: dict[PartitionKey, int | None] = {}
         """Since when tombstones wait, in logs that were not compacted since the node started."""
         self.on_damage: Callable[[DamagedStoreError], None] = lambda _: None
-        """Called when the planning process finds damage. The node must end."""
-        self._waiting: dict[int, asyncio.Future[Outcome]] = {}
-        """By the id() of the write."""
+        """Called when the planning process finds damage."""
+        self.wanted: set[PartitionKey] = set()
+        """Logs that the next round compacts, due or not: another replica waits to repair itself from them."""
         self._replaced = 0
         """Number of batches replaced by all compactions."""
 
@@ -275,13 +280,7 @@ class LogCompactor:
 
     def on_outcomes(self, outcomes: Sequence[Outcome]) -> None:
         """Receive the outcomes of one commit."""
-        if not self._waiting:
-            return
-        for outcome in outcomes:
-            if isinstance(outcome.write, Compact | Flush):
-                waiting = self._waiting.pop(id(outcome.write), None)
-                if waiting is not None and not waiting.done():
-                    waiting.set_result(outcome)
+        self._writes.on_outcomes(outcomes)
 
     async def compact_due(self) -> bool:
         """Do a round. Return whether it has compacted a log. Raises DamagedStoreError."""
@@ -290,7 +289,9 @@ class LogCompactor:
             if (candidate := await self._candidate(partition, config, internal=internal)) is not None:
                 found[candidate] = (partition, config)
         has_compacted = False
-        for chosen in due_logs(found, self._wall.now_ms()):
+        wanted = [candidate for candidate in found if candidate.key in self.wanted]
+        self.wanted.clear()
+        for chosen in dict.fromkeys([*wanted, *due_logs(found, self._wall.now_ms())]):
             partition, config = found[chosen]
             log, now_ms = partition.shell.log, self._wall.trusted_ms()
             if now_ms is None:  # rule 30: the time says which records are young, and is stored with tombstones
@@ -312,6 +313,8 @@ class LogCompactor:
         passed = partition.passed_offset
         try:
             ended = await self._compact(partition, log, config, now_ms, passed)
+        except DamagedBlockError as error:
+            self.on_damage(error)
         except DamagedStoreError:
             raise
         except StorageError as error:
@@ -349,6 +352,8 @@ class LogCompactor:
             dirty, oldest_ms = (0, None) if is_clean else await asyncio.to_thread(_look_at, log)
             if past is None and partition.key not in self._waiting_since:
                 self._waiting_since[partition.key] = await asyncio.to_thread(log.tombstones_since_ms)
+        except DamagedBlockError:  # it is compacted after its repair
+            return None
         except DamagedStoreError:
             raise
         except StorageError:  # the log was dropped meanwhile
@@ -394,7 +399,7 @@ class LogCompactor:
         began_s, before = asyncio.get_running_loop().time(), log.state
         group: list[Compact] = []
         size, end = 0, None
-        await self._commit(Flush(log))  # the planning process does not see the journal
+        await self._writes.commit(Flush(log))  # the planning process does not see the journal
         async with contextlib.aclosing(self._planner.plan(log, task)) as planned:
             async for item in planned:
                 group.append(item.write)
@@ -450,22 +455,12 @@ class LogCompactor:
             LOG.info("partition %s: compaction stopped early, because a replica needs tombstones", partition.name)
             return False
         try:
-            await self._commit(Compact.of(group))
+            await self._writes.commit(Compact.of(group))
         finally:
             partition.end_removal()
         self._replaced += sum(len(write.replaced) for write in group)
         await asyncio.sleep(min(MAX_REST_S, loop.time() - began_s))
         return True
-
-    async def _commit(self, write: Compact | Flush) -> None:
-        future = self._waiting[id(write)] = asyncio.get_running_loop().create_future()
-        try:
-            self._submit(write)
-            outcome: Outcome = await future
-        finally:
-            self._waiting.pop(id(write), None)
-        if outcome.error is not None:
-            raise outcome.error
 
 
 def _look_at(log: Log) -> tuple[int, int | None]:

@@ -20,6 +20,7 @@ from enum import Enum
 
 from penstock.node.partitions.replication.epochs import LeaderEpochCache, LogBounds
 from penstock.node.partitions.replication.events import (
+    ANY_START,
     BatchOffsetRange,
     CloseReplicaSession,
     FollowerPosition,
@@ -71,6 +72,8 @@ class FollowerCore:
         """The log start that the leader has announced in this session (rule 22)."""
         self._seed: tuple[int, tuple[tuple[int, int], ...], int] | None = None
         self._cut_end: int | None = None
+        self.wants_seed = False
+        """The log cannot be cut where it diverges, because it is damaged there. It must start again (rule 76)."""
 
     # ---- the session
 
@@ -103,7 +106,10 @@ class FollowerCore:
             return []
         self._fetching = self.session
         self._has_fetched = False
-        return [OpenReplicaSession(self.session, self._position())]
+        position = self._position()
+        if self.wants_seed:  # no leader builds on a log that may lack any tombstone (rule 19)
+            position = position._replace(tombstones_below=ANY_START)
+        return [OpenReplicaSession(self.session, position)]
 
     def _leave(self, *, at_once: bool = False) -> Outputs:
         if self.session is None:
@@ -283,6 +289,7 @@ class FollowerCore:
         log.epochs = LeaderEpochCache(epochs, start_offset)
         log.first_offset = log.log_start_offset = log.durable_end = log.high_watermark = start_offset
         log.tombstones_below = tombstones_below
+        self.wants_seed = False
 
     def _after_write(self) -> Outputs:
         return self._open_if_drained() if self.state is FollowerState.OPENING else []

@@ -212,6 +212,8 @@ class LeaderCore:
         self._start = LogStartTracker(log)
         self._removing_below = 0
         """While a write that removes tombstones is in progress: they are below this offset (rule 19)."""
+        self._repairing_below = 0
+        """The same, for a repair (rule 74)."""
         self._pushed_end = log.log_end_offset
         self._lost: set[int] = set()
         self.unfit: frozenset[int] = frozenset()
@@ -402,6 +404,17 @@ class LeaderCore:
         """The removal is durable, or has failed."""
         self._removing_below = 0
 
+    def set_repairing(self, tombstones_below: int) -> Outputs:
+        """A repair is being written whose batches lack tombstones below this offset. 0: it has ended (rule 74).
+
+        It cannot wait until all followers have passed them: they may be waiting for it. Those start again.
+        """
+        self._repairing_below = tombstones_below
+        behind = [
+            (node, each) for node, each in self._progress.items() if each.aligned and each.acked < tombstones_below
+        ]
+        return [output for node, progress in behind for output in self._end_session(node, progress)]
+
     # ---- followers
 
     def on_open(self, follower: int, session: ReplicaSessionKey, position: FollowerPosition) -> Outputs:
@@ -441,7 +454,7 @@ class LeaderCore:
         if follower in self._view.isr and position.fetch_offset < self._log.high_watermark:
             self._lost.add(follower)  # rule 27: an ISR member that fetches below HW has lost its store
             outputs += self._shrink(set())
-        if position.fetch_offset < self._removing_below:
+        if position.fetch_offset < max(self._removing_below, self._repairing_below):
             return outputs + self._end_session(follower, progress)
         answer = self._start_again(follower, position) or self._agreement(position)
         if answer is None:

@@ -6,7 +6,7 @@ leader. Runs in the loop thread only.
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, ClassVar, Protocol, TypeVar
 
@@ -52,12 +52,14 @@ from penstock.storage import (
     Append,
     CheckpointHighWatermark,
     Compact,
+    DamagedBlockError,
     DiscardSeed,
     Log,
     LogBatch,
     MoveStart,
     Outcome,
     PartitionKey,
+    Repair,
     ReplicaSeed,
     ResetLog,
     StageSeed,
@@ -138,6 +140,8 @@ class ReplicaDependencies(Protocol[ReplicaT_contra]):
     tail_budget: TailCacheBudget
     lag_max_ms: int
     registrar: TransactionRegistrar
+    until_repaired: Callable[[DamagedBlockError], Awaitable[None]]
+    """Waits a moment for the repair of damaged batches. Raises PenstockError if they cannot be read by then."""
 
     def submit(self, write: Write) -> None:
         """Queue a write. Its outcome is reported to `on_appends` or `on_outcome`."""
@@ -262,6 +266,8 @@ class ReplicaShell:
         self.tail = LogTailCache(dependencies.tail_budget, 0)
         self.failed = False
         """A rule of replication was broken. The replica does nothing more until the node restarts."""
+        self.blocked_cut: int | None = None
+        """Where the log is to be cut in this role, if a damaged block has prevented that."""
         self.retention_pause = RetentionPause(dependencies.now_ms)
         self._dependencies = dependencies
         self._owner = owner
@@ -471,10 +477,12 @@ class ReplicaShell:
             self._on_staged(write, outcome)
         elif isinstance(write, MoveStart):
             self._on_start_moved(outcome)
-        elif isinstance(write, Compact) and outcome.error is None and self.core is not None:
+        elif isinstance(write, Compact | Repair) and outcome.error is None and self.core is not None:
             self.core.on_compacted(write.tombstones_below)
-            if write.rows:
+            if isinstance(write, Repair) or write.rows:
                 self.tail.drop_below(write.end)
+            if write.log.state.first_offset > self.core.log.first_offset and isinstance(write, Repair):
+                self._on_start_moved(outcome)
 
     def _on_failures(self, core: ReplicaCore, done: int, errors: list[StorageError], durable_end: int) -> None:
         self.run(lambda core: core.on_commits(done, len(errors), durable_end))
@@ -504,7 +512,9 @@ class ReplicaShell:
         self._owner.advanced()
 
     def _on_cut(self, write: Truncate | ResetLog, outcome: Outcome) -> None:
-        if outcome.error is not None:
+        is_blocked = isinstance(outcome.error, DamagedBlockError)  # the repairer logs that
+        self.blocked_cut = write.end_offset if is_blocked and isinstance(write, Truncate) else None
+        if outcome.error is not None and not is_blocked:
             LOG.warning("partition %s: %s failed: %s", self.name, type(write).__name__, outcome.error)
         end = None if outcome.log is None else outcome.log.state.log_end_offset
         self.run(lambda core: core.on_cut(succeeded=outcome.error is None, end_offset=end))
@@ -662,7 +672,7 @@ class ReplicaShell:
         self._dependencies.leave(self, out.session, retry=out.retry, at_once=out.at_once)
 
     def _ended(self, _: ReplicaRoleEnded) -> None:
-        self._link, self._passed = None, 0
+        self._link, self._passed, self.blocked_cut = None, 0, None
         view = None if self.core is None else self.core.view
         for follower, (slot, leader_epoch) in list(self._slots.items()):
             if self.failed or view is None or leader_epoch < view.leader_epoch:

@@ -41,7 +41,7 @@ from penstock.node.partitions.replication.wire import (
 )
 from penstock.node.process.wakeup import Wakeup
 from penstock.protocol.tuples import new
-from penstock.storage import Log, LogBatch, PartitionKey, SeedPortion, StorageError
+from penstock.storage import DamagedBlockError, Log, LogBatch, PartitionKey, SeedPortion, StorageError
 from penstock.storage.compaction import begin_at
 from penstock.storage.types import LOWEST_PRODUCER_ID
 
@@ -58,6 +58,8 @@ COLD_READ_BYTES = 1024 * 1024
 """Size of one read from the store."""
 READ_PAUSE_MS = 1_000
 """Pause before a read of the store that failed is repeated."""
+REPAIR_PAUSE_MS = 250
+"""The same, if it met a damaged block."""
 PROGRESS_DELAY_MS = 20
 """How long a new high watermark waits for batches to travel with. Nobody depends on it arriving sooner: followers serve
 no reads, and a follower that becomes leader derives the high watermark from what its own followers hold."""
@@ -533,6 +535,8 @@ class FollowerStream:
                 if cold and cold[0].base_offset < start:  # compaction has merged several batches into one
                     cold[0] = begin_at(cold[0], start)
                 slot.cold = cold
+        except DamagedBlockError:  # the repairer logs that
+            await asyncio.sleep(REPAIR_PAUSE_MS / 1000)
         except (StorageError, ValueError) as error:
             LOG.warning(
                 "partition %s: cannot read from offset %d for follower node %d: %s",

@@ -24,7 +24,7 @@ from penstock.node.services.rpc.status import Context
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
-from penstock.storage import Figures, Log, LogDroppedError, PartitionKey
+from penstock.storage import DamagedBlockError, Figures, Log, LogDroppedError, PartitionKey
 from penstock.v1 import cluster_service_pb2 as pb
 from penstock.v1 import cluster_service_pb2_grpc as services
 from penstock.v1.access_service_pb2 import OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC
@@ -177,6 +177,8 @@ def _dirty_bytes(log: Log) -> int | None:
         return log.dirty_bytes()
     except LogDroppedError:
         return None
+    except DamagedBlockError:
+        return 0
 
 
 def _info(log: Log, partition: Partition | None, dirty_bytes: int) -> pb.LogInfo:

@@ -35,6 +35,7 @@ class Code(IntEnum):
     UNIMPLEMENTED = 12
     INTERNAL = 13
     UNAVAILABLE = 14
+    DATA_LOSS = 15
     UNAUTHENTICATED = 16
 
 
@@ -73,6 +74,7 @@ class Reason(Enum):
     DIVERGED = Meaning(
         _C.FAILED_PRECONDITION, _D, "the log differs from what was read; metadata says where to continue"
     )
+    RECORDS_LOST = Meaning(_C.DATA_LOSS, _D, "the records are damaged on every replica; metadata has their offsets")
     OUT_OF_ORDER_SEQUENCE = Meaning(_C.FAILED_PRECONDITION, _D, "earlier batches of this producer are missing")
     UNKNOWN_PRODUCER = Meaning(_C.FAILED_PRECONDITION, _D, "the producer is not known here, and its sequence is not 0")
     PRODUCER_FENCED = Meaning(_C.FAILED_PRECONDITION, _D, "a newer epoch of this producer exists")

@@ -253,14 +253,14 @@ MUTANTS = [
         6,
         "short file accepted",
         "a start does not look at the lengths of segments",
-        (store, "check_files", "length < needed", "False"),
+        (store, "check_files", ">= row.file_bytes", ">= 0"),
         "offline",
     ),
     Mutant(
         6,
         "removed file is damage",
         "a reader whose segment was removed meanwhile does not begin again",
-        (LiveLogSnapshotSource, "check_gone", "is not None", "is None"),
+        (LiveLogSnapshotSource, "_is_named", "is not None", "is None"),
         "races",
     ),
     Mutant(
@@ -281,7 +281,7 @@ MUTANTS = [
         6,
         "hole is damage",
         "a reader whose batch became a hole meanwhile does not begin again",
-        (LiveLogSnapshotSource, "check_gone", "isinstance(error, UnreadableBatchError)", "False"),
+        (LiveLogSnapshotSource, "_is_named", "isinstance(error, UnreadableBatchError)", "False"),
         "migration",
     ),
     Mutant(

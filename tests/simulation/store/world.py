@@ -561,8 +561,8 @@ class World:
         self._trace("   ", kind.__name__)
         try:
             self._open()
-            if kind in damage.FOUND_AT_START:
-                raise Violation(f"damage: the store starts after {kind.__name__}")
+            if kind in damage.FOUND_AT_START and not self.store.environment.early_damage:
+                raise Violation(f"damage: the store starts after {kind.__name__}, and reports nothing")
             self._expected.rows_of(self.store)
             check_integrity(self.store)
         except DamagedStoreError:

@@ -1,0 +1,233 @@
+"""Puts a damaged range of one log together from whichever replicas have its parts, and writes it. Loop thread only.
+
+Nothing of the log is replaced before the whole range is there (rule 75).
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+import grpc
+
+from penstock.internal.v1 import repair_pb2 as pb
+from penstock.node.partitions import Partition
+from penstock.node.partitions.awaited_writes import AwaitedWrites
+from penstock.node.partitions.repair.gaps import GapFiller, empty_batches
+from penstock.node.partitions.repair.service import RemoteRange, read_remote
+from penstock.node.partitions.repair.sources import EVERYTHING, CompactionStage, Mismatch, RepairedLog
+from penstock.protocol.batch import InvalidBatchError
+from penstock.protocol.connecting import plain_reason
+from penstock.storage import DamagedBlockError, Log, Repair, StorageError
+from penstock.storage.blocks import LEGACY
+from penstock.storage.compaction import part_of
+from penstock.storage.repair import RANGE_BYTES, LogRange, is_of_epochs, read_range
+from penstock.storage.writes import CopiedBatch
+
+NO_COPY = "has no intact copy"
+PORTION_BYTES = 4 * RANGE_BYTES
+"""A range of the legacy file has any size. It is written in portions of about this size."""
+
+
+class NoCopyError(Exception):
+    """No replica gives the batches of [start, end) now. The message says why, for each."""
+
+    def __init__(self, start: int, end: int, reasons: dict[int, str], ahead: int | None) -> None:
+        super().__init__("; ".join(f"node {node} {why}" for node, why in reasons.items()) or "it is the only replica")
+        self.start, self.end = start, end
+        self.is_lost = all(why == NO_COPY for why in reasons.values())
+        """All replicas have answered, and none has them."""
+        self.ahead = ahead
+        """A node that has them, and has removed tombstones that this log needs."""
+
+
+@dataclass(slots=True)
+class _Draft:
+    """The batches that were found so far, and the log as it would be with them."""
+
+    own: LogRange
+    log: RepairedLog
+    batches: list[CopiedBatch] = field(default_factory=list)
+    high_watermark: int = 0
+    size: int = 0
+
+
+class RangeCopier:
+    """The copier for one round of repairs of one log. A node that has not answered is not asked again in it."""
+
+    def __init__(
+        self,
+        partition: Partition,
+        log: Log,
+        channels: dict[int, Callable[[], grpc.aio.Channel | None]],
+        writes: AwaitedWrites,
+        timeout_s: float,
+    ) -> None:
+        """`channels`: for each other replica, in the order in which they are asked. None: its node is down."""
+        self.copied_bytes = 0
+        self.sources: set[int] = set()
+        self.silent: dict[int, str] = {}
+        """The nodes that have not answered, and why."""
+        self._partition, self._log, self._channels, self._writes = partition, log, channels, writes
+        self._timeout_s = timeout_s
+
+    async def repair(self, damage: DamagedBlockError) -> int:
+        """Replace a damaged range, or a first portion of it. Return where that ends.
+
+        Raises NoCopyError, StorageError.
+        """
+        try:
+            return await self._copy(await self._draft(damage.start), damage, list(self._channels))
+        except NoCopyError as error:
+            if (ahead := error.ahead) is None:
+                raise
+            try:
+                return await self._copy(await self._take_over_before(damage.start, ahead), damage, [ahead])
+            except NoCopyError:
+                raise error from None
+
+    async def give_up(self, damage: DamagedBlockError, filler: GapFiller, *, force: bool) -> list[tuple[int, int]]:
+        """Replace a damaged range with what any replica has of it. Return the ranges that none has.
+
+        Without `force`, raises NoCopyError if a replica does not answer, or has a copy that cannot be taken now.
+        """
+        draft, offset, lost = await self._draft(damage.start), damage.start, []
+        while offset < damage.end:
+            try:
+                offset = await self._add(draft, offset, damage.end, list(self._channels), takes_any=force)
+            except NoCopyError as error:
+                if not (force or error.is_lost):
+                    raise
+                lost.append((error.start, error.end))
+                offset = error.end
+        draft.batches = await asyncio.to_thread(filler.fill, draft.batches, damage.start, damage.end)
+        await self._write(draft)
+        return lost
+
+    async def is_whole(self, node: int, start: int, end: int) -> bool:
+        """Whether a node can read all that it has of [start, end). It repairs what it cannot, from this log too."""
+        while start < end:
+            found = await self._ask(node, start, end, only_checks=True)
+            if found is None or not found.end:
+                return False
+            start = found.end
+        return True
+
+    async def _draft(self, start: int) -> _Draft:
+        own = await asyncio.to_thread(read_range, self._log, start, start)
+        return _Draft(own, RepairedLog.at(own.state, start))
+
+    async def _copy(self, draft: _Draft, damage: DamagedBlockError, nodes: Sequence[int]) -> int:
+        offset = damage.start
+        while offset < damage.end and not (damage.segment == LEGACY and draft.size >= PORTION_BYTES):
+            offset = await self._add(draft, offset, damage.end, nodes)
+        await self._write(draft)
+        return offset
+
+    async def _take_over_before(self, end: int, node: int) -> _Draft:
+        """Replace all batches below `end` with those of a node that has compacted further (rule 74).
+
+        Return the draft with which the range from `end` on begins.
+        """
+        draft = await self._draft(self._log.state.first_offset)
+        offset = draft.own.state.first_offset
+        while offset < end:
+            stop = (await asyncio.to_thread(read_range, self._log, offset, end)).end
+            if not stop:
+                raise StorageError(f"offset {offset} is to be repaired first")
+            while offset < stop:
+                offset = await self._add_remote(draft, offset, stop, [node])
+            await self._write(draft)
+            applied_below, draft = draft.log.applied_below, await self._draft(offset)
+            draft.log = draft.log._replace(applied_below=applied_below)
+        return draft
+
+    async def _add(self, draft: _Draft, start: int, end: int, nodes: Sequence[int], *, takes_any: bool = False) -> int:
+        """Add the next batches from `start` on, this log's own if they are intact. Return where they end."""
+        own = await asyncio.to_thread(read_range, self._log, start, end)
+        if own.batches and (batches := _within(own.batches, start, end)):
+            stage = CompactionStage(own.state.cleaned_offset, own.state.tombstones_below)
+            return self._take(draft, batches, stage)
+        end = end if own.damage is None else min(end, own.damage.end)
+        return await self._add_remote(draft, start, end, nodes, takes_any=takes_any)
+
+    async def _add_remote(
+        self, draft: _Draft, start: int, end: int, nodes: Sequence[int], *, takes_any: bool = False
+    ) -> int:
+        epochs, wanted = self._log.epochs(), max(start, draft.own.state.log_start_offset)
+        if wanted >= end:  # nobody reads them, and others may have deleted them
+            return self._take(draft, list(empty_batches(epochs, start, end)), draft.log.stage)
+        reasons, mismatches, resumes_at = dict[int, str](), dict[Mismatch, tuple[int, RemoteRange]](), end
+        for node in nodes:
+            if (found := await self._ask(node, wanted, end, tombstones_below=draft.log.stage.tombstones_below)) is None:
+                reasons[node] = self.silent[node]
+                continue
+            batches = [each for each in _within(found.batches, start, end) if is_of_epochs(each.batch, epochs)]
+            if not batches or batches[0].batch.base_offset > wanted:
+                reasons[node] = "has deleted them already" if found.is_deleted else NO_COPY
+                resumes_at = min(resumes_at, found.resumes_at if found.resumes_at > wanted else EVERYTHING)
+                continue
+            found = found._replace(batches=[*empty_batches(epochs, start, batches[0].batch.base_offset), *batches])
+            if (mismatch := draft.log.mismatch(found.stage, start, batches[-1].batch.last_offset + 1)) is None:
+                return self._take_remote(draft, node, found)
+            reasons[node], mismatches[mismatch] = mismatch.value, (node, found)
+        if takes_any and mismatches:
+            return self._take_remote(draft, *(mismatches.get(Mismatch.AHEAD) or mismatches[Mismatch.BEHIND]))
+        ahead = mismatches[Mismatch.AHEAD][0] if Mismatch.AHEAD in mismatches else None
+        raise NoCopyError(wanted, resumes_at, reasons, ahead)
+
+    def _take_remote(self, draft: _Draft, node: int, found: RemoteRange) -> int:
+        self.sources.add(node)
+        end = self._take(draft, found.batches, found.stage)
+        draft.high_watermark = max(draft.high_watermark, min(found.high_watermark, end))
+        return end
+
+    def _take(self, draft: _Draft, batches: list[CopiedBatch], stage: CompactionStage) -> int:
+        start, end = batches[0].batch.base_offset, batches[-1].batch.last_offset + 1
+        draft.batches += batches
+        draft.size += sum(len(each.batch.payload) for each in batches)
+        draft.log = draft.log.after(stage, start, end)
+        return end
+
+    async def _ask(
+        self, node: int, start: int, end: int, *, tombstones_below: int = 0, only_checks: bool = False
+    ) -> RemoteRange | None:
+        channel = None if node in self.silent else self._channels[node]()
+        if channel is None:
+            self.silent.setdefault(node, "is down")
+            return None
+        topic_id, index = self._log.key
+        request = pb.ReadRangeRequest(topic_id=topic_id, partition=index, start_offset=start, end_offset=end)
+        request.tombstones_below, request.only_checks = tombstones_below, only_checks
+        try:
+            found = await read_remote(channel, request, self._timeout_s)
+        except grpc.aio.AioRpcError as error:
+            is_old = error.code() is grpc.StatusCode.UNIMPLEMENTED
+            self.silent[node] = (
+                "needs an upgrade" if is_old else f"does not answer: {plain_reason(error.details() or '')}"
+            )
+        except InvalidBatchError as error:
+            self.silent[node] = f"has sent a damaged batch: {error}"
+        else:
+            self.copied_bytes += sum(len(each.batch.payload) for each in found.batches)
+            return found
+        return None
+
+    async def _write(self, draft: _Draft) -> None:
+        write = Repair(self._log, draft.own.content, tuple(draft.batches), draft.high_watermark, *draft.log.stage)
+        is_removal = write.tombstones_below > draft.own.state.tombstones_below
+        self._set_repairing(write.tombstones_below if is_removal else 0)
+        try:
+            await self._writes.commit(write)
+        finally:
+            self._set_repairing(0)
+
+    def _set_repairing(self, tombstones_below: int) -> None:
+        self._partition.shell.run(lambda core: core.leader.set_repairing(tombstones_below) if core.leader else [])
+
+
+def _within(batches: Sequence[CopiedBatch], start: int, end: int) -> list[CopiedBatch]:
+    """Return the batches, cut to [start, end): compaction merges them differently in each log."""
+    try:
+        return [each._replace(batch=part_of(each.batch, start, end)) for each in batches]
+    except ValueError:  # only the batches of another leader have other bounds and cannot be cut
+        return []

@@ -1,0 +1,125 @@
+"""What stands in a log for records that are given up: empty batches, and the markers that were among them (rule 77).
+
+This log knows how its transactions have ended. But a replica that is filled from it learns that only from markers.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+from itertools import chain, islice
+
+from penstock.protocol.batch import NO_TIMESTAMP, NOT_STAMPED, BatchHeader, header_of
+from penstock.protocol.markers import marker
+from penstock.storage import DamagedBlockError, EpochStart, Log, LogBatch
+from penstock.storage.batch_records import sealed
+from penstock.storage.compaction import MAX_SPAN
+from penstock.storage.layout import BatchHead, pack_marker_undo
+from penstock.storage.repair import aborts_in
+from penstock.storage.snapshots import LogSnapshot
+from penstock.storage.writes import CopiedBatch
+
+HEADS_AT_ONCE = 10_000
+_EMPTY = BatchHeader(0, 0, 0, NO_TIMESTAMP, NO_TIMESTAMP, *NOT_STAMPED, transactional=False, control=False)
+
+Header = tuple[int, BatchHeader]
+"""A batch's base offset and header."""
+Transaction = tuple[int, int]
+"""Producer id and epoch."""
+
+
+def empty_batches(epochs: Sequence[EpochStart], start: int, end: int) -> Iterator[CopiedBatch]:
+    """Yield batches without records that cover [start, end), each within a leader epoch."""
+    while start < end:
+        stop = min([end, start + MAX_SPAN, *(epoch.start_offset for epoch in epochs if epoch.start_offset > start)])
+        yield CopiedBatch(
+            sealed(LogBatch(start, stop - 1, _epoch_at(epochs, start), 0, _EMPTY, b""), start, [], _EMPTY)
+        )
+        start = stop
+
+
+def _epoch_at(epochs: Sequence[EpochStart], offset: int) -> int:
+    return max(epoch.leader_epoch for epoch in epochs if epoch.start_offset <= offset)
+
+
+class GapFiller:
+    """The maker of what stands for the lost ranges of one log, from the lowest on. Its methods read the log."""
+
+    def __init__(self, log: Log, *, has_transactions: bool) -> None:
+        """With `has_transactions`, it reads the heads of all batches before the first range."""
+        self._log = log
+        self._has_transactions = has_transactions
+        self._read_end = 0
+        self._open: dict[Transaction, int] = {}
+        """The transactions without a marker below `_read_end`, with their first offsets."""
+
+    def fill(self, batches: Sequence[CopiedBatch], start: int, end: int) -> list[CopiedBatch]:
+        """Return the batches that were found of [start, end), and something in each gap between them."""
+        epochs, markers = self._log.epochs(), dict[int, CopiedBatch]()
+        if self._has_transactions:
+            markers = self._lost_markers(epochs, batches, start, end)
+        filled: list[CopiedBatch] = []
+        for each in sorted([*batches, *markers.values()], key=lambda each: each.batch.base_offset):
+            filled += [*empty_batches(epochs, start, each.batch.base_offset), each]
+            start = each.batch.last_offset + 1
+        return [*filled, *empty_batches(epochs, start, end)]
+
+    def _lost_markers(
+        self, epochs: Sequence[EpochStart], batches: Sequence[CopiedBatch], start: int, end: int
+    ) -> dict[int, CopiedBatch]:
+        log, markers = self._log, dict[int, CopiedBatch]()
+        _follow(self._open, self._headers(self._read_end, start))
+        self._read_end, opened = start, dict(self._open)
+        found = [(each.batch.base_offset, each.batch.header) for each in batches]
+        ends = [start, *(each.batch.last_offset + 1 for each in batches)]
+        aborts = log.look(lambda snapshot: list(aborts_in(snapshot.rows, snapshot.data, start, end)))
+        for index, gap in enumerate(map(range, ends, [*(base for base, _ in found), end])):
+            _follow(opened, found[max(0, index - 1) : index])
+            later = chain(found[index:], self._headers(end, log.state.log_end_offset))
+            aborted_at = {(producer_id, first): at for producer_id, at, first in aborts if at in gap}
+            free = (at for at in reversed(gap) if at not in aborted_at.values())
+            for transaction in self._ended(opened, later) if gap else ():
+                producer_id, first = transaction[0], opened.pop(transaction)
+                is_aborted = bool(log.aborted([(producer_id, first)]))
+                own = (at for (other, begun), at in aborted_at.items() if other == producer_id and begun <= first)
+                if (at := next(own if is_aborted else free, None)) is None:
+                    opened[transaction] = first  # its marker was in a later gap
+                    continue
+                made = marker(*transaction, committed=not is_aborted, now_ms=0)
+                batch = LogBatch(at, at, _epoch_at(epochs, at), 0, header_of(made), made.SerializeToString())
+                markers[at] = CopiedBatch(batch, pack_marker_undo(None, first))
+        return markers
+
+    def _ended(self, opened: Iterable[Transaction], later: Iterable[Header]) -> list[Transaction]:
+        """Return those of the transactions that are over, although no later batch or marker belongs to them."""
+        unknown = set(opened) - {transaction[:2] for transaction in self._log.open_transactions()}
+        waited_for = {producer_id for producer_id, _ in unknown}
+        for _, header in later if unknown else ():
+            unknown.discard((header.producer_id, header.producer_epoch))
+            waited_for.discard(header.producer_id)
+            if not waited_for:
+                break
+        return sorted(unknown)
+
+    def _headers(self, start: int, end: int) -> Iterator[Header]:
+        """Yield the headers of the log's batches in a range. Those that are damaged are left out."""
+        while start < end:
+            try:
+                heads = self._log.look(partial(_heads, start, end))
+            except DamagedBlockError as error:
+                if error.start > start:
+                    yield from self._headers(start, error.start)
+                start = error.end
+                continue
+            yield from ((base, head.header) for base, head in heads)
+            start = heads[-1][1].last_offset + 1 if heads else end
+
+
+def _heads(start: int, end: int, snapshot: LogSnapshot) -> list[tuple[int, BatchHead]]:
+    return list(islice(snapshot.batches.heads(max(start, snapshot.state.first_offset), end), HEADS_AT_ONCE))
+
+
+def _follow(opened: dict[Transaction, int], headers: Iterable[Header]) -> None:
+    for base, header in headers:
+        if header.control:
+            opened.pop((header.producer_id, header.producer_epoch), None)
+        elif header.transactional:
+            opened.setdefault((header.producer_id, header.producer_epoch), base)

@@ -1,0 +1,367 @@
+"""Keeps what is damaged in this node's logs, has it repaired, and tries again what could not be. Loop thread only.
+
+A log with damage has one task, which works in rounds. Each round reads what is suspected, so nothing counts as damaged
+that can be read. What is known is not stored: the scrubber reports it again after a start.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
+
+import grpc
+
+from penstock.node.partitions import Partition
+from penstock.node.partitions.awaited_writes import AwaitedWrites
+from penstock.node.partitions.repair.copier import NoCopyError, RangeCopier
+from penstock.node.partitions.repair.gaps import GapFiller
+from penstock.node.partitions.replicas import ReplicaLogStore, ReplicaManager
+from penstock.node.process.clock import monotonic_ms, wait_with_timeout
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import TRANSACTIONS_TOPIC, MetadataImage
+from penstock.storage import DamagedBlockError, Log, PartitionKey, StorageError
+from penstock.storage.blocks import FIRST_SEGMENT
+from penstock.storage.lmdb_pages import joined
+from penstock.storage.repair import file_of, ranges_in, read_range
+
+LOG = logging.getLogger("penstock.node.partitions.repair.repairer")
+
+LOGS_AT_ONCE = 2
+"""So many logs read or copy at a time."""
+READER_WAIT_MS = 3_000
+"""A reader waits so long for a repair. Then it is told to try again."""
+FIRST_PAUSE_MS, LAST_PAUSE_MS = 250, 16_000
+"""Between rounds. It is at least three times as long as the round."""
+TIMEOUT_MS = 1_500
+"""For the answer of another node, plus the pause before the round."""
+
+
+class Damage(NamedTuple):
+    """Offsets [start, end) that this node cannot read."""
+
+    key: PartitionKey
+    start: int
+    end: int
+    file: str
+    """Its path in the store's folder."""
+    what: str
+    why_unrepaired: str = ""
+    """Empty until a repair has failed."""
+    is_lost: bool = False
+    """All replicas have answered, and some of the records are intact on none."""
+
+    def __str__(self) -> str:
+        text = f"offsets {self.start} to {self.end - 1} are damaged in {self.file} ({self.what})"
+        return f"{text} and cannot be repaired: {self.why_unrepaired}" if self.why_unrepaired else text
+
+
+@dataclass(slots=True)
+class RepairCounts:
+    """What was done since the node started."""
+
+    repaired: int = 0
+    """Ranges."""
+    copied_bytes: int = 0
+    given_up: int = 0
+    """Offsets."""
+    found_ms: deque[int] = field(default_factory=lambda: deque(maxlen=100))
+    """When damage was found in each of the latest files, by the monotonic clock."""
+
+
+@dataclass(slots=True)
+class _DamagedLog:
+    """What is suspected and known of one log."""
+
+    suspects: dict[int, int] = field(default_factory=dict)
+    """Ranges that are to be read, by their start. They take turns."""
+    segments: dict[int, bool] = field(default_factory=dict)
+    """Those in which damage was reported. True: all their blocks have become suspects."""
+    known: list[Damage] = field(default_factory=list)
+    """In order. Neighbours that are alike are joined."""
+    files: set[str] = field(default_factory=set)
+    """Those whose damage is in the node's log."""
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held for a round, and while records are given up."""
+    reported: asyncio.Event = field(default_factory=asyncio.Event)
+    progress: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set and replaced after each step."""
+    reading: tuple[int, int] = (0, 0)
+    task: asyncio.Task[None] | None = None
+
+    def damage_at(self, offset: int) -> Damage | None:
+        return next((each for each in self.known if each.start <= offset < each.end), None)
+
+    def is_suspected(self, offset: int) -> bool:
+        return any(start <= offset < end for start, end in (self.reading, *self.suspects.items()))
+
+    def suspect(self, start: int, end: int, *, is_urgent: bool = False) -> None:
+        if start < end:
+            self.suspects[start] = max(end, self.suspects.get(start, end))
+            if is_urgent:
+                self.suspects = {start: end} | self.suspects
+
+    def forget(self, start: int, end: int) -> None:
+        parts = (
+            part
+            for each in self.known
+            for part in (each._replace(end=min(each.end, start)), each._replace(start=max(each.start, end)))
+        )
+        self.known = [part for part in parts if part.start < part.end] if start < end else self.known
+
+    def know(self, damage: Damage) -> None:
+        self.forget(damage.start, damage.end)
+        known, self.known = sorted([*self.known, damage]), []
+        for each in known:
+            is_joined = self.known and self.known[-1].end == each.start and self.known[-1][3:] == each[3:]
+            self.known.append(each._replace(start=self.known.pop().start) if is_joined else each)
+
+
+class Repairer:
+    """The repairer of all logs of this node. The broker calls `on_damage` and `tick`."""
+
+    def __init__(
+        self,
+        replicas: ReplicaManager,
+        store: ReplicaLogStore,
+        image: Callable[[], MetadataImage],
+        channel_to: Callable[[int], grpc.aio.Channel | None],
+    ) -> None:
+        self.writes = AwaitedWrites(replicas.submit)
+        self.counts = RepairCounts()
+        self._replicas, self._store, self._image, self._channel_to = replicas, store, image, channel_to
+        self._logs: dict[PartitionKey, _DamagedLog] = {}
+        self._steps = asyncio.Semaphore(LOGS_AT_ONCE)
+        self._is_closed = False
+
+    def damages(self) -> list[Damage]:
+        """Return what the replicas of this node cannot read, by partition and offset."""
+        return sorted(each for key, log in self._logs.items() if self._replicas.find(key) for each in log.known)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether some damage was reported of which no repair has been tried yet."""
+        logs = [log for key, log in self._logs.items() if self._replicas.find(key)]
+        return any(log.task is None or log.reported.is_set() or log.turn.locked() for log in logs)
+
+    def on_damage(self, error: DamagedBlockError) -> None:
+        """Take a report. It may be about damage that is known, or repaired already."""
+        damaged = self._logs.setdefault(error.key, _DamagedLog())
+        is_news = error.start < error.end and damaged.damage_at(error.start) is None
+        if is_news and damaged.reading[0] != error.start:
+            damaged.suspect(error.start, error.end, is_urgent=True)  # a reader may wait
+        if error.segment >= FIRST_SEGMENT or error.start == error.end:  # damage seldom ends with a block
+            damaged.segments.setdefault(error.segment, False)
+        if damaged.suspects or not all(damaged.segments.values()):
+            damaged.reported.set()
+        self.tick(0)
+
+    def tick(self, _now_ms: int) -> None:
+        """Begin with the logs whose replicas exist now, and forget those that are gone."""
+        for key, damaged in list(self._logs.items()):
+            if self._store.log(key) is None:
+                del self._logs[key]
+            elif damaged.task is None and self._replicas.find(key) and not self._is_closed:
+                damaged.task = asyncio.create_task(self._work(key, damaged))
+
+    async def close(self) -> None:
+        """End all repairs."""
+        self._is_closed = True
+        tasks = [log.task for log in self._logs.values() if log.task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def until_repaired(self, error: DamagedBlockError) -> None:
+        """Wait a moment until damaged batches may be read again. Raises RECORDS_LOST, LEADER_NOT_AVAILABLE."""
+        self.on_damage(error)
+        damaged, until_ms = self._logs.get(error.key) or _DamagedLog(), monotonic_ms() + READER_WAIT_MS
+        while (known := damaged.damage_at(error.start)) is not None or damaged.is_suspected(error.start):
+            if (known is not None and known.why_unrepaired) or monotonic_ms() >= until_ms:
+                partition, known = self._replicas.find(error.key), known or _damage(error)
+                text = f"partition {partition.name if partition else error.key}: {known}"
+                offsets = {"start_offset": str(known.start), "end_offset": str(known.end)}
+                raise PenstockError(
+                    Reason.RECORDS_LOST if known.is_lost else Reason.LEADER_NOT_AVAILABLE, text, offsets
+                )
+            await wait_with_timeout(damaged.progress, (until_ms - monotonic_ms()) / 1000)
+
+    # ---- rounds
+
+    async def _work(self, key: PartitionKey, damaged: _DamagedLog) -> None:
+        pause_ms = 0
+        try:
+            while (partition := self._replicas.find(key)) is not None and (log := partition.shell.log) is not None:
+                began_ms = monotonic_ms()
+                async with damaged.turn:
+                    await self._round(partition, log, damaged, self._copier(partition, log, TIMEOUT_MS + pause_ms))
+                if not damaged.known and not damaged.reported.is_set():
+                    self._logs.pop(key, None)
+                    return
+                pause_ms = min(max(FIRST_PAUSE_MS, 2 * pause_ms), LAST_PAUSE_MS)
+                await wait_with_timeout(damaged.reported, max(pause_ms, 3 * (monotonic_ms() - began_ms)) / 1000)
+        except Exception:  # the next tick begins again
+            LOG.exception("partition %s: cannot repair its log, will retry", key)
+            await asyncio.sleep(LAST_PAUSE_MS / 1000)
+        finally:
+            damaged.task = None
+
+    def _copier(self, partition: Partition, log: Log, timeout_ms: int) -> RangeCopier:
+        image = self._image()
+        info = image.partition(*log.key)
+        others = [node for node in (info.replicas if info else ()) if node != self._replicas.node_id]
+        others.sort(key=lambda node: (node in self._replicas.unfit, info is not None and node not in info.isr))
+        channels = {node: partial(self._channel_if_up, node) for node in others}
+        return RangeCopier(partition, log, dict(channels), self.writes, timeout_ms / 1000)
+
+    def _channel_if_up(self, node_id: int) -> grpc.aio.Channel | None:
+        node = self._image().nodes.get(node_id)
+        return None if node is None or node.fenced else self._channel_to(node_id)
+
+    async def _round(self, partition: Partition, log: Log, damaged: _DamagedLog, copier: RangeCopier) -> None:
+        """Read all that is suspected or known, and try to repair each damaged range once."""
+        before, repaired, tried = damaged.known, list[Damage](), set[int]()
+        for each in before:
+            damaged.suspect(each.start, each.end)
+        while damaged.suspects or not all(damaged.segments.values()):
+            async with self._steps:
+                if damaged.suspects:
+                    repaired += await self._step(partition, log, damaged, copier, tried)
+                else:
+                    segment = next(each for each, is_done in damaged.segments.items() if not is_done)
+                    damaged.segments[segment] = True
+                    with contextlib.suppress(StorageError):
+                        for start, end in await asyncio.to_thread(ranges_in, log, segment):
+                            damaged.suspect(start, end)
+            damaged.progress.set()
+            damaged.progress = asyncio.Event()
+        damaged.reported.clear()
+        self.counts.repaired += len(repaired)
+        self.counts.copied_bytes += copier.copied_bytes
+        _log_round(partition, copier, repaired, [each for each in damaged.known if each not in before])
+        await self._get_past(partition, log, damaged, copier)
+
+    async def _step(
+        self, partition: Partition, log: Log, damaged: _DamagedLog, copier: RangeCopier, tried: set[int]
+    ) -> list[Damage]:
+        """Read a portion of the next suspect, and repair the damage at its start. Return what was repaired."""
+        start = next(iter(damaged.suspects))
+        end = damaged.suspects.pop(start)
+        damaged.reading = (start, end)
+        try:
+            found = await asyncio.to_thread(read_range, log, start, end)
+            if found.batches or (error := found.damage) is None:
+                reached = found.end or end
+                damaged.forget(start, reached)
+                damaged.suspect(reached, end)
+                return []
+            if error.start in tried:
+                damaged.suspect(error.end, end)
+                return []
+            damaged.forget(start, error.start)
+            damage = self._note(partition, damaged, error)
+            try:
+                reached = await copier.repair(error)
+            except (NoCopyError, StorageError) as failure:
+                is_lost = isinstance(failure, NoCopyError) and failure.is_lost
+                damaged.know(damage._replace(why_unrepaired=str(failure), is_lost=is_lost))
+                tried.add(error.start)
+                damaged.suspect(error.end, end)
+                return []
+            damaged.forget(error.start, reached)
+            damaged.suspect(reached, max(end, error.end, reached + 1))  # the next block too
+            return [damage._replace(end=reached)]
+        finally:
+            damaged.reading = (0, 0)
+
+    def _note(self, partition: Partition, damaged: _DamagedLog, error: DamagedBlockError) -> Damage:
+        damage = _damage(error)
+        if damage.file not in damaged.files:
+            damaged.files.add(damage.file)
+            self.counts.found_ms.append(monotonic_ms())
+            LOG.warning("partition %s: %s; repairing them from another replica", partition.name, damage)
+        if damaged.damage_at(error.start) is None:
+            damaged.know(damage)
+        return damage
+
+    async def _get_past(self, partition: Partition, log: Log, damaged: _DamagedLog, copier: RangeCopier) -> None:
+        """Get rid of damaged records that were never committed, and that no other replica has (rule 76)."""
+        core, cut = partition.shell.core, partition.shell.blocked_cut
+        end = max((each.end for each in damaged.known), default=0)
+        lost_end = max((each.end for each in damaged.known if each.is_lost), default=0)
+        if core is None:
+            return
+        if core.leader is not None and lost_end > partition.high_watermark and core.leader.lacking(lost_end):
+            partition.give_up(partition.leader_epoch)
+        elif (follower := core.follower) is not None and cut is not None and cut < end and not follower.wants_seed:
+            follower.wants_seed = await copier.is_whole(follower.leader, log.state.log_start_offset, cut)
+            if follower.wants_seed:
+                text = "partition %s: cannot cut the damaged log at offset %d; it is copied anew from node %d"
+                LOG.warning(text, partition.name, cut, follower.leader)
+
+    # ---- giving up
+
+    async def give_up(self, partition: Partition, *, force: bool = False) -> list[tuple[int, int]]:
+        """As leader, give up the damaged records that no replica has (rule 77). Return their ranges, [start, end).
+
+        `force`: see RangeCopier.give_up. Raises NOT_LEADER, NOT_ENOUGH_REPLICAS, OUTCOME_UNKNOWN.
+        """
+        partition.earliest(None)
+        damaged, log = self._logs.get(partition.key), partition.shell.log
+        if damaged is None or log is None:
+            return []
+        has_transactions = any(topic.name == TRANSACTIONS_TOPIC for topic in self._image().topics.values())
+        filler, lost = GapFiller(log, has_transactions=has_transactions), list[tuple[int, int]]()
+        async with damaged.turn:
+            copier = self._copier(partition, log, TIMEOUT_MS + LAST_PAUSE_MS)
+            try:
+                await self._round(partition, log, damaged, copier)
+                for known in list(damaged.known):
+                    start = known.start
+                    while start < known.end:
+                        found = await asyncio.to_thread(read_range, log, start, known.end)
+                        if found.damage is not None:
+                            lost += await copier.give_up(found.damage, filler, force=force)
+                        start = found.damage.end if found.damage else found.end or known.end
+                        damaged.forget(known.start, start)
+            except NoCopyError as error:
+                text = f"partition {partition.name}: a replica may still have offsets {error.start} to {error.end - 1}"
+                raise PenstockError(Reason.NOT_ENOUGH_REPLICAS, f"{text}: {error}") from error
+            except StorageError as error:
+                raise PenstockError(Reason.OUTCOME_UNKNOWN, f"partition {partition.name}: {error}") from error
+            finally:
+                damaged.reported.set()
+                for start, end in _joined(lost):
+                    self.counts.given_up += end - start
+                    LOG.warning("partition %s: offsets %d to %d were given up", partition.name, start, end - 1)
+        return list(_joined(lost))
+
+
+def _damage(error: DamagedBlockError) -> Damage:
+    return Damage(error.key, error.start, error.end, file_of(error.segment), error.what)
+
+
+def _joined(ranges: list[tuple[int, int]]) -> Iterator[tuple[int, int]]:
+    """Join those of rising ranges that are adjacent."""
+    yield from ((first, first + count) for first, count in joined((start, end - start) for start, end in ranges))
+
+
+def _log_round(partition: Partition, copier: RangeCopier, repaired: list[Damage], failed: list[Damage]) -> None:
+    if repaired:
+        first, last = min(each.start for each in repaired), max(each.end for each in repaired) - 1
+        nodes = " and ".join(f"node {node}" for node in sorted(copier.sources)) or "no other node"
+        text = "partition %s: repaired the damage between offsets %d and %d, with %d bytes from %s"
+        LOG.info(text, partition.name, first, last, copier.copied_bytes, nodes)
+    if failed:
+        more = f" (and {len(failed) - 1} more ranges)" if len(failed) > 1 else ""
+        LOG.log(
+            logging.ERROR if failed[0].is_lost else logging.WARNING,
+            "partition %s: %s%s",
+            partition.name,
+            failed[0],
+            more,
+        )

@@ -1,0 +1,264 @@
+"""Damaged ranges of real stores are put together from other replicas (rules 73 to 75, 77)."""
+
+import contextlib
+import random
+import re
+from collections.abc import Callable, Iterator
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+
+from penstock.node.partitions.repair import copier
+from penstock.node.partitions.repair.copier import NoCopyError
+from penstock.node.partitions.repair.sources import Mismatch, RepairedLog
+from penstock.storage import DamagedBlockError, MoveStart, Repair, StaleCompactionError, Truncate, compaction
+from penstock.storage.integrity import check_integrity
+from penstock.storage.legacy import LEGACY_FILE
+from penstock.storage.lmdb_pages import LmdbPageReader
+from penstock.storage.repair import read_range
+from tests.node.partitions.repair.replicas import History, Replica, table
+from tests.storage.old_format import turn_old
+from tests.storage.support import batch, done, error_of, settle, use_small_limits
+
+Make = Callable[..., Replica]
+
+
+@pytest.fixture
+def make(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Make]:
+    use_small_limits(monkeypatch)
+    monkeypatch.setattr(compaction, "MERGED_BATCHES", 4)
+    made: list[Replica] = []
+
+    def new(*arguments: object) -> Replica:
+        made.append(Replica(tmp_path / str(len(made)), *arguments))
+        return made[-1]
+
+    yield new
+    for replica in made:
+        replica.store.close()
+
+
+@pytest.fixture
+def history() -> History:
+    return History(random.Random(1), 80)
+
+
+def assert_whole(replica: Replica, history: History) -> None:
+    assert replica.batches() == history.batches
+    assert replica.records() == history.records
+    check_integrity(replica.store)
+
+
+async def test_a_flipped_bit_in_a_payload_costs_one_batch(make: Make, history: History) -> None:
+    own, other = make(history.batches), make(history.batches)
+    own.flip(own.blocks()[5], in_heads=False)
+    (damage,) = own.damages()
+    (wanted,) = [each for each in history.batches if each.base_offset == damage.start]
+    copying = own.copier([other])
+    assert await copying.repair(damage) == wanted.last_offset + 1
+    assert copying.copied_bytes == len(wanted.payload)
+    assert_whole(own, history)
+    settle(own.store)
+    own.reopen()
+    assert_whole(own, history)
+
+
+async def test_replicas_that_are_damaged_in_other_batches_of_one_block_end_up_whole(
+    make: Make, history: History
+) -> None:
+    replicas = [make(history.batches) for _ in range(2)]
+    block = replicas[0].blocks()[3]
+    for replica, places in zip(replicas, ((0.01, 0.99), (0.5,)), strict=True):
+        for at in places:
+            replica.flip(block, in_heads=False, at=at)
+    for replica in replicas:
+        assert await replica.repair([each for each in replicas if each is not replica]) == []
+        assert_whole(replica, history)
+
+
+async def test_a_missing_segment_is_put_together_from_replicas_that_both_have_holes(
+    make: Make, history: History
+) -> None:
+    own, second, third = (make(history.batches) for _ in range(3))
+    block = own.blocks()[2]
+    own.store.environment.segments.file(block.segment).unlink()
+    second.flip(block, in_heads=False, at=0.01)
+    third.flip(block, in_heads=False, at=0.99)
+    own.reopen()
+    assert await own.repair([second, third]) == []
+    assert_whole(own, history)
+
+
+async def test_nothing_is_replaced_while_a_part_has_no_copy(make: Make, history: History) -> None:
+    own, other, down = (make(history.batches) for _ in range(3))
+    block, down.is_down = own.blocks()[2], True
+    own.flip(block, in_heads=True)
+    other.flip(block, in_heads=False)
+    (failure,) = await own.repair([other, down])
+    assert (str(failure), failure.is_lost) == ("node 2 has no intact copy; node 3 is down", False)
+    with pytest.raises(NoCopyError):
+        await own.give_up([other, down])
+    (failure,) = await own.repair([other])
+    (missing,) = other.damages()
+    assert (failure.start, failure.end, failure.is_lost) == (missing.start, missing.end, True)
+    down.is_down = False
+    assert await own.repair([other, down]) == []
+    assert_whole(own, history)
+
+
+async def test_the_batches_of_another_leader_are_not_taken(make: Make) -> None:
+    common = [batch(at, value=bytes(700)) for at in range(6)]
+    own = make([*common, *(batch(at, epoch=1, value=b"own" * 300) for at in range(6, 12))])
+    other = make([*common, *(batch(at, epoch=2, value=b"its" * 300) for at in range(6, 12))])
+    own.flip(own.blocks()[-1], in_heads=True)
+    (failure,) = await own.repair([other])
+    assert failure.is_lost
+    theirs = read_range(other.log, own.damages()[0].start, 12)
+    write = Repair(own.log, read_range(own.log, 0, 0).content, tuple(theirs.batches), 0, 0, 0)
+    assert isinstance(error_of(own.store, write), StaleCompactionError)
+    assert isinstance(error_of(own.store, Truncate(own.log, 2, 6)), DamagedBlockError)
+    assert own.log.state.log_end_offset == 12
+
+
+async def test_the_log_start_moves_into_a_damaged_block_also_when_the_journal_is_replayed(
+    make: Make, history: History
+) -> None:
+    own, other = make(history.batches), make(history.batches)
+    block = own.blocks()[6]
+    for replica in (own, other):
+        done(replica.store, MoveStart(replica.log, 99, block.end - 1))
+    own.store.environment.segments.file(block.segment).unlink()
+    own.reopen()
+    assert (own.log.state.first_offset, own.log.state.log_start_offset) == (0, block.end - 1)
+    while own.damages():
+        await own.copier([other]).repair(own.damages()[0])
+    assert (own.log.state, own.batches()) == (
+        other.log.state._replace(cleaned_offset=own.log.state.cleaned_offset),
+        other.batches(),
+    )
+    settle(own.store)
+    check_integrity(own.store)
+
+
+@pytest.mark.parametrize("how", ["bit", "leaf", "missing", "no LMDB file"])
+async def test_a_store_that_is_being_migrated_is_repaired_and_goes_on(
+    make: Make, history: History, how: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(copier, "PORTION_BYTES", 5_000)
+    own, other = make(history.batches), make(history.batches)
+    turn_old(own.store)
+    own.reopen()
+    file = own.path / LEGACY_FILE
+    pages, content = LmdbPageReader(file), bytearray(file.read_bytes())
+    places = [found.start() for found in re.finditer(re.escape(history.batches[40].payload), content)]
+    for at in places if how in {"bit", "leaf"} else [0]:  # free pages may have the batch too
+        if how == "bit":
+            content[at + 20] ^= 1
+        else:
+            page = at // pages.page_bytes * pages.page_bytes
+            content[page : page + pages.page_bytes] = bytes(pages.page_bytes)
+    file.write_bytes(content)
+    if how == "missing":
+        file.unlink()
+    own.reopen()
+    settle(own.store)
+    assert own.store.segments.legacy
+    assert own.store.environment.early_damage
+    if how == "bit":
+        assert [(each.start, each.end - 1) for each in own.damages()] == [history.batches[40][:2]]
+    while own.damages():
+        assert await own.repair([other]) == []
+    settle(own.store)
+    assert not file.exists()
+    assert_whole(own, history)
+
+
+@pytest.mark.parametrize("seed", range(12))
+async def test_what_is_given_up_leaves_no_transaction_open_in_a_replica_that_is_filled_later(
+    make: Make, seed: int
+) -> None:
+    rng = random.Random(seed)
+    history = History(rng, 60)
+    own = make(history.batches)
+    for block in rng.sample(own.blocks(), 4):
+        own.flip(block, in_heads=rng.random() < 0.7)
+    damaged = [(each.start, each.end) for each in own.damages()]
+    assert await own.give_up([]) == damaged
+    left = {at: each for at, each in history.records.items() if not any(a <= at < b for a, b in damaged)}
+    for replica in (own, make(own.batches())):
+        assert (replica.records(), replica.log.open_transactions()) == (left, [])
+        check_integrity(replica.store)
+
+
+# ---- compacted logs
+
+
+async def compacted_world(make: Make, seed: int) -> None:
+    """Each replica compacts as far as it happens to, and is damaged. Then all repair, and compact when asked to."""
+    rng = random.Random(seed)
+    history = History(rng, 90)
+    replicas = [make() for _ in range(3)]
+    for replica in replicas:
+        cuts = [0, *sorted(rng.sample(range(10, 90), 2)), len(history.batches)]
+        for start, end in pairwise(cuts):
+            replica.extend(history.batches[start:end])
+            for now_ms in range(rng.choice((0, 0, 1, 3))):
+                replica.compact((start + now_ms) * 1_000)
+    spared = rng.choice([*replicas, None])
+    for replica in replicas:
+        for block in rng.sample(replica.blocks(), min(2, len(replica.blocks()))) if replica is not spared else ():
+            replica.flip(block, in_heads=rng.random() < 0.5)
+    for _ in range(4):
+        for replica in replicas:
+            await replica.repair([each for each in replicas if each is not replica])
+        for replica in replicas:
+            if replica.is_wanted and not replica.damages():
+                replica.compact(100_000)
+    for replica in replicas:
+        if replica.damages():
+            assert spared is None, "a replica stays damaged beside a whole one"
+            continue
+        for now_ms in (200_000, 300_000, 400_000, 500_000):
+            check_integrity(replica.store)
+            assert table(replica.records()) == table(history.records)
+            replica.compact(now_ms)
+        assert make(replica.batches()).log.open_transactions() == []
+
+
+SEEDS = range(24)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+async def test_no_deleted_key_comes_back_and_no_other_is_lost(make: Make, seed: int) -> None:
+    await compacted_world(make, seed)
+
+
+def ignoring(ignored: Mismatch) -> Callable[..., Mismatch | None]:
+    mismatch = RepairedLog.mismatch
+    return lambda *arguments: None if (found := mismatch(*arguments)) is ignored else found
+
+
+def keeping_cleaned(
+    log: RepairedLog, *arguments: object, after: Callable[..., RepairedLog] = RepairedLog.after
+) -> RepairedLog:
+    changed = after(log, *arguments)
+    return changed._replace(stage=changed.stage._replace(cleaned_offset=log.stage.cleaned_offset))
+
+
+MUTANTS = {
+    "takes values that were deleted here": ("mismatch", ignoring(Mismatch.BEHIND)),
+    "takes batches that lack needed tombstones": ("mismatch", ignoring(Mismatch.AHEAD)),
+    "still counts as compacted": ("after", keeping_cleaned),
+}
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+async def test_a_mutant_of_rule_74_brings_a_deleted_key_back(
+    make: Make, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(RepairedLog, *MUTANTS[name])
+    with contextlib.suppress(AssertionError):
+        for seed in SEEDS:
+            await compacted_world(make, seed)
+        pytest.fail("the mutant survives")
