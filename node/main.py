@@ -22,6 +22,7 @@ import typer
 from penstock import __version__, _system
 from penstock._build import with_commit
 from penstock._extras import why_no_node
+from penstock.node.recovery import UNFINISHED
 
 if TYPE_CHECKING:
     from penstock.node.settings.config import NodeConfig
@@ -30,6 +31,7 @@ app = typer.Typer(
     add_completion=False, no_args_is_help=True, help="The Penstock server.", pretty_exceptions_enable=False
 )
 _log = logging.getLogger("penstock.node.main")
+_ConfigFile = Annotated[Path, typer.Option("--config", "-c", help="The node's configuration file (TOML).")]
 
 
 def _version(wanted: bool) -> None:
@@ -138,19 +140,15 @@ def _show_next_steps(nodes: "list[NodeConfig]") -> None:
 
 
 @app.command()
-def start(
-    config: Annotated[Path, typer.Option("--config", "-c", help="The node's configuration file (TOML).")],
-) -> None:
+def start(config: _ConfigFile) -> None:
     """Start the node and serve until SIGTERM or SIGINT."""
     from penstock.node.process.log_output import configure_logging
-    from penstock.node.settings import config as configuration
     from penstock.raft.errors import RaftError
     from penstock.storage import StorageError
 
-    try:
-        node_config = configuration.load(config)
-    except configuration.ConfigError as error:
-        _fail(str(error), code=2)
+    with _stopped_node(config) as node_config:
+        if (node_config.data_dir / UNFINISHED).exists():
+            _fail("`penstockd recover-cluster` was interrupted on this node: run it again")
     configure_logging(node_config.log_level, node_config.node_id, node_config.log_format)
     faulthandler.enable()  # damage in a store page can end the process by a signal; leave a trace in the log
     _tune_process()
@@ -187,9 +185,7 @@ async def _run(config: "NodeConfig") -> None:
 
 
 @app.command("compact-store")
-def compact_store(
-    config: Annotated[Path, typer.Option("--config", "-c", help="The node's configuration file (TOML).")],
-) -> None:
+def compact_store(config: _ConfigFile) -> None:
     """Return free space in the store of a stopped node to the file system.
 
     Rewrites the segments that have deleted records, and replaces the state store with a compact copy. For a running
@@ -203,9 +199,7 @@ def compact_store(
 
 
 @app.command("replace-store")
-def replace_store(
-    config: Annotated[Path, typer.Option("--config", "-c", help="The node's configuration file (TOML).")],
-) -> None:
+def replace_store(config: _ConfigFile) -> None:
     """Give a stopped node an empty store in place of a damaged or missing one.
 
     The node keeps its metadata and its vote, and copies its partitions from the other nodes when it starts. The former
@@ -224,6 +218,38 @@ def replace_store(
             "stay offline until their topics allow unclean_leader_election, which gives up what only this node had",
             err=True,
         )
+
+
+@app.command("recover-cluster")
+def recover_cluster(
+    config: _ConfigFile,
+    lost: Annotated[list[int] | None, typer.Option(metavar="ID", help="A node that is gone. Name each one.")] = None,
+    yes: Annotated[bool, typer.Option("--yes", help="Recover without a question.")] = False,
+    join: Annotated[bool, typer.Option("--join", help="On each other survivor: keep the store, and join.")] = False,
+) -> None:
+    """The last resort when most voters are lost for good: make this stopped node the only voter of a new cluster.
+
+    It shows what may be missing, and changes nothing unless you confirm. It cannot be undone.
+    """
+    from penstock.node.recovery import forced_recovery, store_replacement
+
+    def confirm(report: Iterator[str]) -> bool:
+        typer.echo("\n".join(report))
+        return yes or (sys.stdin.isatty() and typer.confirm("Give up the lost nodes, and what only they have?"))
+
+    if join == bool(lost):
+        raise typer.BadParameter("use exactly one of --lost and --join")
+    with _stopped_node(config) as node:
+        if not lost:
+            store_replacement.replace_journal(node)
+            typer.echo(f"node {node.node_id} can join: name only the recovered node in its [voters], and start it")
+        elif forced_recovery.recover(node, lost, confirm):
+            typer.echo(
+                f"node {node.node_id} is the only voter: start it. No setting was changed, so writes, commits of "
+                "groups and ends of transactions wait until enough nodes have joined for min_insync_replicas"
+            )
+        else:
+            _fail("nothing was changed; to recover, repeat this with --yes")
 
 
 @contextlib.contextmanager

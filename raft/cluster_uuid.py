@@ -10,6 +10,7 @@ So a node that is behind knows a beginning of what the others know. But all olde
 that knows only that shows the ids of its cluster's journals instead, which are random in every version.
 """
 
+import re
 import uuid
 from collections.abc import Iterable
 
@@ -17,6 +18,8 @@ UNKNOWN = ""
 UPGRADED = "upgraded:"
 MAX_LENGTH = 64
 MAX_SHOWN_JOURNALS = 64
+_LINEAGE = re.compile(r"(?:upgraded:|recovered-([0-9]{1,9}):)?([0-9a-f-]{18})")
+"""How often a cluster was recovered, and the half of its UUID that it keeps then (ADR 65)."""
 
 
 def is_complete(cluster_uuid: str) -> bool:
@@ -34,6 +37,18 @@ def completed(cluster_uuid: str, random_bytes: bytes) -> str:
     if is_complete(cluster_uuid):
         return cluster_uuid
     return f"{cluster_uuid}{uuid.UUID(bytes=random_bytes, version=4)}"
+
+
+def successor_of(cluster_uuid: str, random_bytes: bytes) -> str:
+    """Return the UUID that a cluster gets by a forced recovery. To the nodes of the former one it is a stranger."""
+    drawn, former = completed(UNKNOWN, random_bytes), _LINEAGE.match(cluster_uuid)
+    return f"recovered-{int(former[1] or 0) + 1}:{former[2]}{drawn[18:]}" if former else drawn
+
+
+def succeeds(later: str, earlier: str) -> bool:
+    """Return whether forced recoveries have made the one cluster of the other."""
+    new, old = _LINEAGE.match(later), _LINEAGE.match(earlier)
+    return bool(new and old and new[2] == old[2] and int(new[1] or 0) > int(old[1] or 0))
 
 
 def may_be_same(one: str, other: str) -> bool:

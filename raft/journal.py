@@ -225,6 +225,12 @@ class RaftJournal:
             self.add(NO_OP, snapshot.index, snapshot.term)
         self._dirty = True
 
+    def begin_anew(self, snapshot: StoredSnapshot, cluster_uuid: str) -> None:
+        """Replace the log with a later snapshot of another cluster, in which this node votes. One transaction."""
+        self.install_snapshot(snapshot)
+        self._state, self.cluster_uuid = RaftHardState(snapshot.term), cluster_uuid
+        self.sync()
+
     def sync(self) -> None:
         """Make all changes durable in one transaction, if there are any."""
         if not self._dirty:

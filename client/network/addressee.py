@@ -28,6 +28,7 @@ from penstock.protocol.addressee import (
     NODE_ID_KEY,
     OTHER_CLUSTER,
     OTHER_NODE,
+    SUCCESSOR,
     UPGRADED,
     WENT_BACK,
     WRONG_ADDRESSEE,
@@ -92,6 +93,7 @@ class ClusterIdentityGuard:
         self._bootstrap = tuple(bootstrap)
         self.fresh_starts = 0
         self._went_back = False  # that was the cause of the last fresh start
+        self._successors: set[str] = set()
         self._strangers: dict[str, tuple[float, float]] = {}
         """For how long another cluster was seen at an address, and when last, since this one has answered anywhere."""
 
@@ -159,6 +161,15 @@ class ClusterIdentityGuard:
             _LOG.error("%s", self._gone().message)
             self._start_afresh()
 
+    def follow(self, successor: str) -> None:
+        """Start afresh, once, with the cluster that a forced recovery has made of this one."""
+        if successor not in self._successors:
+            self._successors.add(successor)
+            if self.may_start_afresh:
+                self.cluster_uuid = ""
+                self.learn(self.cluster_id, successor)
+            self.note_rollback(self.fresh_starts, is_proved=True)
+
     def _start_afresh(self) -> None:
         self.fresh_starts += 1
         for drop in self.on_gone:
@@ -189,7 +200,8 @@ class ClusterIdentityGuard:
     def _gone(self) -> ClusterGoneError:
         if self._went_back:
             advice = "the client starts afresh" if self.may_start_afresh else "open this client again"
-            text = f"the cluster went back in time, as on snapshots of its disks, and has lost later records: {advice}"
+            how = "by a forced recovery, and may have" if self._successors else "as on snapshots of its disks, and has"
+            text = f"the cluster went back in time, {how} lost later records: {advice}"
             return ClusterGoneError(Reason.NOT_SERVING, text, {WENT_BACK: "true"})
         return ClusterGoneError(Reason.NOT_SERVING, f"{self._where()}: the client starts afresh with that one")
 
@@ -305,6 +317,8 @@ class ClusterBoundChannel:
 
     def _note(self, error: PenstockError) -> None:
         self.is_misled = self.is_misled or is_wrong_addressee(error)
+        if SUCCESSOR in error.metadata:
+            self._cluster.follow(error.metadata[SUCCESSOR])
         if error.metadata.get(WRONG_ADDRESSEE) == OTHER_CLUSTER:
             self._cluster.is_not_at(self._address, asyncio.get_running_loop().time())
         else:

@@ -1,4 +1,4 @@
-"""Gives a stopped node an empty store, and leaves its consensus journal, and so its vote, as it is.
+"""Gives a stopped node an empty store or an empty consensus journal, and leaves the other one as it is.
 
 Invariants: the former store is never deleted. After a crash there is the former store, none, or the new one, and each
 of them may be replaced again. The new store has a new id, so the node loses its places in ISRs and ELRs (rule 27).
@@ -7,12 +7,13 @@ of them may be replaced again. The new store has a new id, so the node loses its
 import contextlib
 import fcntl
 import itertools
-from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from penstock.node.parts.platform import store_options
 from penstock.node.recovery.stored_metadata import read_metadata
 from penstock.node.settings.config import NodeConfig
+from penstock.raft.cluster import OUTDATED_FILE
 from penstock.raft.journal import RaftJournal
 from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import StorageError, Store, StoreLockedError
@@ -36,11 +37,19 @@ def replace_store(config: NodeConfig) -> StoreReplacement:
     try:
         only_here = led_only_by(read_metadata(journal), config.node_id)
         place = config.store_dir.resolve()  # a link to another disk stays one
-        former = _move_aside(place) if place.is_dir() and any(place.iterdir()) else None
+        former = _move_aside(place)
         identity = Store.format(place, cluster_id=journal.identity.cluster_id, node_id=config.node_id)
     finally:
         journal.abandon()
     return StoreReplacement(identity.store_id, former, only_here)
+
+
+def replace_journal(config: NodeConfig) -> None:
+    """Move the consensus journal aside and format one that joins. The store keeps its id, and so its places."""
+    with contextlib.closing(Store.open(config.store_dir, store_options(config), node_id=config.node_id)) as store:
+        _move_aside(place := config.raft_dir.resolve())
+        (config.data_dir / OUTDATED_FILE).unlink(missing_ok=True)
+        RaftJournal.format(place, store.identity.cluster_id, config.node_id, founding=False)
 
 
 def led_only_by(image: MetadataImage, node_id: int) -> list[str]:
@@ -53,23 +62,17 @@ def led_only_by(image: MetadataImage, node_id: int) -> list[str]:
     ]
 
 
-def _move_aside(place: Path) -> Path:
+def _move_aside(place: Path) -> Path | None:
+    if not place.is_dir() or not any(place.iterdir()):
+        return None
     if place.is_mount():
         raise StorageError(f"{place} is a mount point: move its files away, or mount an empty disk, and try again")
     names = (place.with_name(f"{place.name}.replaced-{number}") for number in itertools.count(1))
-    with _locked(place):
+    with (place / LOCK_FILE).open("ab") as lock:  # a node that starts, or compacts its store, holds only this one
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError as error:
+            raise StoreLockedError(f"{place} is in use by another process; stop that one first") from error
         former = place.rename(next(name for name in names if not name.exists()))
     sync_directory(place.parent)
     return former
-
-
-@contextlib.contextmanager
-def _locked(place: Path) -> Iterator[None]:
-    """A node that starts, or compacts its store, holds only this lock. `Store.open` would refuse a damaged store."""
-    with contextlib.ExitStack() as stack:
-        if (place / LOCK_FILE).exists():
-            try:
-                fcntl.flock(stack.enter_context((place / LOCK_FILE).open("rb")), fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError as error:
-                raise StoreLockedError(f"{place} is in use by another process; stop that one first") from error
-        yield

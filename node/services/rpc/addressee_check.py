@@ -21,6 +21,7 @@ from penstock.protocol.addressee import (
     OTHER_CLUSTER,
     OTHER_NODE,
     SHOWN_CHARACTERS,
+    SUCCESSOR,
     UPGRADED,
     WRONG_ADDRESSEE,
     other_cluster,
@@ -28,7 +29,7 @@ from penstock.protocol.addressee import (
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.addressee import PATH_PREFIX, NodeAddressee, method_of, refusal, wrong_addressee
-from penstock.raft.cluster_uuid import UNKNOWN
+from penstock.raft.cluster_uuid import UNKNOWN, succeeds
 
 if TYPE_CHECKING:
     Handler = grpc.RpcMethodHandler[Any, Any]
@@ -102,7 +103,8 @@ def client_refusal(own: NodeAddressee, named: Mapping[str, Any]) -> PenstockErro
     # A node that knows less than the caller may be behind, or of a namesake. It cannot tell, so it does not serve.
     if cluster_id != own_id or (own.cluster_uuid != UNKNOWN and not _is_named(own.cluster_uuid, cluster_uuid)):
         text = other_cluster(cluster_id.decode(errors="replace"), cluster_uuid)
-        return PenstockError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: OTHER_CLUSTER})
+        told = {SUCCESSOR: own.cluster_uuid} if succeeds(own.cluster_uuid, cluster_uuid) else {}
+        return PenstockError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: OTHER_CLUSTER, **told})
     node_id = named.get(NODE_ID_KEY)
     if node_id is not None and node_id != str(own.node_id):
         text = f"this is node {own.node_id}, but the call is for node {node_id[:SHOWN_CHARACTERS]}"

@@ -15,6 +15,8 @@ WRONG_ADDRESSEE = "wrong_addressee"
 """A key in the metadata of the NOT_SERVING with which a call is refused. It has one of the next two values."""
 OTHER_CLUSTER = "cluster"
 OTHER_NODE = "node"
+SUCCESSOR = "successor"
+"""A key beside OTHER_CLUSTER: a forced recovery has made this node's cluster of the caller's. It has the new UUID."""
 SHOWN_CHARACTERS = 255
 """Of a name in a message."""
 

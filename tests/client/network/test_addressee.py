@@ -14,8 +14,9 @@ from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.session import ClientSession
 from penstock.node.guard.access.call_rules import RULES
 from penstock.node.services.rpc.addressee_check import client_refusal
+from penstock.protocol.addressee import SUCCESSOR
 from penstock.raft.addressee import NodeAddressee
-from penstock.raft.cluster_uuid import UPGRADED
+from penstock.raft.cluster_uuid import UPGRADED, successor_of
 from penstock.v1 import cluster_service_pb2 as pb
 from tests.client.reference_server import Cluster
 from tests.simulation.kernel.contract_worlds import SimWorld
@@ -56,6 +57,21 @@ def test_a_client_follows_its_cluster_through_the_upgrade_that_gives_it_a_uuid()
 def test_a_client_that_knows_a_uuid_takes_no_metadata_without_it(uuid: str) -> None:
     cluster = ClusterIdentityGuard()
     assert [cluster.learn("c", said) for said in (uuid, "", "y", uuid)] == [True, False, False, True]
+
+
+@pytest.mark.parametrize("may_start_afresh", [True, False])
+def test_a_client_hears_once_that_its_cluster_was_recovered(may_start_afresh: bool) -> None:
+    former = "c70d2d20-6fa9-4d7e-9cae-933f184b3eb0"
+    recovered, cluster, told = successor_of(former, bytes(16)), ClusterIdentityGuard(), []
+    cluster.learn("c", former)
+    cluster.may_start_afresh = may_start_afresh
+    cluster.on_gone.append(told.append)
+    refusal = client_refusal(NodeAddressee("c", recovered, 1), dict(cluster.named))
+    assert refusal is not None
+    for _ in range(2):
+        cluster.follow(refusal.metadata[SUCCESSOR])
+    assert ["by a forced recovery" in error.message for error in told] == [True]
+    assert refused_by(cluster, former, recovered) == [may_start_afresh, not may_start_afresh]
 
 
 def test_a_cluster_without_a_uuid_is_not_one_that_was_founded_with_it() -> None:

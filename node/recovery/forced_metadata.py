@@ -1,0 +1,64 @@
+"""The metadata with which one node goes on when most voters are lost for good (ADR 65). Pure.
+
+Invariants: no setting changes. Each counter skips more than the lost nodes can have handed out without this one. All
+nodes are fenced, and each partition has an eligible replica that is not lost, so the usual elections do the rest.
+"""
+
+from collections.abc import Collection
+from dataclasses import replace
+
+from penstock.raft.metadata.apply_schemas import MAX_SCHEMA_ID
+from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo
+from penstock.v1.common_pb2 import DURABILITY_COMMIT
+
+NARROW_GAP = 10**6
+"""For counters with 31 bits in Kafka's protocol. Generations are doubled there, so it fits a thousand times."""
+WIDE_GAP = 10**12
+"""For metadata versions, which are also node epochs, and for producer ids."""
+
+
+def eligible(info: PartitionInfo, node_id: int, lost: Collection[int]) -> tuple[int, ...]:
+    """Return who may lead: complete replicas before those that are behind, and this node before others, or at last."""
+    left = [one for one in info.replicas if one not in lost]
+    best = [one for one in left if one in info.isr or one in info.elr]
+    if node_id in (best or left or [node_id]):
+        return (node_id,)
+    return tuple(sorted(best or left[:1]))
+
+
+def forced(image: MetadataImage, own: NodeInfo, lost: Collection[int], cluster_uuid: str, now_ms: int) -> MetadataImage:
+    """Return the image in which `own` is the only voter. Lost nodes stay registered, so new ones inherit their ids."""
+    nodes = {
+        # With this durability a survivor keeps its places after an unclean stop too: no replica is better (rule 9).
+        node_id: replace(node, fenced=True, voter=node is own, may_vote=node is own, durability=DURABILITY_COMMIT)
+        for node_id, node in {**image.nodes, own.node_id: own}.items()
+    }
+    topics = {
+        topic_id: replace(topic, partitions=tuple(_partition(info, own.node_id, lost) for info in topic.partitions))
+        for topic_id, topic in image.topics.items()
+    }
+    groups = {
+        name: replace(group, generation=group.generation + NARROW_GAP, members={}, emptied_ms=now_ms)
+        for name, group in image.groups.items()
+    }
+    gap = 0 if image.schemas.locked else NARROW_GAP  # a mirror's source gives out the ids, and the release skips some
+    return replace(
+        image,
+        version=image.version + WIDE_GAP,
+        cluster_uuid=cluster_uuid,
+        nodes=nodes,
+        topics=topics,
+        groups=groups,
+        next_producer_id=image.next_producer_id + 2 * WIDE_GAP,  # the second half is for the transactional ids
+        schemas=replace(image.schemas, last_schema_id=min(image.schemas.last_schema_id + gap, MAX_SCHEMA_ID)),
+        voter_change=None,
+    )
+
+
+def _partition(info: PartitionInfo, node_id: int, lost: Collection[int]) -> PartitionInfo:
+    elr = eligible(info, node_id, lost)
+    if elr[0] not in info.replicas:
+        info = replace(info, replicas=(node_id, *info.settled[1:]), adding=(), target=(), colocated=())
+    leader_epoch, partition_epoch = info.leader_epoch + NARROW_GAP, info.partition_epoch + NARROW_GAP
+    info = replace(info, leader_epoch=leader_epoch, partition_epoch=partition_epoch)
+    return replace(info, isr=(), elr=elr, leader=NO_LEADER, leader_node_epoch=0)

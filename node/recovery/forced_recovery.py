@@ -1,0 +1,122 @@
+"""Makes a stopped node the only voter of a cluster with a new UUID, and says before what may be missing (ADR 65).
+
+Invariant: a node never starts with only a part of the change, because UNFINISHED is there meanwhile. Each step may be
+repeated on the result of any other.
+"""
+
+import contextlib
+import secrets
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import replace
+
+from penstock.node.coordinators.internal_log.log import READ_BYTES, Latest, append_request, collect_latest
+from penstock.node.coordinators.transaction.records import TransactionStateRecord, encode
+from penstock.node.coordinators.transaction.states import TransactionPhase
+from penstock.node.coordinators.transaction.transactions_log import build_table
+from penstock.node.parts.platform import store_options
+from penstock.node.process.clock import wall_ms
+from penstock.node.recovery import UNFINISHED
+from penstock.node.recovery.forced_metadata import WIDE_GAP, eligible, forced
+from penstock.node.recovery.stored_metadata import read_metadata
+from penstock.node.settings.config import ConfigError, NodeConfig
+from penstock.raft.cluster import OUTDATED_FILE
+from penstock.raft.cluster_uuid import successor_of
+from penstock.raft.journal import RaftJournal
+from penstock.raft.membership import Voter, VoterSet
+from penstock.raft.metadata.image import TRANSACTIONS_TOPIC, MetadataImage
+from penstock.raft.metadata.records import encode_image
+from penstock.raft.snapshot import SnapshotFrame
+from penstock.storage import Committer, Log, LogBatch, PartitionKey, Store
+from penstock.storage.segment_files import sync_directory
+from penstock.storage.writes import Append, CheckpointHighWatermark, RecordStart, Write
+
+
+def recover(config: NodeConfig, lost: Collection[int], confirm: Callable[[Iterator[str]], bool]) -> bool:
+    """Give `confirm` a report, and recover if it agrees. Raises ConfigError, JournalError, StorageError, OSError."""
+    with contextlib.ExitStack() as stack:
+        journal = RaftJournal.open(config.raft_dir, config.node_id)
+        stack.callback(journal.abandon)
+        cluster_id, node_id, journal_id = journal.identity
+        store = Store.open(config.store_dir, store_options(config), cluster_id=cluster_id, node_id=node_id)
+        stack.callback(store.close)
+        before, start_id = read_metadata(journal), secrets.token_bytes(16)
+        _check(before, config, lost)
+        if not confirm(_report(before, store, lost)):
+            return False
+        own = replace(before.nodes[node_id], store_id=store.identity.store_id, start_id=start_id, journal_id=journal_id)
+        image = forced(before, own, lost, successor_of(before.cluster_uuid, secrets.token_bytes(16)), wall_ms())
+        writes = [RecordStart(start_id), *_commit_logs(image, store)]
+        (config.data_dir / UNFINISHED).touch()
+        sync_directory(config.data_dir)
+        voters = VoterSet((Voter(node_id, str(config.peer_advertise), journal_id),))
+        frame = SnapshotFrame(image.version, journal.getCurrentTerm() + 1, voters, encode_image(image))
+        journal.begin_anew(frame.encode(), image.cluster_uuid)
+        committer = Committer(store)
+        for outcome in committer.commit(writes):
+            if outcome.error is not None:
+                raise outcome.error
+        committer.sync()
+        (config.data_dir / OUTDATED_FILE).unlink(missing_ok=True)
+        (config.data_dir / UNFINISHED).unlink()
+        sync_directory(config.data_dir)
+    return True
+
+
+def _check(image: MetadataImage, config: NodeConfig, lost: Collection[int]) -> None:
+    if config.node_id not in image.nodes:
+        raise ConfigError(f"node {config.node_id} has never registered with its cluster: recover from another one")
+    others = {*image.nodes, *config.voters} - {config.node_id}
+    if not others.issuperset(lost):
+        raise ConfigError(f"--lost may name only the other nodes of the cluster: {sorted(others)}")
+    voters = {node_id for node_id, node in image.nodes.items() if node.voter}
+    if voters != {config.node_id} and 2 * len(left := voters.difference(lost)) > len(voters):
+        raise ConfigError(f"voters {sorted(left)} are a majority: start them, and the cluster goes on by itself")
+
+
+def _report(image: MetadataImage, store: Store, lost: Collection[int]) -> Iterator[str]:
+    node_id = store.identity.node_id
+    for topic in sorted(image.topics.values(), key=lambda topic: topic.name):
+        for info in topic.partitions:
+            roles = {"in sync": info.isr, "eligible": info.elr, "behind": info.replicas, "no replica": (node_id,)}
+            role = next(name for name, members in roles.items() if node_id in members)
+            log = store.log(PartitionKey(topic.topic_id, info.partition))
+            held = "no log" if log is None else f"offsets {log.state.log_start_offset} to {log.state.log_end_offset}"
+            leader = eligible(info, node_id, lost)[0]
+            fate = "complete" if leader in (*info.isr, *info.elr) else "MAY LACK RECORDS"
+            fate = "EMPTY" if leader == node_id and log is None else fate
+            yield f"{f'{topic.name}/{info.partition}':<30} {role:<10}  {held:<28} {fate} on node {leader}"
+    yield f"This holds for metadata version {image.version}, the last that node {node_id} has. If the cluster went on"
+    yield "without it, later records, topics, schemas and changes of users are missing too."
+
+
+def _commit_logs(image: MetadataImage, store: Store) -> Iterator[Write]:
+    """Commit all of the logs that this node will lead. Below min_insync_replicas it could not do that (rule 8)."""
+    for log in store.logs():
+        info = image.partition(*log.key)
+        if info is not None and info.elr == (store.identity.node_id,):
+            topic, end = image.topics[log.key.topic_id], log.state.log_end_offset
+            if topic.name == TRANSACTIONS_TOPIC:
+                step = len(topic.partitions)  # see `transactions_index`
+                first_id = (image.next_producer_id - WIDE_GAP) // step * step + info.partition
+                for key, value in _with_new_producer_ids(log, first_id, step):
+                    header, payload, *_ = append_request([key], [value], now_ms := wall_ms())
+                    batch = LogBatch(end, end, info.leader_epoch, now_ms, header, payload)
+                    yield Append(log, info.leader_epoch, (batch,))
+                    end += 1
+            yield CheckpointHighWatermark(log, end)
+
+
+def _with_new_producer_ids(log: Log, first_id: int, step: int) -> Iterator[tuple[bytes, bytes | None]]:
+    """Yield a record for each transactional id that ends its transaction, and names the producer id that follows.
+
+    Other logs may have later epochs than this one knows. Their transactions would never end, or join the next ones.
+    """
+    latest: Latest = {}
+    offset = log.state.log_start_offset
+    while batches := log.read(offset, log.state.log_end_offset, READ_BYTES):
+        collect_latest(latest, batches)
+        offset = batches[-1].last_offset + 1
+    for number, (name, state) in enumerate(build_table(latest)):
+        aborted = state._replace(state=TransactionPhase.ABORTING, cause="the cluster was recovered")
+        decided = state if state.is_decided else aborted._replace(kept=None, unnoticed=state.kept or state.unnoticed)
+        yield encode(TransactionStateRecord(name, decided._replace(next_producer_id=first_id + number * step)))
