@@ -620,10 +620,16 @@ def _surroundings(seed: int) -> Iterator[World]:
         world = World(seed, Path(folder) / "store")
         with (
             patch(checkpoints, "wait", world.jobs.wait),
-            patch(LmdbPageReader, "value", world.jobs.pausing(LmdbPageReader.value)),
+            patch(LmdbPageReader, "value", _pausing_in_legacy(world.jobs, LmdbPageReader.value)),
             patch(StoreEnvironment, "now_ms", world.now_ms),
         ):
             yield world
+
+
+def _pausing_in_legacy(jobs: Jobs, value: Callable[..., bytes]) -> Callable[..., bytes]:
+    """The reader of a segment holds its lock there, so it must not pause."""
+    paused = jobs.pausing(value)
+    return lambda pages, *more: (value if pages.path.parent.name == SEGMENTS else paused)(pages, *more)
 
 
 def run(seed: int, plan: tuple[Action, ...] | None = None, *, record: bool = False) -> Result:
