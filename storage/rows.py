@@ -136,12 +136,14 @@ class ChecksummedRows:
         """Move the cursor to the first row at or after `key`. Raises DamagedStoreError if the result cannot be trusted.
 
         The row before it must have a lower key and be intact. If its slot in the page is damaged, searches skip it.
+        A piece of an inline block need not be intact: that costs only its block, and the index shows if one is missing.
         """
         with self.txn.cursor(self.databases[space]) as probe:
             if probe.prev() if probe.set_range(key) else probe.last():
                 lower = key_of(probe)
                 _check_order(lower, key, strict=True)
-                _check_row(probe)
+                if space != "inline":
+                    _check_row(probe)
                 if probe.prev():
                     _check_order(key_of(probe), lower, strict=True)
         return bool(cursor.set_range(key))
