@@ -376,6 +376,8 @@ class ConsumerFetcher:
             return await self._above_end(cursor, error)
         if reason is Reason.DIVERGED:
             return self._diverged(cursor, error)
+        if reason is Reason.RECORDS_LOST and cursor.has_data:  # a seek past the loss would drop the records before it
+            return True
         gone = reason in {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
         if is_unknown(error):
             _LOG.warning("reading %s-%d from offset %d failed: %s", *cursor.partition, cursor.fetch_offset, error)
