@@ -406,8 +406,8 @@ def _obstacle(info: PartitionInfo, nodes: Mapping[int, NodeInfo], preferred: int
 def resignation(image: MetadataImage, asked: controller.Resignation) -> pb.Election | pb.ChangeResult:
     """Return the election that follows a resignation, or why there is none.
 
-    Another in-sync replica leads. If there is none, the same node leads in a new leader epoch (rule 26), or no node if
-    it leaves the ISR.
+    Another in-sync replica leads. If there is none, the same node leads in a new leader epoch (rule 26). If it leaves
+    the ISR, a member of the ELR leads then (rule 76), or no node.
     """
     info = image.partition(asked.topic_id, asked.partition)
     if info is None:
@@ -419,7 +419,7 @@ def resignation(image: MetadataImage, asked: controller.Resignation) -> pb.Elect
         choice = choose_leader(info, image.nodes, avoid=(asked.leader,))
     else:
         others = tuple(member for member in info.isr if member != asked.leader)
-        choice = choose_leader(replace(info, isr=others, elr=()), image.nodes) or LeaderChoice(NO_LEADER, others)
+        choice = choose_leader(replace(info, isr=others), image.nodes) or LeaderChoice(NO_LEADER, others)
     if choice is None:
         return pb.ChangeResult(refusal=pb.REFUSAL_STALE, detail="the leader is fenced")
     return election(asked.topic_id, info, choice, image.nodes)

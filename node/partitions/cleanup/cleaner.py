@@ -15,7 +15,7 @@ from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.partitions import Partition
 from penstock.node.partitions.cleanup.policy import RetentionDecision, RetentionPolicy, choose_log_start
 from penstock.raft.metadata.image import MetadataImage, TopicConfig, TopicInfo
-from penstock.storage import BatchSummary, Log, PartitionKey, StorageError
+from penstock.storage import BatchSummary, DamagedBlockError, Log, PartitionKey, StorageError
 
 LOG = logging.getLogger("penstock.node.partitions.cleanup.cleaner")
 AT_ONCE = 4_096
@@ -179,6 +179,8 @@ def _choose(due: _DueRetentionCheck, mark: int) -> RetentionDecision | None:
 
     try:
         return due.log.look_at_oldest(mark, look, merged=True)
+    except DamagedBlockError:  # the repairer logs that
+        return None
     except StorageError as error:
         LOG.warning("partition %s: cannot apply retention, will retry: %s", due.partition.name, error)
         return None

@@ -152,7 +152,7 @@ class Repairer:
         """Take a report. It may be about damage that is known, or repaired already."""
         damaged = self._logs.setdefault(error.key, _DamagedLog())
         is_news = error.start < error.end and damaged.damage_at(error.start) is None
-        if is_news and damaged.reading[0] != error.start:
+        if is_news and not damaged.reading[0] == error.start < damaged.reading[1]:
             damaged.suspect(error.start, error.end, is_urgent=True)  # a reader may wait
         if error.segment >= FIRST_SEGMENT or error.start == error.end:  # damage seldom ends with a block
             damaged.segments.setdefault(error.segment, False)
@@ -295,8 +295,10 @@ class Repairer:
         lost_end = max((each.end for each in damaged.known if each.is_lost), default=0)
         if core is None:
             return
-        if core.leader is not None and lost_end > partition.high_watermark and core.leader.lacking(lost_end):
-            partition.give_up(partition.leader_epoch)
+        if (leader := core.leader) is not None and lost_end > partition.high_watermark:
+            leader.leaves_isr = leader.keeps_elr_out(lost_end)
+            if leader.leaves_isr or leader.lacking(lost_end):
+                partition.give_up(partition.leader_epoch)
         elif (follower := core.follower) is not None and cut is not None and cut < end and not follower.wants_seed:
             follower.wants_seed = await copier.is_whole(follower.leader, log.state.log_start_offset, cut)
             if follower.wants_seed:

@@ -206,6 +206,8 @@ class LeaderCore:
         self.start_offset = log.log_end_offset
         """Where this epoch's records start (rules 6, 12)."""
         self.resigned = False
+        self.leaves_isr = False
+        """If it resigns, a member of the ELR is to lead (rule 76)."""
         self._view = view
         self._log = log
         self._lag_max_ms = lag_max_ms
@@ -254,6 +256,11 @@ class LeaderCore:
         """Return the followers that keep the high watermark below an offset. Empty if this log does."""
         counted = self._counted() if self._log.durable_end >= offset else ()
         return tuple(node for node, progress in self._progress.items() if node in counted and progress.acked < offset)
+
+    def keeps_elr_out(self, offset: int) -> bool:
+        """Whether this node is alone in the ISR, and a member of the ELR waits for records below an offset."""
+        waiting = (each.acked for node, each in self._progress.items() if node in self._view.elr and each.aligned)
+        return len(self._counted()) == 1 and any(self._log.high_watermark <= acked < offset for acked in waiting)
 
     def may_answer_duplicate(self, last_offset: int) -> bool:
         """A duplicate is acknowledged only when the original is below the high watermark (rule 14)."""

@@ -152,5 +152,6 @@ def _request(
             partition=replica.key.partition,
             leader=replica.node_id,
             leader_epoch=leader_epoch,
+            leave_isr=bool(replica.core and replica.core.leader and replica.core.leader.leaves_isr),
         )
     return request

@@ -377,8 +377,8 @@ def test_who_gives_up_its_place_too_leaves_the_isr_for_the_elr_where_due() -> No
     assert (info.isr, info.elr, info.leader in {2, 3}) == ((2, 3), (), True)
     world.alter_isr([info.leader])
     elect(world, resignation(world.image, asked(world, leave_isr=True)))
-    assert world.partition().isr == ()
-    assert info.leader in world.partition().elr
+    (other,) = {2, 3} - {info.leader}
+    assert (world.partition().isr, world.partition().elr) == ((other,), (info.leader,))
 
 
 def test_a_resignation_of_a_former_leadership_changes_nothing() -> None:
