@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from penstock.protocol.batch import NO_PRODUCER
 from penstock.raft.metadata.image import MetadataImage, TopicConfig
-from penstock.storage import Append, Compact, LogBatch, MoveStart, Outcome, PartitionKey, ResetLog, Truncate
+from penstock.storage import Append, Compact, LogBatch, MoveStart, Outcome, PartitionKey, Repair, ResetLog, Truncate
 from penstock.storage.layout import BATCH_ROW_BYTES
 from penstock.storage.producers import ProducerState, advance
 from tests.simulation.cluster.checks import Checks, Invariant, Truth, records_of
@@ -106,7 +106,7 @@ def _changes(outcome: Outcome) -> bool:
     write = outcome.write
     if isinstance(write, Append):
         return outcome.error is None and not all(map(_is_whole, write.batches))
-    return outcome.error is None and isinstance(write, Compact | MoveStart | ResetLog | Truncate)
+    return outcome.error is None and isinstance(write, Compact | MoveStart | Repair | ResetLog | Truncate)
 
 
 def _is_whole(batch: LogBatch) -> bool:

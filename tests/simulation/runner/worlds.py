@@ -83,6 +83,7 @@ KINDS = {
         Kind("silence", "tests.simulation.silence", seeds=80, chunk=8),
         Kind("lasting", "tests.simulation.lasting", seeds=105, chunk=3),
         Kind("copying", "tests.simulation.copying", seeds=200, chunk=10),
+        Kind("damage", "tests.simulation.damage", seeds=200, chunk=8),
         Kind("consensus", "tests.simulation.consensus", seeds=6000, chunk=100),
         Kind("replication", "tests.simulation.replication", seeds=2000, chunk=100),
         Kind("moving", "tests.simulation.moving", seeds=2000, chunk=100),

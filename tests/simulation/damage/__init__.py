@@ -1,0 +1,24 @@
+"""Whole clusters on the real store, in which blocks of all nodes are damaged while everything else fails too."""
+
+import random
+import tempfile
+from pathlib import Path
+
+from tests.simulation.cluster.plan import Action, from_json, to_json
+from tests.simulation.cluster.world import Result
+from tests.simulation.damage.loss import LossWorld
+from tests.simulation.damage.plan import in_small, options_of, plan_of, theme_of
+from tests.simulation.damage.world import DamageWorld
+from tests.simulation.store.lmdb_disk import TMPFS
+
+__all__ = ["Action", "Result", "from_json", "options_of", "plan_of", "run", "to_json"]
+
+
+def run(seed, plan=None, *, record=False):
+    """Run a seed's world."""
+    kind, plan = LossWorld if theme_of(seed) == "loss" else DamageWorld, plan_of(seed) if plan is None else plan
+    with (
+        tempfile.TemporaryDirectory(prefix="penstock-world-", dir=TMPFS) as folder,
+        in_small(random.Random(f"{seed} store limits")),
+    ):
+        return kind(seed, plan, options=options_of(seed), record=record, folder=Path(folder).resolve()).run()

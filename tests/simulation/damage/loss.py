@@ -1,0 +1,144 @@
+"""A world in which all copies of some records are destroyed. Readers are told, and only an operator ends it."""
+
+from penstock.client import Consumer, PenstockError
+from penstock.protocol.errors import PenstockError as ProtocolError
+from penstock.protocol.reasons import Reason
+from tests.simulation.cluster.checks import Violation, records_of
+from tests.simulation.cluster.history import Row, Spot
+from tests.simulation.cluster.invariants import OneValueAnOffset, ProducersMatchTheLog
+from tests.simulation.cluster.process import ALLOWED, ClientProcess
+from tests.simulation.cluster.workload import ProbingClient
+from tests.simulation.damage.world import DamageWorld
+
+LEFT_ALONE_S = 3.0
+NOT_AFTER_GIVING_UP = (OneValueAnOffset, ProducersMatchTheLog)
+"""Empty batches take the place of others, and name no producer."""
+
+
+class SkippingReader(ClientProcess):
+    """Reads each partition up to its end, and goes on behind the ranges that it is told are lost."""
+
+    def __init__(self, site, topics):
+        super().__init__(site)
+        self._topics = topics
+        self.read, self.skipped = {}, {}
+        """Offsets, by topic and partition."""
+
+    async def work(self):
+        for name, count in self._topics.counts.items():
+            for index in range(count):
+                while not await self._read(name, index):
+                    await self.pause(0.1)
+
+    async def _read(self, name, index):
+        read, skipped = self.read[name, index], self.skipped[name, index] = set(), set()
+        consumer = Consumer(self.site.bootstrap)
+        consumer._dependencies = self.dependencies()
+        await consumer.open()
+        try:
+            await consumer.assign_topics([name], "earliest")
+            partition = next(each for each in consumer.assignment() if each.partition == index)
+            consumer.pause(*(each for each in consumer.assignment() if each != partition))
+            end = (await consumer.end_offsets([partition]))[partition]
+            while consumer.position(partition) < end:
+                try:
+                    read.update(record.offset for record in await consumer.poll(1_000, timeout=1.0))
+                except PenstockError as error:
+                    if error.reason is not Reason.RECORDS_LOST:
+                        raise
+                    start, stop = (int(error.metadata[bound]) for bound in ("start_offset", "end_offset"))
+                    if (position := consumer.position(partition)) < start:
+                        self.fault(f"it is told of a loss at {start}, and was given only the records below {position}")
+                    skipped.update(range(start, stop))
+                    await consumer.seek(partition, stop)
+        except PenstockError as error:
+            self.tolerate(error, ALLOWED, "reading")
+            return False
+        finally:
+            await consumer.close()
+        return True
+
+
+class LossWorld(DamageWorld):
+    """After the faults: writes and reads go on around the loss, it stays, and then it is given up."""
+
+    def __init__(self, seed, plan, **more):
+        super().__init__(seed, plan, **more)
+        self._lost = {}
+        self._finish, self.workload.finish = self.workload.finish, self._live_with_the_loss
+        self._check, self.workload.check = self.workload.check, self._check_the_rest
+        self._clients = []
+        for looks in (self.checks._at_end, self.checks._on_commit):
+            looks[:] = [look for look in looks if not isinstance(look.__self__, NOT_AFTER_GIVING_UP)]
+
+    def _on_records_lost(self, key, answer):
+        if key not in (self._lost or self.lost()):
+            super()._on_records_lost(key, answer)
+
+    def _live_with_the_loss(self):
+        self._lost = self.lost()
+        self.checks.count("losses" if self._lost else "worlds without their loss")
+        for client in self.workload.clients:
+            client.finish()
+        self._run_client(ProbingClient(self.workload._site("probe3"), self.workload.topics))
+        ends = {key: self.checks.truth(key).end for key in self.checks.partitions()}
+        reader = self._run_client(SkippingReader(self.workload._site("skipper"), self.workload.topics))
+        for key, end in ends.items():
+            place, lost = (self.checks.image.topics[key.topic_id].name, key.partition), self._lost.get(key, set())
+            read, skipped = reader.read[place], reader.skipped[place]
+            if not lost <= skipped or not set(range(end)) <= read | skipped or end - 1 not in read:
+                raise Violation(f"ReadersAreTold: {place}: lost are {sorted(lost)}, named {sorted(skipped)}")
+        self.scheduler.run_until(self.scheduler.now + LEFT_ALONE_S)
+        if (left := self.lost()) != self._lost:
+            raise Violation(f"OnlyOperatorsGiveUp: lost were {self._lost}, now {left}")
+        for key, lost in self._lost.items():
+            self._give_up(key, lost)
+        self._finish()
+
+    def _run_client(self, client):
+        self._clients.append(client)
+        client.start()
+        self._await(lambda: None if client.done else f"client {client.name}", "not going on beside the loss")
+        return client
+
+    def _give_up(self, key, lost):
+        truth, given_up, tasks = self.checks.truth(key), set(), []
+        differs = truth.differs
+        truth.differs = lambda batch: (
+            bool(batch.header.record_count or not lost.issuperset(range(batch.base_offset, batch.last_offset + 1)))
+            and differs(batch)
+        )
+
+        async def ask(broker):
+            try:
+                ranges = await broker._repairer.give_up(broker.replicas.find(key))
+            except ProtocolError as error:
+                self.trace("give up", str(error))
+            else:
+                given_up.update(at for start, end in ranges for at in range(start, end))
+
+        def problem():
+            leader = self.leader_of(key)
+            if not given_up and all(task.done() for task in tasks) and leader is not None and leader.broker:
+                tasks.append(leader.process.loop.run(leader.process.loop.create_task, ask(leader.broker)))
+            return None if given_up else f"{key}: {sorted(lost)}"
+
+        self._await(problem, "not given up")
+        if given_up != lost:
+            raise Violation(f"OnlyTheLostIsGivenUp: {key}: {sorted(given_up)}, lost were {sorted(lost)}")
+
+    def _check_the_rest(self):
+        """With the records that were given up, the logs must have all that any world's have."""
+        for key, lost in self._lost.items():
+            rows = self.workload.reader.content.rows[Spot(*key)]
+            for batch in self.checks.truth(key).batches:
+                rows += [
+                    Row(one.offset, batch.leader_epoch, one.value) for one in records_of(batch) if one.offset in lost
+                ]
+            rows.sort(key=lambda row: row.offset)
+        self._check()
+
+    def _close(self):
+        for client in self._clients:
+            client.loop.close()
+        super()._close()
