@@ -41,6 +41,7 @@ from penstock.node.partitions.replicas import (
     ReplicationOptions,
     WriteOutcomeDispatcher,
 )
+from penstock.node.partitions.scrub.scrubber import Scrubber
 from penstock.node.parts.access import AccessControlSubsystem
 from penstock.node.parts.groups import ConsumerGroupSubsystem, GroupSubsystemDependencies
 from penstock.node.parts.health import HealthSubsystem, HealthSubsystemDependencies
@@ -353,6 +354,8 @@ class Broker:
         self._replicas.until_repaired = self._repairer.until_repaired
         self._compactor.on_damage = partial(self._on_damage, asyncio.get_running_loop())
         self._store.on_damage(self._compactor.on_damage)
+        timing = (self._platform.scrub_file(self.config), self.config.limits.store_check_interval_ms)
+        self._scrubber = Scrubber(self._store, self._repairer, self._view, *timing)
 
     def _new_controller_client(self, channels: PeerChannelPool) -> ControllerClient:
         client = ControllerClient(
@@ -452,6 +455,7 @@ class Broker:
             quotas=self._quotas,
             links=self._links,
             repairer=self._repairer,
+            scrubber=self._scrubber,
             repairs=RepairService(self._store, self._compactor.wanted.add),
             health=self._health,
             node_health=self._node_health,
@@ -485,6 +489,7 @@ class Broker:
             is_serving=lambda: self._session.serving,
             links=self._links.table,
             on_stalled=self._report_readiness,
+            scrubber=self._scrubber,
             replicas=self._replicas,
             leaders=self._groups.leaders,
             unacknowledged=self._subscriptions.unacknowledged,
@@ -511,7 +516,8 @@ class Broker:
 
     def _store_usage(self) -> StoreUsage:
         room = self._store.room
-        return StoreUsage(*room.figures, state=STORE_STATES[room.state], retention_paused=not self.clock_trust.trusted)
+        states = (STORE_STATES[room.state], not self.clock_trust.trusted)
+        return StoreUsage(*room.figures, *states, self._scrubber.checked_ms)
 
     # ---- the session and repeated work
 
@@ -553,6 +559,8 @@ class Broker:
             self._first_served_s = loop_s()
             self._log_strays()
             self._spawn(self._access.found())
+            if self._scrubber.file is not None:
+                self._spawn(self._scrubber.run(self._scrubber.file))
         self._report_readiness()
 
     def _report_readiness(self) -> None:

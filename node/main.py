@@ -198,6 +198,18 @@ def compact_store(config: _ConfigFile) -> None:
     typer.echo(f"compacted {node_config.store_dir} from {before.disk_bytes} to {after.disk_bytes} bytes on disk")
 
 
+@app.command("check-store")
+def check_store(config: _ConfigFile) -> None:
+    """Read all records of a stopped node, and list those that are damaged. Exits with 1 if any are."""
+    from penstock.node.recovery.store_check import check_store
+
+    with _stopped_node(config) as node:
+        found = check_store(node)
+    typer.echo("\n".join(found) or f"{node.store_dir} has no damaged records")
+    if found:
+        _fail("keep the store and start the node: it repairs these ranges from other replicas")
+
+
 @app.command("replace-store")
 def replace_store(config: _ConfigFile) -> None:
     """Give a stopped node an empty store in place of a damaged or missing one.

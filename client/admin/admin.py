@@ -8,7 +8,7 @@ that it returns. `make blocking` generates the blocking Admin from this class.
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Literal, Self
 
@@ -43,7 +43,9 @@ from penstock.client.admin.descriptions import (
     BrokerLogs,
     BrokerUsage,
     ClusterDescription,
+    DamagedRange,
     HealthReport,
+    StoreCheck,
     StoreRoom,
     TopicDescription,
     TrimmedPartition,
@@ -365,6 +367,38 @@ class Admin:
         """
         address = await self._address_of(node_id)
         return await cluster.compact_store(self._caller, node_id, address, validate_only=validate_only)
+
+    async def check_store(
+        self, node_id: int, topic: str | None = None, *, on_progress: Callable[[StoreCheck], object] | None = None
+    ) -> StoreCheck:
+        """Let a node read its store, or its logs of a topic, and wait for its repairs. The timeout is for each step."""
+        topic_id = b"" if topic is None else (await self._caller.topic_ids([topic]))[topic]
+        request, read, first = cluster_pb.CheckStoreRequest(topic_id=topic_id), 0, None
+        node = (node_id, await self._address_of(node_id))
+        while True:
+            step = await cluster.ask_node(self._caller, node, "CheckStore", request, write=False)
+            request.page_token, read, first = step.next_page_token, read + step.read_bytes, first or step
+            repaired = max(0, step.repaired - first.repaired_before)
+            check = StoreCheck(node_id, read, step.size_bytes, repaired, cluster.ranges_of(step.damaged))
+            if not request.page_token:
+                return check
+            if on_progress is not None:
+                on_progress(check)
+
+    async def give_up_records(
+        self, topic: str, partition: int, *, force: bool = False, validate_only: bool = False
+    ) -> tuple[DamagedRange, ...]:
+        """Give up the damaged records that no replica has, and return them. `validate_only`: all that are damaged.
+
+        May be repeated. Raises UnavailableError if there is no leader, or without `force` if a replica may have them.
+        """
+        found = await self.describe_topic(topic)
+        request = cluster_pb.GiveUpRecordsRequest(topic_id=found.topic_id, force=force, validate_only=validate_only)
+        leader = next((one.leader for one in found.partitions if one.partition == partition), None)
+        node_id, request.partition = leader or found.partitions[0].replicas[0], partition  # any node says what is wrong
+        node = (node_id, await self._address_of(node_id))
+        answer = await cluster.ask_node(self._caller, node, "GiveUpRecords", request, write=not validate_only)
+        return cluster.ranges_of(answer.ranges)
 
     async def _address_of(self, node_id: int) -> str:
         with self._caller.open_session().connections.cluster.unchanged():

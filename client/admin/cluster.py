@@ -2,14 +2,17 @@
 
 import asyncio
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
+from dataclasses import fields, replace
 from functools import partial
+from operator import attrgetter
+from typing import Any
 
 from penstock.client.admin.calls import PAGE_SIZE, AdminCaller
 from penstock.client.admin.descriptions import (
     BrokerDescription,
     BrokerUsage,
     ClusterDescription,
+    DamagedRange,
     HealthProblem,
     HealthReport,
     PartitionDescription,
@@ -111,19 +114,12 @@ async def undrain_broker(caller: AdminCaller, node_id: int, address: str, *, val
         node_id=node_id, validate_only=validate_only, min_metadata_version=caller.version
     )
     try:
-        answer = await caller.open_session().caller.once(
-            for_node(node_id, lambda c: c.cluster.UndrainBroker),
-            request,
-            cluster_service_pb2.UndrainBrokerResponse,
-            address,
-            caller.timeout_ms,
-            write=not validate_only,
-        )
+        answer = await ask_node(caller, (node_id, address), "UndrainBroker", request, write=not validate_only)
     except UnknownCallError:
         text = f"the version of node {node_id} cannot do this: start the node again, which also ends its drain"
         raise UnknownCallError(Reason.UNSUPPORTED, text) from None
     caller.version = max(caller.version, answer.metadata_version)
-    return answer.was_draining
+    return bool(answer.was_draining)
 
 
 def address_of(brokers: Iterable[BrokerDescription], node_id: int) -> str:
@@ -136,15 +132,24 @@ def address_of(brokers: Iterable[BrokerDescription], node_id: int) -> str:
 
 async def compact_store(caller: AdminCaller, node_id: int, address: str, *, validate_only: bool) -> StoreRoom:
     """See `Admin.compact_store`."""
-    answer = await caller.open_session().caller.once(
-        for_node(node_id, lambda c: c.cluster.CompactStore),
-        cluster_service_pb2.CompactStoreRequest(validate_only=validate_only),
-        cluster_service_pb2.CompactStoreResponse,
-        address,
-        caller.timeout_ms,
-        write=not validate_only,
-    )
+    request = cluster_service_pb2.CompactStoreRequest(validate_only=validate_only)
+    answer = await ask_node(caller, (node_id, address), "CompactStore", request, write=not validate_only)
     return StoreRoom(answer.node_id, answer.used_bytes, answer.disk_bytes)
+
+
+async def ask_node(caller: AdminCaller, node: tuple[int, str], method: str, request: Any, *, write: bool) -> Any:
+    """Make a call of ClusterService that the node with this id and address must answer itself."""
+    node_id, address = node
+    rpc, returns = for_node(node_id, attrgetter(f"cluster.{method}")), vars(cluster_service_pb2)[f"{method}Response"]
+    try:
+        return await caller.open_session().caller.once(rpc, request, returns, address, caller.timeout_ms, write=write)
+    except UnknownCallError:
+        raise UnknownCallError(Reason.UNSUPPORTED, f"node {node_id} is too old for this: upgrade it") from None
+
+
+def ranges_of(found: Iterable[cluster_service_pb2.DamagedRange]) -> tuple[DamagedRange, ...]:
+    """Return the damaged ranges of an answer."""
+    return tuple(DamagedRange(*(getattr(one, field.name) for field in fields(DamagedRange))) for one in found)
 
 
 async def usage_of(caller: AdminCaller, broker: BrokerDescription) -> BrokerUsage:
@@ -170,6 +175,7 @@ async def usage_of(caller: AdminCaller, broker: BrokerDescription) -> BrokerUsag
         store_disk_bytes=answer.store_disk_bytes,
         disk_free_bytes=answer.disk_free_bytes,
         retention_paused=answer.retention_paused,
+        store_checked_ms=answer.store_checked_ms or None,
     )
 
 

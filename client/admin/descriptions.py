@@ -91,6 +91,8 @@ class BrokerUsage:
     """Free space on the store's file system."""
     retention_paused: bool | None = None
     """No records are deleted because of their age, because the node's clock may be wrong."""
+    store_checked_ms: int | None = None
+    """Unix time at which the last whole check of the store ended. None also if there was none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,6 +148,30 @@ class HealthReport:
     metadata_version: int
     warnings: tuple[HealthProblem, ...] = ()
     """What should be changed, though the cluster is healthy with it."""
+
+
+@dataclass(frozen=True, slots=True)
+class DamagedRange:
+    """The offsets from `start_offset` to below `end_offset` in a `file` of a store. `lost`: no replica has them all."""
+
+    topic: str
+    partition: int
+    start_offset: int
+    end_offset: int
+    file: str
+    why_unrepaired: str
+    lost: bool
+
+
+@dataclass(frozen=True, slots=True)
+class StoreCheck:
+    """The check of a node's store: how much was read, how many ranges were repaired meanwhile, and which are left."""
+
+    node_id: int
+    read_bytes: int = 0
+    size_bytes: int = 0
+    repaired: int = 0
+    damaged: tuple[DamagedRange, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,6 @@
 """The blocking admin client, generated from the asyncio one by `make blocking`: do not edit."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Literal, Self
 
 import grpc
@@ -22,7 +22,9 @@ from penstock.client.admin.descriptions import (
     BrokerLogs,
     BrokerUsage,
     ClusterDescription,
+    DamagedRange,
     HealthReport,
+    StoreCheck,
     StoreRoom,
     TopicDescription,
     TrimmedPartition,
@@ -250,6 +252,21 @@ class Admin(BlockingClient):
         lost.
         """
         return self._run(self._inner.compact_store(node_id, validate_only=validate_only))
+
+    def check_store(
+        self, node_id: int, topic: str | None = None, *, on_progress: Callable[[StoreCheck], object] | None = None
+    ) -> StoreCheck:
+        """Let a node read its store, or its logs of a topic, and wait for its repairs. The timeout is for each step."""
+        return self._run(self._inner.check_store(node_id, topic, on_progress=on_progress))
+
+    def give_up_records(
+        self, topic: str, partition: int, *, force: bool = False, validate_only: bool = False
+    ) -> tuple[DamagedRange, ...]:
+        """Give up the damaged records that no replica has, and return them. `validate_only`: all that are damaged.
+
+        May be repeated. Raises UnavailableError if there is no leader, or without `force` if a replica may have them.
+        """
+        return self._run(self._inner.give_up_records(topic, partition, force=force, validate_only=validate_only))
 
     def store_room(self, node_id: int) -> StoreRoom:
         """Return the size of a node's store, also if it cannot be compacted now. Raises as `compact_store` does."""

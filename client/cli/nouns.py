@@ -9,7 +9,7 @@ from importlib import import_module
 import typer
 
 _MODULES: dict[str, tuple[str, ...]] = {
-    "topic": ("topics.topic", "topics.keys", "topics.copy", "topics.trim", "topics.reassign"),
+    "topic": ("topics.topic", "topics.keys", "topics.copy", "topics.trim", "topics.reassign", "nodes.damage"),
     "produce": ("records.produce",),
     "consume": ("records.consume",),
     "group": ("groups.group",),

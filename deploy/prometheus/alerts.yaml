@@ -38,6 +38,13 @@ groups:
         annotations:
           summary: "Clients of {{ $labels.job }} wait: {{ $labels.reason }}"
           description: "`penstock cluster health` names the node or link at fault, and what helps."
+      - alert: PenstockRecordsDamaged
+        expr: penstock_health_problems{reason=~"RECORDS_LOST|REPLICA_DAMAGED"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has damaged records that it cannot repair"
+          description: "`penstock cluster health` names them, and says what helps."
       - alert: PenstockLinkBroken
         expr: max by (job) (penstock_health_problems{reason="LINK_BROKEN"}) > 0
         for: 1m
@@ -99,7 +106,7 @@ groups:
           summary: "{{ $labels.file }} of {{ $labels.instance }} has ended"
           description: "New connections fail. Replace the file; the node need not start again."
       - alert: PenstockNeedsAttention
-        expr: max by (job, reason) (penstock_health_problems{reason=~"CERTIFICATE_(ENDS|UNUSABLE)|TWO_VOTERS|VOTER_.*|.*_SHARE_MACHINE|MOVES_WAIT|MIXED_VERSIONS|NO_KAFKA_LISTENER"}) > 0
+        expr: max by (job, reason) (penstock_health_problems{reason=~"CERTIFICATE_(ENDS|UNUSABLE)|TWO_VOTERS|VOTER_.*|.*_SHARE_MACHINE|MOVES_WAIT|MIXED_VERSIONS|NO_KAFKA_LISTENER|DISK_FAILING|STORE_UNCHECKED"}) > 0
         for: 1h
         labels: {severity: warning}
         annotations:

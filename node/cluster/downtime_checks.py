@@ -16,6 +16,7 @@ class KnownFaults(NamedTuple):
     links: frozenset[frozenset[int]] = frozenset()
     """Pairs of nodes of which one cannot connect to the other."""
     unfit: frozenset[int] = frozenset()
+    damaged: frozenset[tuple[str, str]] = frozenset()  # replicas that lack records, as `topic/index` and node id
 
     @classmethod
     def of(cls, table: LinkTable, now_ms: int) -> "KnownFaults":
@@ -105,6 +106,9 @@ def _objection(
     """A leader with a fault may be why others are out of sync. Eligible ones have all records, and go on without it."""
     if len(info.replicas) == 1:
         return None
+    lacking = {one for one in info.replicas if (f"{topic.name}/{info.partition}", str(one)) in faults.damaged}
+    if lacking and set(info.isr) <= gone | lacking and set(info.isr) & set(node_ids) - lacking:
+        return f"{_name(topic, info)} is damaged on {sorted(lacking)}, and needs {subject_of(node_ids)} for the repair"
     minimum, is_at_fault = topic.config.min_insync_replicas, info.leader in node_ids and faults.touch([info.leader])
     rest = [member for member in (info.isr + info.elr if is_at_fault else info.isr) if member not in gone]
     if not rest and info.leader not in node_ids and faults.touch(info.isr):

@@ -123,6 +123,7 @@ class GrpcServers:
         )
         service.faults = lambda: KnownFaults.of(parts.links.table, monotonic_ms()) if parts.is_serving() else None
         service.health = parts.node_health.cluster.report
+        service.scrubber, service.locator = parts.scrubber, parts.locator
         service.undraining = UndrainBrokerHandler(
             node_id, reader, self._check_not_stopping, parts.register_again, parts.is_serving
         )

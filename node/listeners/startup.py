@@ -142,6 +142,7 @@ def _metrics(parts: BrokerComponents, address: Endpoint) -> ClientListener:
         store_usage=parts.store_usage,
         commits=parts.writer.commits,
         tls=parts.tls,
+        scrubber=parts.scrubber,
         health=parts.node_health,
     )
     return MetricsListener(dependencies, address, parts.budget)

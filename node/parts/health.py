@@ -8,7 +8,7 @@ import grpc
 from penstock.internal.v1 import conditions_pb2_grpc
 from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.cluster.links.table import LinkTable
-from penstock.node.cluster.vitals.conditions import highest, of_metadata
+from penstock.node.cluster.vitals.conditions import HealthCondition, highest, of_damage, of_metadata, of_wear
 from penstock.node.cluster.vitals.identities import NodeIdentityMonitor
 from penstock.node.cluster.vitals.shell import HealthMonitorDependencies, NodeHealthMonitor
 from penstock.node.cluster.vitals.slowness import EventLoopLagDetector
@@ -20,7 +20,9 @@ from penstock.node.coordinators.queue.coordinator import QueueCoordinator
 from penstock.node.network.tls.credentials import CertificateFiles
 from penstock.node.partitions.participant import OPEN_TRANSACTIONS
 from penstock.node.partitions.replicas import TICK_MS, ReplicaManager
+from penstock.node.partitions.scrub.scrubber import Scrubber
 from penstock.node.parts.platform import HostPlatform, StoreWriterInterface
+from penstock.node.process.clock import monotonic_ms, wall_ms
 from penstock.node.process.usage import PortConnectionCounter
 from penstock.node.requests.offset_lookup import LeaderOffsetFetcher
 from penstock.node.services.health.cluster_health import (
@@ -59,6 +61,7 @@ class HealthSubsystemDependencies:
     on_stalled: Callable[[], None]
     """Called when `is_stalled` has changed."""
     replicas: ReplicaManager
+    scrubber: Scrubber
     leaders: LeaderOffsetFetcher
     unacknowledged: Callable[[], Iterable[tuple[str, int]]]
     transaction_coordinators: Callable[[], Iterable[BaseCoordinator]]
@@ -94,6 +97,7 @@ class HealthSubsystem:
             parts.platform.open_files,
             self.counts,
             lambda: (*self._queues.conditions, *self.mirrors.conditions, *identities.conditions()),
+            self._of_store,
         )
         self.vitals = NodeHealthMonitor(measured, EventLoopLagDetector(TICK_MS, limits.slow_loop_ms))
         self.group_lags = GroupLagMonitor(node_id, lambda: parts.view.image, parts.group_coordinators, parts.leaders)
@@ -123,6 +127,13 @@ class HealthSubsystem:
             parts.unacknowledged,
         )
         return ProgressMonitor(sources)
+
+    def _of_store(self) -> Iterator[HealthCondition]:
+        node_id, scrubber = self._parts.config.node_id, self._parts.scrubber
+        yield from of_damage(node_id, scrubber.damages())
+        ages_ms = [monotonic_ms() - at_ms for at_ms in scrubber.repairer.counts.found_ms]
+        unchecked_ms = wall_ms() - (scrubber.checked_ms or scrubber.started_ms)
+        yield from of_wear(node_id, ages_ms, unchecked_ms, scrubber.every_ms)
 
     def watch(self, counts: Callable[[], Iterable[Count]]) -> None:
         """Watch the counts of a part that is created later."""

@@ -13,6 +13,7 @@ from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.partitions.repair.repairer import Repairer
 from penstock.node.partitions.repair.service import RepairService
 from penstock.node.partitions.replicas import ReplicaManager
+from penstock.node.partitions.scrub.scrubber import Scrubber
 from penstock.node.parts.access import AccessControlSubsystem
 from penstock.node.parts.groups import ConsumerGroupSubsystem
 from penstock.node.parts.health import HealthSubsystem
@@ -61,6 +62,7 @@ class BrokerComponents:
     quotas: QuotaManager
     links: LinkProber
     repairer: Repairer
+    scrubber: Scrubber
     repairs: RepairService
     """Gives other nodes what they repair their logs with."""
     health: GrpcHealthStatus

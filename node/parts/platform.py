@@ -13,6 +13,7 @@ import secrets
 import signal
 import uuid
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Protocol, TypeVar
 
 import grpc
@@ -21,6 +22,7 @@ from penstock._build import commit
 from penstock.node.cluster.peers import channel_to, refuses
 from penstock.node.network.http2.library import MissingLibraryError, load_nghttp2
 from penstock.node.partitions.cleanup.log_compactor import CompactionPlanner, CompactionProcess
+from penstock.node.partitions.scrub import findings
 from penstock.node.process.clean_stop import CleanShutdownFile
 from penstock.node.process.usage import open_files
 from penstock.node.schemas.checker import SchemaChecker, SchemaCheckerProcess
@@ -114,6 +116,10 @@ class HostPlatform:
     def compaction_planner(self, config: NodeConfig) -> CompactionPlanner:
         """Return who plans compactions. The caller closes it."""
         return CompactionProcess(config.store_dir)
+
+    def scrub_file(self, config: NodeConfig) -> Path | None:
+        """Return where the scrubber keeps its findings. None: it does not run."""
+        return config.data_dir / findings.FILE
 
     def schema_checker(self) -> SchemaChecker:
         """Return who reads the schemas of clients. The caller closes it."""

@@ -56,6 +56,7 @@ class StoreUsage:
     state: "common_pb2.StoreState.ValueType"
     retention_paused: bool
     """Nothing is deleted by time, because the node's clock may be wrong (rule 30)."""
+    checked_ms: int = 0
 
 
 def open_files() -> tuple[int, int]:

@@ -149,6 +149,8 @@ class NodeLimits:
     response_node_bytes: int = 320 * 1024 * 1024
     """Memory for responses that wait for gRPC clients, except subscribers; each counts three times. Above this,
     consumers wait for their turn, and clients that take nothing for 4 s lose their calls."""
+    store_check_interval_ms: int = 604_800_000
+    """A node [reads all its records](docs/operations/damage.md) at least once in this time (7 days); 0: never."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,6 +207,7 @@ class NodeConfig:
 SHORTEST_ELECTION_TIMEOUT_MS = 150
 """Three heartbeats of consensus."""
 _MACHINE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:-]{0,254}")
+_MAY_BE_ZERO = {"store_bytes", "store_map_bytes", "copy_bytes_per_second", "store_check_interval_ms"}
 DURABILITIES = ("commit", "interval", "os")
 GRPC_LIBRARIES = ("nghttp2", "grpcio")
 LOG_LEVELS = ("debug", "info", "warning", "error")
@@ -266,7 +269,7 @@ class _ConfigFileReader:
         table = self.table.get("limits", {})
         self.known(table, {f.name: int for f in fields(NodeLimits)}, "limits.")
         for key, value in table.items():
-            if value < 0 or (value == 0 and key not in {"store_bytes", "store_map_bytes", "copy_bytes_per_second"}):
+            if value < 0 or (value == 0 and key not in _MAY_BE_ZERO):
                 raise self.problem(f"limits.{key}", f"must be above 0, not {value}")
         limits = NodeLimits(**table)
         if limits.election_timeout_max_ms <= limits.election_timeout_min_ms:

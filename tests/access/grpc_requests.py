@@ -164,6 +164,8 @@ REQUESTS: dict[str, Callable[[World], Requests]] = {
     "ClusterService/ListClients": lambda _: cluster.ListClientsRequest(measure_ms=1),
     "ClusterService/ListLogs": lambda _: cluster.ListLogsRequest(),
     "ClusterService/CompactStore": lambda _: cluster.CompactStoreRequest(validate_only=True),
+    "ClusterService/CheckStore": lambda w: cluster.CheckStoreRequest(topic_id=w.topic_id),
+    "ClusterService/GiveUpRecords": lambda w: cluster.GiveUpRecordsRequest(topic_id=w.topic_id),
     "ClusterService/CheckDowntime": lambda _: cluster.CheckDowntimeRequest(node_id=1),
     "ClusterService/RetireBroker": lambda _: cluster.RetireBrokerRequest(node_id=1, validate_only=True),
     "ClusterService/UndrainBroker": lambda _: cluster.UndrainBrokerRequest(node_id=1, validate_only=True),

@@ -47,6 +47,8 @@ ClusterService/GetBrokerUsage             | DESCRIBE cluster          | refused 
 ClusterService/ListClients                | DESCRIBE cluster          | refused | refused | denied  | answers
 ClusterService/ListLogs                   | DESCRIBE cluster          | refused | refused | denied  | answers
 ClusterService/CompactStore               | ALTER cluster             | refused | refused | denied  | answers
+ClusterService/CheckStore                 | ALTER cluster             | refused | refused | denied  | answers
+ClusterService/GiveUpRecords              | ALTER cluster             | refused | refused | denied  | answers
 ClusterService/CheckDowntime              | DESCRIBE cluster          | refused | refused | denied  | shows
 ClusterService/RetireBroker               | ALTER cluster             | refused | refused | denied  | answers
 ClusterService/UndrainBroker              | ALTER cluster             | refused | refused | denied  | answers

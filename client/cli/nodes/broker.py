@@ -23,6 +23,7 @@ from penstock.client.cli.common.arguments import confirm, confirm_on_terminal
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, Cell, OutputTable, ask, say, show
 from penstock.client.cli.common.partition_logs import show_logs
 from penstock.client.cli.common.reassignments import POLL_S, Wait, carry_out, finish, refusals, until_moved
+from penstock.client.cli.common.times import time_text
 from penstock.client.cli.nodes.cluster import (
     Machine,
     OptionalNode,
@@ -32,6 +33,7 @@ from penstock.client.cli.nodes.cluster import (
     with_commits,
     with_machines,
 )
+from penstock.client.cli.nodes.damage import check_store
 from penstock.client.cli.settings import Format, Settings, command
 from penstock.protocol.reasons import Reason
 
@@ -225,21 +227,22 @@ def compact_store(
     return ask(settings, once)
 
 
-STORE_COLUMNS = ("store", "used_bytes", "capacity_bytes", "free_bytes")
+STORE_COLUMNS = ("store", "used_bytes", "capacity_bytes", "free_bytes", "checked")
 STORE_FIELDS = ("store_used_bytes", "store_capacity_bytes", "store_disk_bytes", "disk_free_bytes", "retention_paused")
 
 
 def _store_document(broker: BrokerDescription, used: BrokerUsage | None) -> dict[str, Any]:
     """Return the node's own figures of its store. If it does not answer: nulls, and the state in the metadata."""
     state = None if used is None else used.store_state
-    figures = {name: getattr(used, name, None) for name in STORE_FIELDS}
+    figures = {name: getattr(used, name, None) for name in (*STORE_FIELDS, "store_checked_ms")}
     return {"store_state": state or broker.store_state, **figures}
 
 
 def _store_cells(used: BrokerUsage | None) -> tuple[Cell, ...]:
     if used is None:
         return (None,) * len(STORE_COLUMNS)
-    return (used.store_state, used.store_used_bytes, used.store_capacity_bytes, used.disk_free_bytes)
+    checked = time_text(used.store_checked_ms) if used.store_checked_ms else None
+    return (used.store_state, used.store_used_bytes, used.store_capacity_bytes, used.disk_free_bytes, checked)
 
 
 # ---- `penstock broker add`: a new node joins, and gets its share of the partitions.
@@ -454,5 +457,6 @@ def register_removal_commands(app: typer.Typer) -> None:
     command(app, "decommission", "bootstrap", "timeout", "dry_run", "yes")(decommission)
 
 
+command(app, "check-store", "bootstrap", "timeout")(check_store)
 register_add(app)
 register_removal_commands(app)

@@ -10,6 +10,7 @@ from penstock.node.network.tls.credentials import CertificateStatus
 from penstock.protocol import limits
 from penstock.protocol.count_limits import RELIEF_PERCENT, WARNING_PERCENT, Count, CountLimit
 from penstock.raft.metadata.image import ConsumerGroupMetadata, MetadataImage
+from penstock.v1.cluster_service_pb2 import DamagedRange
 
 NOTICE = dt.timedelta(days=30)
 """A certificate is warned of for this time before its end,"""
@@ -18,6 +19,7 @@ NOTICE_SHARE = 0.2
 FILES_SHARE = 0.8
 """Of the limit of open files."""
 STILL_REACHED_PERCENT = 98
+NAMED_PARTITIONS, FAILING_FILES, HOUR_MS = 20, 3, 3_600_000
 
 
 class HealthCondition(NamedTuple):
@@ -80,6 +82,28 @@ def of_files(node_id: int, opened: int, limit: int) -> Iterator[HealthCondition]
     if 0 < FILES_SHARE * limit <= opened:
         text = f"broker {node_id} has {opened} files and connections open, and may open {limit}"
         yield HealthCondition("FILES_RUN_OUT", text)
+
+
+def of_damage(node_id: int, ranges: Iterable[DamagedRange]) -> Iterator[HealthCondition]:
+    """Yield a problem for each partition with damage of which a repair has failed, those with lost records first."""
+    found: dict[tuple[str, int], list[DamagedRange]] = {}
+    for one in sorted((one for one in ranges if one.why_unrepaired), key=lambda one: not one.lost):
+        found.setdefault((one.topic, one.partition), []).append(one)
+    for (topic, index), (one, *more) in list(found.items())[:NAMED_PARTITIONS]:
+        text = f"broker {node_id} cannot repair offsets {one.start_offset} to {one.end_offset - 1} of partition {index}"
+        text += f" of {topic!r} in {one.file}{f' and {len(more)} more ranges' * bool(more)}: {one.why_unrepaired}"
+        text += f" (one of {len(found)} such partitions)" * (len(found) > NAMED_PARTITIONS)
+        about = (("replica", f"{topic}/{index}"), ("topic", topic), ("partition", str(index)))
+        yield HealthCondition("RECORDS_LOST" if one.lost else "REPLICA_DAMAGED", text, is_problem=True, about=about)
+
+
+def of_wear(node_id: int, ages_ms: Iterable[int], unchecked_ms: int, interval_ms: int) -> Iterator[HealthCondition]:
+    """Yield that damage is found too often, or is not looked for. `ages_ms`: since it was found, for each file."""
+    if (count := sum(age_ms < 24 * HOUR_MS for age_ms in ages_ms)) >= FAILING_FILES:
+        yield HealthCondition("DISK_FAILING", f"broker {node_id} has found damage in {count} files within a day")
+    if interval_ms and unchecked_ms > max(2 * interval_ms, HOUR_MS):
+        span = _span(dt.timedelta(milliseconds=unchecked_ms))
+        yield HealthCondition("STORE_UNCHECKED", f"the store of broker {node_id} was not checked whole for {span}")
 
 
 def of_count(count: Count, former: str) -> Iterator[HealthCondition]:

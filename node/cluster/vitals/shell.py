@@ -5,7 +5,7 @@ Loop thread only.
 
 import datetime as dt
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -39,6 +39,7 @@ class HealthMonitorDependencies:
     """At most one of each limit."""
     others: Callable[[], Sequence[HealthCondition]] = tuple
     """What other monitors have found. Called at each tick."""
+    of_store: Callable[[], Iterable[HealthCondition]] = tuple
 
 
 class ActiveHealthCondition(NamedTuple):
@@ -83,6 +84,7 @@ class NodeHealthMonitor:
         self._seen_closely = [
             *conditions.of_certificates(parts.node_id, [files.in_use() for files in parts.certificates], now),
             *conditions.of_files(parts.node_id, *parts.open_files()),
+            *parts.of_store(),
         ]
         former = {one.condition.limit: one.condition.reason for one in self._lasting.values()}
         for count in parts.counts():

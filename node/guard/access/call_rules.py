@@ -208,6 +208,8 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         "ListClients": MethodAccessRule(_cluster(DESCRIBE)),
         "ListLogs": MethodAccessRule(_cluster(DESCRIBE)),
         "CompactStore": MethodAccessRule(_cluster(ALTER), is_change=True),
+        "CheckStore": MethodAccessRule(_cluster(ALTER)),
+        "GiveUpRecords": MethodAccessRule(_cluster(ALTER), is_change=True),
         "CheckDowntime": MethodAccessRule(_cluster(DESCRIBE)),
         "RetireBroker": MethodAccessRule(_cluster(ALTER), is_change=True),
         "UndrainBroker": MethodAccessRule(_cluster(ALTER), is_change=True),

@@ -17,6 +17,7 @@ from penstock.node.listeners.metrics.families import (
     EventLoopLagMonitor,
     certificate_metrics,
     connection_metrics,
+    damage_metrics,
     group_metrics,
     health_metrics,
     limit_metrics,
@@ -32,6 +33,7 @@ from penstock.node.network.budget import NodeBudget
 from penstock.node.network.http_server import HttpPage
 from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.partitions.replicas import ReplicaManager
+from penstock.node.partitions.scrub.scrubber import Scrubber
 from penstock.node.parts.health import HealthSubsystem
 from penstock.node.parts.health_port import LIVE, METRICS, READY, page_listener
 from penstock.node.parts.queues import QueueSubsystem
@@ -157,6 +159,7 @@ class MetricsDependencies:
     commits: DurationHistogram
     tls: ClientListenerTls | None
     health: HealthSubsystem
+    scrubber: Scrubber
 
 
 class MetricsListener:
@@ -189,6 +192,7 @@ class MetricsListener:
                     [state for one in coordinators.all() for state in one.unfinished().values()], wall_ms()
                 ),
                 lambda: store_metrics(parts.store_usage()),
+                partial(damage_metrics, parts.scrubber),
                 self._lag.metrics,
                 lambda: health_metrics(parts.health.cluster.counted_here(is_serving=parts.is_serving())),
                 lambda: limit_metrics(parts.health.counts()),

@@ -22,6 +22,7 @@ from penstock.node.listeners.metrics.partition_counts import (
 from penstock.node.listeners.metrics.queue_counts import QueueFigures
 from penstock.node.network.tls.credentials import CertificateFiles
 from penstock.node.partitions import Partition
+from penstock.node.partitions.scrub.scrubber import Scrubber
 from penstock.node.process.clock import loop_s
 from penstock.node.process.counters import NodeCounters
 from penstock.node.process.usage import StoreUsage, open_files
@@ -390,6 +391,15 @@ def store_metrics(usage: StoreUsage) -> Iterator[Metric]:
         yield GaugeMetricFamily(f"penstock_{name}", text, value)
     rows = [((name,), usage.state == state) for name, state in _STORE_STATES.items()]
     yield gauge("penstock_store_state", "1 for the store's present state", ("state",), rows)
+
+
+def damage_metrics(scrubber: Scrubber) -> Iterator[Metric]:
+    """What checks have found, and what was done about it."""
+    counts, text = scrubber.repairer.counts, "When the last whole check of the store ended. 0: none has"
+    yield GaugeMetricFamily("penstock_store_checked_time_seconds", text, scrubber.checked_ms / 1000)
+    yield CounterMetricFamily("penstock_repairs", "Damaged ranges that were repaired", counts.repaired)
+    yield CounterMetricFamily("penstock_repair_bytes", "Bytes that were copied for repairs", counts.copied_bytes)
+    yield CounterMetricFamily("penstock_given_up_offsets", "Lost offsets that were given up here", counts.given_up)
 
 
 class EventLoopLagMonitor:

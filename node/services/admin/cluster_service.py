@@ -11,13 +11,16 @@ from typing import Protocol
 from penstock.node.cluster.controller import ControllerClient
 from penstock.node.cluster.downtime_checks import KnownFaults
 from penstock.node.cluster.node_admin import change_voters, check_downtime, check_machine_downtime, retire
+from penstock.node.guard.access.audit import note_settings
 from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.guard.quotas.meter import UNLIMITED, QuotaManager
 from penstock.node.guard.quotas.rules import KEYS_OF_CLIENTS
 from penstock.node.guard.quotas.usage import GRPC, KAFKA, MAX_ADDRESSES, ClientUsageTotal, UsageCounters
 from penstock.node.network.api_messages import TopicMessageCache, broker_message, metadata_message
 from penstock.node.partitions import Partition
+from penstock.node.partitions.scrub.scrubber import Scrubber
 from penstock.node.process.usage import ProcessUsage, StoreUsage
+from penstock.node.requests.locator import PartitionLocator
 from penstock.node.services.rpc.metadata_reader import MetadataReader
 from penstock.node.services.rpc.paging import page
 from penstock.node.services.rpc.status import Context
@@ -200,7 +203,7 @@ def _info(log: Log, partition: Partition | None, dirty_bytes: int) -> pb.LogInfo
 
 # ---- The service
 
-DEFAULT_TIMEOUT_S = 30.0
+DEFAULT_TIMEOUT_S, HEALTH_TIMEOUT_S = 30.0, 1.0
 
 
 class CompactStoreCallback(Protocol):
@@ -240,6 +243,8 @@ class ClusterService(services.ClusterServiceServicer):
         """The same."""
         self.faults: Callable[[], KnownFaults | None] = KnownFaults
         """The same. None: this node does not serve, so what it knows may be old."""
+        self.scrubber: Scrubber
+        self.locator: PartitionLocator
         self._closing = asyncio.Event()
         self._topics = TopicMessageCache()
 
@@ -313,6 +318,7 @@ class ClusterService(services.ClusterServiceServicer):
             disk_free_bytes=store.free_bytes,
             store_state=store.state,
             retention_paused=store.retention_paused,
+            store_checked_ms=store.checked_ms,
         )
 
     async def ListClients(self, request: pb.ListClientsRequest, context: Context) -> pb.ListClientsResponse:  # noqa: N802, ARG002
@@ -324,12 +330,34 @@ class ClusterService(services.ClusterServiceServicer):
         found = self._compact_store(validate_only=request.validate_only)
         return pb.CompactStoreResponse(node_id=self._node_id, used_bytes=found.used_bytes, disk_bytes=found.disk_bytes)
 
+    async def CheckStore(self, request: pb.CheckStoreRequest, _: Context) -> pb.CheckStoreResponse:  # noqa: N802
+        """Read the next part of this node's store."""
+        self.locator.topic_of(request.topic_id) if request.topic_id else self.locator.check_serving()
+        return await self.scrubber.step(request.topic_id, request.page_token)
+
+    async def GiveUpRecords(self, request: pb.GiveUpRecordsRequest, _: Context) -> pb.GiveUpRecordsResponse:  # noqa: N802
+        """Give up what no replica has. If the caller goes away, the audit log has only what was damaged."""
+        partition = self.locator.leader_of(request.topic_id, request.partition)
+        note = partial(note_settings, {}, partition=partition.name)
+        ranges = [one for one in self.scrubber.damages() if (one.topic_id, one.partition) == partition.key]
+        note({"force": request.force, "damaged": [[one.start_offset, one.end_offset - 1] for one in ranges]})
+        if not request.validate_only and ranges:
+            lost = await asyncio.shield(self.scrubber.repairer.give_up(partition, force=request.force))
+            note({"given_up": [[start, end - 1] for start, end in lost]})
+            where = partial(pb.DamagedRange, topic=ranges[0].topic, partition=request.partition, lost=True)
+            ranges = [where(topic_id=request.topic_id, start_offset=start, end_offset=end) for start, end in lost]
+        return pb.GiveUpRecordsResponse(ranges=ranges)
+
     async def CheckDowntime(self, request: pb.CheckDowntimeRequest, context: Context) -> pb.CheckDowntimeResponse:  # noqa: N802
         """Say whether a node, or a machine, may go offline for a while."""
         image = await self._reader.at_least(request.min_metadata_version, context)
         if request.machine and request.node_id:
             raise PenstockError(Reason.INVALID_ARGUMENT, "set either node_id or machine, not both")
-        faults = self.faults()
+        if (faults := self.faults()) is not None and self.scrubber.file is not None:
+            with contextlib.suppress(TimeoutError):  # a node is silent
+                found = (await asyncio.wait_for(self.health(), HEALTH_TIMEOUT_S)).problems
+                about = [one.metadata for one in found if one.reason == "REPLICA_DAMAGED"]
+                faults = faults._replace(damaged=frozenset((one["replica"], one["node_id"]) for one in about))
         known = (None, KnownFaults()) if faults is None else (self._controller(), faults)
         if request.machine:
             return check_machine_downtime(image, request.machine, *known)

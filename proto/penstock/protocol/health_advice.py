@@ -237,6 +237,21 @@ ADVICE: Mapping[str, Advice] = {
         "replace it (docs/operations/disasters.md); or, if other nodes can take its partitions, "
         "`penstock broker drain {node_id}`",
     ),
+    "REPLICA_DAMAGED": Advice(
+        "readers of these offsets wait while this node leads; the records have one copy less",
+        "start or upgrade the nodes that are named, or make room on node {node_id}: the repair follows by itself. "
+        "If they are gone for good, see docs/operations/damage.md",
+    ),
+    "RECORDS_LOST": Advice(
+        "readers of these offsets get an error; all other records can be read and written",
+        "restore a backup, or `penstock topic give-up --topic {topic} --partition {partition}` "
+        "(docs/operations/damage.md)",
+    ),
+    "DISK_FAILING": Advice(
+        "nothing changes while other replicas have the records",
+        "`penstock broker check-store`, then replace the disk of node {node_id} (docs/operations/disasters.md)",
+    ),
+    "STORE_UNCHECKED": Advice("nothing changes; damage may go unnoticed", "`penstock broker check-store {node_id}`"),
     "CLOCK_OFF": Advice(
         "the node deletes nothing by age and compacts nothing. It may refuse records as too old, and tokens as expired",
         "set the clock of node {node_id} right, and check its time synchronization. The node need not start again. "

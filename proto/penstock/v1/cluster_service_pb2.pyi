@@ -544,6 +544,7 @@ class GetBrokerUsageResponse(_message.Message):
     DISK_FREE_BYTES_FIELD_NUMBER: _builtins.int
     STORE_STATE_FIELD_NUMBER: _builtins.int
     RETENTION_PAUSED_FIELD_NUMBER: _builtins.int
+    STORE_CHECKED_MS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     cpu_time_ms: _builtins.int
     """of all its threads since the process began, user and system"""
@@ -562,6 +563,8 @@ class GetBrokerUsageResponse(_message.Message):
     store_state: _common_pb2.StoreState.ValueType
     retention_paused: _builtins.bool
     """nothing is dropped by time: this node's clock is not to be trusted (rule 30)"""
+    store_checked_ms: _builtins.int
+    """Unix time at which the last whole check of the store ended. 0: none has"""
     def __init__(
         self,
         *,
@@ -575,10 +578,11 @@ class GetBrokerUsageResponse(_message.Message):
         disk_free_bytes: _builtins.int = ...,
         store_state: _common_pb2.StoreState.ValueType = ...,
         retention_paused: _builtins.bool = ...,
+        store_checked_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cpu_time_ms", b"cpu_time_ms", "disk_free_bytes", b"disk_free_bytes", "node_id", b"node_id", "resident_bytes", b"resident_bytes", "retention_paused", b"retention_paused", "store_capacity_bytes", b"store_capacity_bytes", "store_disk_bytes", b"store_disk_bytes", "store_state", b"store_state", "store_used_bytes", b"store_used_bytes", "uptime_ms", b"uptime_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cpu_time_ms", b"cpu_time_ms", "disk_free_bytes", b"disk_free_bytes", "node_id", b"node_id", "resident_bytes", b"resident_bytes", "retention_paused", b"retention_paused", "store_capacity_bytes", b"store_capacity_bytes", "store_checked_ms", b"store_checked_ms", "store_disk_bytes", b"store_disk_bytes", "store_state", b"store_state", "store_used_bytes", b"store_used_bytes", "uptime_ms", b"uptime_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -861,6 +865,171 @@ class CompactStoreResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___CompactStoreResponse: _TypeAlias = CompactStoreResponse  # noqa: Y015
+
+@_typing.final
+class DamagedRange(_message.Message):
+    """Offsets that a node cannot read."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    FILE_FIELD_NUMBER: _builtins.int
+    WHY_UNREPAIRED_FIELD_NUMBER: _builtins.int
+    LOST_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.bytes
+    topic: _builtins.str
+    partition: _builtins.int
+    start_offset: _builtins.int
+    end_offset: _builtins.int
+    """the first one after them"""
+    file: _builtins.str
+    """in the store's folder"""
+    why_unrepaired: _builtins.str
+    """empty until a repair has failed"""
+    lost: _builtins.bool
+    """all replicas have answered, and some of the records are intact on none"""
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.bytes = ...,
+        topic: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        start_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        file: _builtins.str = ...,
+        why_unrepaired: _builtins.str = ...,
+        lost: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "file", b"file", "lost", b"lost", "partition", b"partition", "start_offset", b"start_offset", "topic", b"topic", "topic_id", b"topic_id", "why_unrepaired", b"why_unrepaired"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DamagedRange: _TypeAlias = DamagedRange  # noqa: Y015
+
+@_typing.final
+class CheckStoreRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.bytes
+    """empty: the whole store"""
+    page_token: _builtins.str
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.bytes = ...,
+        page_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_token", b"page_token", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckStoreRequest: _TypeAlias = CheckStoreRequest  # noqa: Y015
+
+@_typing.final
+class CheckStoreResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    READ_BYTES_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    REPAIRED_FIELD_NUMBER: _builtins.int
+    DAMAGED_FIELD_NUMBER: _builtins.int
+    CHECKED_MS_FIELD_NUMBER: _builtins.int
+    REPAIRED_BEFORE_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
+    read_bytes: _builtins.int
+    """by this call"""
+    size_bytes: _builtins.int
+    """of all logs that are checked"""
+    repaired: _builtins.int
+    """on the last page: ranges since the node's start"""
+    checked_ms: _builtins.int
+    """on the last page: as store_checked_ms of GetBrokerUsage"""
+    repaired_before: _builtins.int
+    """ranges between the node's start and this call"""
+    @_builtins.property
+    def damaged(self) -> _containers.RepeatedCompositeFieldContainer[Global___DamagedRange]:
+        """on the last page: what is not repaired; at most 10,000"""
+
+    def __init__(
+        self,
+        *,
+        next_page_token: _builtins.str = ...,
+        read_bytes: _builtins.int = ...,
+        size_bytes: _builtins.int = ...,
+        repaired: _builtins.int = ...,
+        damaged: _abc.Iterable[Global___DamagedRange] | None = ...,
+        checked_ms: _builtins.int = ...,
+        repaired_before: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checked_ms", b"checked_ms", "damaged", b"damaged", "next_page_token", b"next_page_token", "read_bytes", b"read_bytes", "repaired", b"repaired", "repaired_before", b"repaired_before", "size_bytes", b"size_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckStoreResponse: _TypeAlias = CheckStoreResponse  # noqa: Y015
+
+@_typing.final
+class GiveUpRecordsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.bytes
+    partition: _builtins.int
+    force: _builtins.bool
+    """also if a replica does not answer, or has a copy that is compacted differently"""
+    validate_only: _builtins.bool
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.bytes = ...,
+        partition: _builtins.int = ...,
+        force: _builtins.bool = ...,
+        validate_only: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "partition", b"partition", "topic_id", b"topic_id", "validate_only", b"validate_only"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GiveUpRecordsRequest: _TypeAlias = GiveUpRecordsRequest  # noqa: Y015
+
+@_typing.final
+class GiveUpRecordsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RANGES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def ranges(self) -> _containers.RepeatedCompositeFieldContainer[Global___DamagedRange]:
+        """that were given up. With validate_only: all that the leader cannot read"""
+
+    def __init__(
+        self,
+        *,
+        ranges: _abc.Iterable[Global___DamagedRange] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ranges", b"ranges"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GiveUpRecordsResponse: _TypeAlias = GiveUpRecordsResponse  # noqa: Y015
 
 @_typing.final
 class CheckDowntimeRequest(_message.Message):

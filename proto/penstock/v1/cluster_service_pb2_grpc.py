@@ -75,6 +75,16 @@ class ClusterServiceStub(object):
                 request_serializer=penstock_dot_v1_dot_cluster__service__pb2.CompactStoreRequest.SerializeToString,
                 response_deserializer=penstock_dot_v1_dot_cluster__service__pb2.CompactStoreResponse.FromString,
                 _registered_method=True)
+        self.CheckStore = channel.unary_unary(
+                '/penstock.v1.ClusterService/CheckStore',
+                request_serializer=penstock_dot_v1_dot_cluster__service__pb2.CheckStoreRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_cluster__service__pb2.CheckStoreResponse.FromString,
+                _registered_method=True)
+        self.GiveUpRecords = channel.unary_unary(
+                '/penstock.v1.ClusterService/GiveUpRecords',
+                request_serializer=penstock_dot_v1_dot_cluster__service__pb2.GiveUpRecordsRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_cluster__service__pb2.GiveUpRecordsResponse.FromString,
+                _registered_method=True)
         self.CheckDowntime = channel.unary_unary(
                 '/penstock.v1.ClusterService/CheckDowntime',
                 request_serializer=penstock_dot_v1_dot_cluster__service__pb2.CheckDowntimeRequest.SerializeToString,
@@ -158,6 +168,20 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CheckStore(self, request, context):
+        """The node that is asked reads the next part of its store. The last page waits until repairs were tried.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GiveUpRecords(self, request, context):
+        """The partition's leader gives up the damaged records that no replica has. It goes on if the caller goes away.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CheckDowntime(self, request, context):
         """May a node, or a machine, go offline for a while, as for a restart?
         """
@@ -231,6 +255,16 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.CompactStore,
                     request_deserializer=penstock_dot_v1_dot_cluster__service__pb2.CompactStoreRequest.FromString,
                     response_serializer=penstock_dot_v1_dot_cluster__service__pb2.CompactStoreResponse.SerializeToString,
+            ),
+            'CheckStore': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckStore,
+                    request_deserializer=penstock_dot_v1_dot_cluster__service__pb2.CheckStoreRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_cluster__service__pb2.CheckStoreResponse.SerializeToString,
+            ),
+            'GiveUpRecords': grpc.unary_unary_rpc_method_handler(
+                    servicer.GiveUpRecords,
+                    request_deserializer=penstock_dot_v1_dot_cluster__service__pb2.GiveUpRecordsRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_cluster__service__pb2.GiveUpRecordsResponse.SerializeToString,
             ),
             'CheckDowntime': grpc.unary_unary_rpc_method_handler(
                     servicer.CheckDowntime,
@@ -470,6 +504,60 @@ class ClusterService(object):
             '/penstock.v1.ClusterService/CompactStore',
             penstock_dot_v1_dot_cluster__service__pb2.CompactStoreRequest.SerializeToString,
             penstock_dot_v1_dot_cluster__service__pb2.CompactStoreResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckStore(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.ClusterService/CheckStore',
+            penstock_dot_v1_dot_cluster__service__pb2.CheckStoreRequest.SerializeToString,
+            penstock_dot_v1_dot_cluster__service__pb2.CheckStoreResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GiveUpRecords(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.ClusterService/GiveUpRecords',
+            penstock_dot_v1_dot_cluster__service__pb2.GiveUpRecordsRequest.SerializeToString,
+            penstock_dot_v1_dot_cluster__service__pb2.GiveUpRecordsResponse.FromString,
             options,
             channel_credentials,
             insecure,

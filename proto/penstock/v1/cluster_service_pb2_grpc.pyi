@@ -52,6 +52,10 @@ class ClusterServiceStub:
     """Gives the store's free room back to the file system: the node that is asked leaves, copies its store, comes back and
     catches up. Answered when it begins; refused where there is no room for the copy.
     """
+    CheckStore: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.CheckStoreRequest, _cluster_service_pb2.CheckStoreResponse]
+    """The node that is asked reads the next part of its store. The last page waits until repairs were tried."""
+    GiveUpRecords: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.GiveUpRecordsRequest, _cluster_service_pb2.GiveUpRecordsResponse]
+    """The partition's leader gives up the damaged records that no replica has. It goes on if the caller goes away."""
     CheckDowntime: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.CheckDowntimeRequest, _cluster_service_pb2.CheckDowntimeResponse]
     """May a node, or a machine, go offline for a while, as for a restart?"""
     RetireBroker: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.RetireBrokerRequest, _cluster_service_pb2.RetireBrokerResponse]
@@ -91,6 +95,10 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Gives the store's free room back to the file system: the node that is asked leaves, copies its store, comes back and
     catches up. Answered when it begins; refused where there is no room for the copy.
     """
+    CheckStore: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.CheckStoreRequest, _cluster_service_pb2.CheckStoreResponse]  # type: ignore[assignment]
+    """The node that is asked reads the next part of its store. The last page waits until repairs were tried."""
+    GiveUpRecords: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.GiveUpRecordsRequest, _cluster_service_pb2.GiveUpRecordsResponse]  # type: ignore[assignment]
+    """The partition's leader gives up the damaged records that no replica has. It goes on if the caller goes away."""
     CheckDowntime: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.CheckDowntimeRequest, _cluster_service_pb2.CheckDowntimeResponse]  # type: ignore[assignment]
     """May a node, or a machine, go offline for a while, as for a restart?"""
     RetireBroker: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.RetireBrokerRequest, _cluster_service_pb2.RetireBrokerResponse]  # type: ignore[assignment]
@@ -175,6 +183,22 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Gives the store's free room back to the file system: the node that is asked leaves, copies its store, comes back and
         catches up. Answered when it begins; refused where there is no room for the copy.
         """
+
+    @_abc_1.abstractmethod
+    def CheckStore(
+        self,
+        request: _cluster_service_pb2.CheckStoreRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_service_pb2.CheckStoreResponse, _abc.Awaitable[_cluster_service_pb2.CheckStoreResponse]]:
+        """The node that is asked reads the next part of its store. The last page waits until repairs were tried."""
+
+    @_abc_1.abstractmethod
+    def GiveUpRecords(
+        self,
+        request: _cluster_service_pb2.GiveUpRecordsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_service_pb2.GiveUpRecordsResponse, _abc.Awaitable[_cluster_service_pb2.GiveUpRecordsResponse]]:
+        """The partition's leader gives up the damaged records that no replica has. It goes on if the caller goes away."""
 
     @_abc_1.abstractmethod
     def CheckDowntime(

@@ -179,7 +179,7 @@ async def test_brokers_tell_how_full_their_stores_are_and_a_dash_where_they_do_n
     penstock.cluster.of_an_older_version.add(2)
     await penstock.cluster.brokers[3].stop()
     listed = (await penstock("broker", "list")).out.decode().splitlines()
-    assert listed[0].split()[7:] == ["STORE", "USED_BYTES", "CAPACITY_BYTES", "FREE_BYTES", "COMMIT"]
+    assert listed[0].split()[7:] == ["STORE", "USED_BYTES", "CAPACITY_BYTES", "FREE_BYTES", "CHECKED", "COMMIT"]
     assert [line.split()[7:11] for line in listed[1:]] == [["nearly-full", "85", "100", "7"], ["-"] * 4, ["-"] * 4]
     table = (await penstock("broker", "list", "--format", "tsv")).out.decode().splitlines()
     assert [line.split("\t")[7:11] for line in table[1:]] == [["nearly-full", "85", "100", "7"], [""] * 4, [""] * 4]

@@ -30,6 +30,12 @@ def test_a_leader_that_nobody_reaches_may_stop_and_nobody_else():
     assert may_stop(world, cut((1, 2), (1, 3))) == [1]
 
 
+def test_the_last_replica_without_damage_must_stay():
+    world = cluster(1, 2, 3)
+    assert may_stop(world, KnownFaults(damaged=frozenset({("t/0", "1"), ("other/0", "2")}))) == [1, 2, 3]
+    assert may_stop(world, KnownFaults(damaged=frozenset({("t/0", "1"), ("t/0", "2")}))) == [1, 2]
+
+
 def test_it_may_stop_if_its_partition_refuses_writes_anyway():
     world = cluster(1, 2)
     assert 1 not in may_stop(world, cut((1, 2)))

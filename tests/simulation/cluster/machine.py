@@ -246,6 +246,9 @@ class SimPlatform(HostPlatform):
     ) -> SimWriter:
         return SimWriter(self._machine, committer, on_commit, on_fatal, sync_interval_ms)
 
+    def scrub_file(self, config: NodeConfig) -> None:
+        """None: a store in memory has no blocks to check."""
+
     def compaction_planner(self, config: NodeConfig) -> cleaning.Planner:
         return cleaning.Planner(self.rng)
 

@@ -31,6 +31,7 @@ NOT_PLAYED = {
     "Acknowledge": "it needs a subscriber; tests/node/services/subscriptions/test_ended_nodes.py has its outcomes",
     "InitProducer": "nobody can see that an id was used up",
     "CompactStore": "it restarts the node that is asked, and calls no other",
+    "GiveUpRecords": "it needs a damaged store, is not passed on, and may be repeated",
     "UndrainBroker": "the node that is asked registers again, as it does after each fault",
     "ElectPreferredLeaders": "a failover has the same effect",
 }

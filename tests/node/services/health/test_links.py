@@ -50,7 +50,7 @@ def test_a_fenced_node_is_to_be_started_unless_it_is_known_to_run():
 
 
 def test_restart_checks_get_links_without_their_direction():
-    assert KnownFaults.of(table((1, 3), (3, 1), unfit=[2]), NOW_MS) == ({frozenset((1, 3))}, {2})
+    assert KnownFaults.of(table((1, 3), (3, 1), unfit=[2]), NOW_MS) == ({frozenset((1, 3))}, {2}, set())
 
 
 MUTANTS = [

@@ -1,0 +1,101 @@
+"""Reads this node's store again and again, and on request. The repairer gets what it meets. Loop thread only."""
+
+import asyncio
+import re
+from pathlib import Path
+
+from penstock.node.partitions.repair.repairer import Repairer
+from penstock.node.partitions.scrub.findings import LOG, described, load, save
+from penstock.node.process.clock import loop_s, wall_ms
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.view import MetadataCache
+from penstock.storage import DamagedBlockError, PartitionKey, StorageError, Store
+from penstock.storage.check import portions
+from penstock.v1.cluster_service_pb2 import CheckStoreResponse, DamagedRange
+
+REST = 9
+"""After each portion, all checks rest so many times as long as it took. It takes longer on a busy node."""
+STEP_S, PAUSE_S, SAVE_S, POLL_S = 1.0, 60.0, 300.0, 0.05
+"""A step's length, the longest pause between two, how often a mere position is saved, and repairs are looked at."""
+MAX_RANGES = 10_000
+_POSITION = re.compile(r"|~|[0-9a-f]{32}/[0-9]+( [0-9]{1,19}){2}")  # "~" comes after all logs
+
+
+class Scrubber:
+    """The checker of one store. Without a `file` for its findings it is not run, and only serves requests."""
+
+    def __init__(self, store: Store, repairer: Repairer, view: MetadataCache, file: Path | None, every_ms: int) -> None:
+        self.repairer, self.file, self.every_ms = repairer, file, every_ms if file else 0
+        self._store, self._view, self._turn = store, view, asyncio.Lock()
+        saved = load(file) if file else CheckStoreResponse()
+        self.checked_ms, self.started_ms, self._position = saved.checked_ms, wall_ms(), saved.next_page_token
+        self._earlier = [(PartitionKey(one.topic_id, one.partition), one) for one in saved.damaged]
+        for key, one in self._earlier:
+            repairer.on_damage(DamagedBlockError(key, one.start_offset, one.end_offset, 0, "as before the start"))
+
+    def damages(self) -> list[DamagedRange]:
+        """Return what this node cannot read. What an earlier start has found counts until it is tried again."""
+        known = [described(one, self._view.image) for one in self.repairer.damages()[:MAX_RANGES]]
+        return [*(one for _, one in self._earlier), *known][:MAX_RANGES]
+
+    def _findings(self, position: str = "") -> CheckStoreResponse:
+        return CheckStoreResponse(next_page_token=position, checked_ms=self.checked_ms, damaged=self.damages())
+
+    async def run(self, file: Path) -> None:
+        """Work until cancelled. The node must have served, so that its replicas exist."""
+        saved, saved_s, due_s = self._findings(), loop_s(), 0.0
+        try:
+            while True:
+                tried = {one.key for one in self.repairer.damages() if one.why_unrepaired}
+                self._earlier = [one for one in self._earlier if one[0] not in tried and self.repairer.is_busy]
+                is_recent = 0 <= wall_ms() - self.checked_ms < self.every_ms / 2  # one in the future does not count
+                if self.every_ms and loop_s() >= due_s and (self._position or not is_recent):
+                    due_s = loop_s() + await self._go_on()
+                if self._findings() != saved or (self._position and loop_s() >= saved_s + SAVE_S):
+                    saved, saved_s = self._findings(), loop_s()
+                    await asyncio.to_thread(save, file, self._findings(self._position))
+                await asyncio.sleep(POLL_S if self._earlier or (self._position and loop_s() >= due_s > 0) else STEP_S)
+        finally:
+            save(file, self._findings(self._position))
+
+    async def _go_on(self) -> float:
+        """Make a step. Return how long after its start the next is due, so that a pass takes half of its time."""
+        try:
+            step = await self.step(b"", self._position)
+        except PenstockError as error:
+            LOG.warning("%s; will retry", error)
+            return PAUSE_S
+        self._position = step.next_page_token
+        return min(PAUSE_S, self.every_ms / 2000 * step.read_bytes / max(1, step.size_bytes))
+
+    async def step(self, topic_id: bytes, position: str) -> CheckStoreResponse:
+        """Read for a moment, of one topic or of all. Raises INVALID_ARGUMENT, NOT_SERVING."""
+        if not _POSITION.fullmatch(position):
+            raise PenstockError(Reason.INVALID_ARGUMENT, "page_token is not one that CheckStore has returned")
+        image, node_id, until_s = self._view.image, self._store.identity.node_id, loop_s() + STEP_S
+        placed = ((log, image.partition(*log.key)) for log in self._store.logs() if topic_id in {b"", log.key.topic_id})
+        logs = [log for log, info in placed if info is not None and node_id in info.replicas]
+        answer = CheckStoreResponse(size_bytes=sum(log.state.size_bytes for log in logs))
+        reading, answer.repaired_before = portions(self._store, logs, position), self.repairer.counts.repaired
+        while not answer.next_page_token or loop_s() < until_s:
+            async with self._turn:
+                try:
+                    began_s, portion = loop_s(), await asyncio.to_thread(next, reading, None)
+                except StorageError as error:
+                    raise PenstockError(Reason.NOT_SERVING, f"cannot check the store: {error}") from error
+                await asyncio.sleep(min(STEP_S, REST * (loop_s() - began_s)))
+            if portion is None:
+                return await self._end(answer, until_s + STEP_S, topic_id)
+            answer.next_page_token, answer.read_bytes = portion[0], answer.read_bytes + portion[1]
+        return answer
+
+    async def _end(self, answer: CheckStoreResponse, until_s: float, topic_id: bytes) -> CheckStoreResponse:
+        """Wait for the repairer. With much that it cannot repair it never rests, but then the result is known."""
+        while (is_busy := self.repairer.is_busy or bool(self._earlier)) and loop_s() < until_s:  # noqa: ASYNC110  it has no event
+            await asyncio.sleep(POLL_S)
+        self.checked_ms = answer.checked_ms = self.checked_ms if topic_id else wall_ms()
+        answer.damaged.extend(one for one in self.damages() if topic_id in {b"", one.topic_id})
+        is_open = is_busy and not any(one.why_unrepaired for one in self.repairer.damages())
+        answer.next_page_token, answer.repaired = "~" * is_open, self.repairer.counts.repaired
+        return answer
