@@ -39,6 +39,8 @@ class _NextRetentionCheck:
     due_ms: int | None = 0
     """Wall time at which the first batch must go."""
     due_bytes: int | None = 0
+    offsets: tuple[int, int] = (0, 0)
+    """The log's first and cleaned offset for which both hold. A trim or a compaction may remove that batch."""
     again_ms: int = 0
     """Monotonic time before which the log is not checked again."""
 
@@ -140,6 +142,8 @@ class RetentionCleaner:
             return
         if log.state.first_offset >= partition.high_watermark:  # no committed records
             return
+        if known.offsets != (offsets := (log.state.first_offset, log.state.cleaned_offset)):
+            known.offsets, known.due_ms, known.due_bytes = offsets, 0, 0
         by_time = known.due_ms is not None and wall_ms is not None and wall_ms > known.due_ms
         by_size = known.due_bytes is not None and log.state.size_bytes >= known.due_bytes
         if by_time or by_size:
@@ -191,6 +195,7 @@ def _apply(due: _DueRetentionCheck, choice: RetentionDecision) -> None:
     known, start = due.known, choice.log_start_offset
     if start is not None and start > due.partition.log_start_offset:
         due.partition.move_start(start)
+        known.offsets = (start, max(start, known.offsets[1]))  # as the move leaves them
         known.again_ms = 0 if choice.whole else known.again_ms
     if choice.due_ms is not None or choice.due_bytes is not None:
         known.due_ms, known.due_bytes = choice.due_ms, choice.due_bytes

@@ -123,6 +123,37 @@ async def test_a_log_of_which_nothing_could_be_found_out_is_looked_at_again(stor
     assert bench.replica.log_start_offset == 2
 
 
+@pytest.mark.parametrize("removal", ["trim", "compaction"])
+async def test_retention_does_not_wait_for_a_record_that_is_gone(store: Store, removal: str) -> None:
+    bench = Bench(store, BY_TIME)
+    replica = bench.replica
+    append(store, replica.log, batch(0, [NOW_MS + 3_600_000] * 2))
+    replica.grow(committed=4)
+    await bench.tick()
+    await bench.tick()
+    assert (replica.log_start_offset, replica.looks) == (0, 1)
+    done(store, CheckpointHighWatermark(replica.log, 4))
+    replica.move_start(2) if removal == "trim" else compact(store, replica.log)
+    replica.shell.log.state = replica.log.state
+    await bench.tick()
+    assert replica.log_start_offset == 4
+
+
+async def test_a_start_that_did_not_move_is_requested_again(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    bench = Bench(store, BY_TIME)
+    replica = bench.replica
+    replica.grow(committed=4)
+    append(store, replica.log, batch(2, [NOW_MS] * 2))
+    replica.shell.log.state = replica.log.state
+    with monkeypatch.context() as patch:
+        patch.setattr(replica, "move_start", lambda _: None)
+        await bench.tick()
+    await bench.tick()
+    replica.shell.log.state = replica.log.state
+    await bench.tick()
+    assert (replica.log_start_offset, replica.looks) == (2, 2), "a move of its own costs no further look"
+
+
 async def test_what_is_known_of_partitions_that_went_away_is_forgotten(store: Store) -> None:
     bench = Bench(store, BY_TIME)
     bench.replica.grow(committed=2)
