@@ -1,4 +1,4 @@
-"""Reading one log. Any thread may do it. Each call is one short read transaction, so that no pages stay pinned.
+"""Reading one log. Any thread may do it. Each call, or step of a search, is one short read transaction.
 
 Everything that is read is checked: row checksums, and that each batch begins where the one before ended. If something
 is wrong, the caller gets a DamagedStoreError, never wrong data. If it is only a batch or a block, that is a
@@ -14,19 +14,18 @@ from typing import ParamSpec, TypeVar
 
 import lmdb
 
-from penstock.protocol.batch import NO_PRODUCER, InvalidBatchError
-from penstock.protocol.payload import check_payload, times_of
+from penstock.protocol.batch import NO_PRODUCER, NO_TIMESTAMP
 from penstock.storage.compaction import LogChunk, StoredBatchRow
 from penstock.storage.errors import DamagedStoreError, SegmentGoneError, StorageError
-from penstock.storage.layout import EPOCH_KEY, LOCAL, damaged, unpack_epoch, unpack_marker_undo, unseal
+from penstock.storage.layout import EPOCH_KEY, LOCAL, NO_MAXIMUM, damaged, unpack_epoch, unpack_marker_undo, unseal
 from penstock.storage.producer_rows import scan_producers, state_before
 from penstock.storage.producers import ProducerState
 from penstock.storage.refusals import check_read, dropped
 from penstock.storage.rows import unreadable
+from penstock.storage.search import SearchStep
 from penstock.storage.snapshots import LogSnapshot, LogSnapshotSource
 from penstock.storage.transactions import ended_by, is_last_marker
 from penstock.storage.types import (
-    APPEND_TIME,
     LOWEST_PRODUCER_ID,
     NO_EPOCH,
     BatchSummary,
@@ -40,50 +39,6 @@ from penstock.storage.types import (
     SeedPortion,
     TransactionEnd,
 )
-
-# ---- searches
-#
-# Which records of a batch a search finds: not those of markers, and on request not those of aborted transactions.
-
-
-def has_records(snapshot: LogSnapshot, batch: LogBatch, *, committed: bool) -> bool:
-    """Whether consumers get records of the batch. `committed`: those of aborted transactions do not count."""
-    header = batch.header
-    if header.control or not header.record_count:
-        return False
-    if not (committed and header.transactional):
-        return True
-    return not snapshot.is_aborted(header.producer_id, batch.base_offset)
-
-
-def record_at_or_after(key: PartitionKey, batch: LogBatch, timestamp_ms: int, log_start: int) -> tuple[int, int] | None:
-    """Return offset and timestamp of the first record at or after a time, from the log start on."""
-    for offset, timestamp in records_of(key, batch):
-        if timestamp >= timestamp_ms and offset >= log_start:
-            return offset, timestamp
-    return None
-
-
-def records_of(key: PartitionKey, batch: LogBatch) -> Iterator[tuple[int, int]]:
-    """Yield offset and timestamp of each record of a batch. Raises DamagedStoreError.
-
-    A client may have sent records that cannot be read. Then each offset gets the batch's latest timestamp.
-    """
-    appended = batch.timestamp_type == APPEND_TIME
-    try:
-        check_payload(batch.payload)
-    except InvalidBatchError as error:
-        raise damaged(f"the batch at offset {batch.base_offset} of partition {key}: {error}") from error
-    try:
-        records = list(times_of(batch.payload))
-    except InvalidBatchError:
-        yield from ((offset, batch.max_time_ms) for offset in range(batch.base_offset, batch.last_offset + 1))
-        return
-    for offset_delta, timestamp in records:
-        yield batch.base_offset + offset_delta, batch.append_time_ms if appended else timestamp
-
-
-# ---- the log
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -313,35 +268,40 @@ class Log:
         with self._snapshot() as snapshot:
             return _aborted(snapshot, places)
 
-    @_repeated
-    def find_timestamp(self, timestamp_ms: int, end: int, *, committed: bool = False) -> tuple[int, int] | None:
-        """Return offset and timestamp of the first record at or after a time, below `end`. None: there is none.
+    def search(
+        self, start: int, end: int, *, timestamp_ms: int = NO_MAXIMUM, committed: bool = False
+    ) -> Iterator[tuple[int, int] | None]:
+        """Look for the first record of [start, end) at or after a time. Each step is short, and has its own snapshot.
 
+        Yields None for each step that finds nothing, and at last offset and timestamp of the record, if there is one.
         Skips markers, and with `committed` the records of aborted transactions.
         """
-        with self._snapshot() as snapshot:
-            log_start = snapshot.state.log_start_offset
-            start = max(snapshot.batches.skip_before(timestamp_ms), log_start)
-            for batch, _ in snapshot.batches.whole(start, end):
-                if batch.max_time_ms >= timestamp_ms and has_records(snapshot, batch, committed=committed):
-                    found = record_at_or_after(self.key, batch, timestamp_ms, log_start)
-                    if found is not None:
-                        return found if found[0] < end else None
-        return None
+        found = None
+        while found is None and start < end:
+            found, start = self.look(SearchStep(start, end, timestamp_ms, committed).first)
+            yield found
 
-    @_repeated
+    def find_timestamp(self, timestamp_ms: int, end: int, *, committed: bool = False) -> tuple[int, int] | None:
+        """Return what `search` finds for a time. None: there is no such record."""
+        return next(filter(None, self.search(0, end, timestamp_ms=timestamp_ms, committed=committed)), None)
+
     def find_offset(self, offset: int, end: int, *, committed: bool = False) -> tuple[int, int] | None:
         """Like `find_timestamp`, for the first record at or after an offset."""
-        with self._snapshot() as snapshot:
-            state = snapshot.state
-            start = max(offset, state.log_start_offset)
-            for batch, _ in snapshot.batches.whole(start, min(end, state.log_end_offset)):
-                if not has_records(snapshot, batch, committed=committed):
-                    continue
-                for found, timestamp in records_of(self.key, batch):
-                    if found >= start:
-                        return (found, timestamp) if found < end else None
-        return None
+        return next(filter(None, self.search(offset, end, committed=committed)), None)
+
+    def latest_time(self, end: int, *, committed: bool = False) -> Iterator[int]:
+        """Look for the latest timestamp below `end`, in steps as `search` does. Each yields the latest so far, or -1.
+
+        It believes the headers of batches. The latest record is usually near the end, so it goes back from there in
+        ranges that double.
+        """
+        latest, width = NO_TIMESTAMP, 1
+        while end > (log_start := self.state.log_start_offset):
+            start = lowest = max(log_start, end - width)
+            while start < end:
+                found, start = self.look(SearchStep(start, end, latest + 1, committed).latest)
+                yield (latest := max(latest, found))
+            end, width = lowest, 2 * width
 
     def replica_seed(self) -> ReplicaSeed:
         """Return what a replica that starts with this log's first batch must know about earlier records (rule 14)."""

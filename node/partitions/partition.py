@@ -6,10 +6,11 @@ performs its effects. Runs in the loop thread only, without an await between a c
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
+from itertools import islice
 from time import perf_counter
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from penstock.node.partitions.participant import Ended, PartitionTransactionManager
 from penstock.node.partitions.producer_state import ProducerStateManager
@@ -51,6 +52,8 @@ from penstock.v1.common_pb2 import ACKS_ALL
 Found = TypeVar("Found")
 WAITING_APPENDS = 100_000
 """Number of appends to one partition that may wait for an acknowledgement."""
+SEARCH_STEPS = 32
+"""So many steps of a search are taken before another search gets its turn."""
 
 _REFUSALS = {
     AppendRefusal.NOT_LEADER: Reason.NOT_LEADER,
@@ -65,6 +68,13 @@ _PRODUCER_REASONS = {
 }
 
 
+class PartitionDependencies(ReplicaDependencies[ReplicaShell], Protocol):
+    """The part of the node that a partition needs."""
+
+    searches: asyncio.Semaphore
+    """Limits the threads in which all partitions search their logs."""
+
+
 class Partition:
     """This node's replica of one partition, to which the API appends and from which it reads.
 
@@ -74,7 +84,7 @@ class Partition:
     traffic: TopicTrafficCounters
     """Counts what is written and read here, together with the topic's other partitions."""
 
-    def __init__(self, key: PartitionKey, dependencies: ReplicaDependencies[ReplicaShell]) -> None:
+    def __init__(self, key: PartitionKey, dependencies: PartitionDependencies) -> None:
         self.key = key
         self.topic_name = ""
         """Taken from the metadata, for messages."""
@@ -312,8 +322,8 @@ class Partition:
         log = self.shell.log
         if log is None:
             return latest
-        search = partial(log.find_timestamp, timestamp_ms, latest.offset, committed=is_committed(isolation))
-        found = await self._repaired(partial(asyncio.to_thread, search))
+        search = partial(log.search, 0, latest.offset, timestamp_ms=timestamp_ms, committed=is_committed(isolation))
+        found = await self._repaired(partial(self._search, search))
         return latest if found is None else TimestampAndOffset(found[0], found[1], latest.leader_epoch)
 
     async def find_offset(self, offset: int, leader_epoch: int | None, isolation: int) -> TimestampAndOffset:
@@ -331,9 +341,28 @@ class Partition:
         log = self.shell.log
         if log is None or offset >= latest.offset:  # above it: what stands there is not decided yet
             return latest._replace(offset=max(offset, latest.offset))
-        search = partial(log.find_offset, offset, latest.offset, committed=is_committed(isolation))
-        found = await self._repaired(partial(asyncio.to_thread, search))
+        search = partial(log.search, offset, latest.offset, committed=is_committed(isolation))
+        found = await self._repaired(partial(self._search, search))
         return latest if found is None else TimestampAndOffset(found[0], found[1], latest.leader_epoch)
+
+    async def latest_time(self, leader_epoch: int | None, isolation: int) -> int | None:
+        """Return the latest timestamp of a record, as the headers of batches have it. None or -1: there is none."""
+        end, log = self.latest(leader_epoch, isolation).offset, self.shell.log
+        if log is None:
+            return None
+        search = partial(log.latest_time, end, committed=is_committed(isolation))
+        return await self._repaired(partial(self._search, search))
+
+    async def _search(self, search: Callable[[], Iterator[Found]]) -> Found | None:
+        """Return what the last step yields. A thread takes a few steps at a time, so a cancelled search stops soon."""
+        steps, found, leader_epoch = search(), None, self.leader_epoch
+        while True:
+            async with self._dependencies.searches:
+                taken = await asyncio.to_thread(list, islice(steps, SEARCH_STEPS))
+            found = taken[-1] if taken else found
+            if len(taken) < SEARCH_STEPS:
+                return found
+            self._check_leading(leader_epoch)
 
     # ---- checks
 

@@ -35,6 +35,7 @@ from penstock.storage import (
     CreateLog,
     DamagedBlockError,
     DamagedStoreError,
+    DiscardSeed,
     DropLog,
     ExpireProducers,
     ForgetStarts,
@@ -44,6 +45,7 @@ from penstock.storage import (
     PartitionKey,
     RecordStart,
     SeedPortion,
+    StorageError,
     Write,
 )
 from penstock.v1 import common_pb2
@@ -53,6 +55,8 @@ LOG = logging.getLogger("penstock.node.partitions.replicas")
 Found = TypeVar("Found")
 COLD_READS = 4
 """Number of simultaneous reads from the store for followers and consumers that are behind."""
+SEARCHES = 2
+"""Number of threads that search logs by time or offset at once. Further searches take turns with them."""
 TICK_MS = 200
 """How often `tick` must be called."""
 CHECKPOINT_TICKS = 25
@@ -144,6 +148,7 @@ class ReplicaManager:
         """How leaders reach the coordinators of transactions. The broker sets it when it has them."""
         self.until_repaired: Callable[[DamagedBlockError], Awaitable[None]] = _unrepaired
         """See ReplicaDependencies. The broker sets it when it has the repairer."""
+        self.searches = asyncio.Semaphore(SEARCHES)
         self.counters = NodeCounters()
         self.source = ReplicationServer(self)
         self._store = store
@@ -158,6 +163,8 @@ class ReplicaManager:
         """Creates the next of them. Cancelled while the metadata lacks this node's registration (rule 26)."""
         self._going: set[PartitionKey] = set()
         """Logs that are being deleted. The store has them until that is durable."""
+        self._undropped: dict[PartitionKey, None] = {}
+        """Logs whose deletion has failed, and is repeated. None of them has a replica (rule 28)."""
         self._busy: dict[Partition, None] = {}
         """Those at which ticks look in turn. The others are quiescent, and nothing waits in them."""
         self._image: MetadataImage | None = None
@@ -186,7 +193,7 @@ class ReplicaManager:
 
         An operator decides about them (rule 28).
         """
-        known = self._partitions.keys() | self._coming.keys() | self._going
+        known = self._partitions.keys() | self._coming.keys() | self._going | self._undropped.keys()
         return [log.key for log in self._store.logs() if log.key not in known]
 
     def handler(self) -> grpc.GenericRpcHandler:
@@ -278,6 +285,7 @@ class ReplicaManager:
 
     def _create(self, key: PartitionKey) -> Partition:
         partition = self._partitions[key] = Partition(key, self)
+        self._undropped.pop(key, None)
         self._busy[partition] = None
         partition.shell.on_wake = partial(self._busy.__setitem__, partition, None)
         log = None if key in self._going else self._store.log(key)
@@ -347,8 +355,8 @@ class ReplicaManager:
                 if (partition := partitions.get(write.log.key)) is not None:
                     appended.setdefault(partition, []).append((write, log, error))
                 continue
-            if isinstance(write, DropLog):
-                self._going.discard(write.key)
+            if isinstance(write, DropLog | DiscardSeed | ExpireProducers | ForgetStarts):
+                self._deleted(write, error)
                 continue
             key = _key_of(write)
             partition = None if key is None else partitions.get(key)
@@ -365,6 +373,21 @@ class ReplicaManager:
             partition.shell.on_appends(appends)
         if led:
             LOG.info("this node leads %d more partition%s", led, "s" * (led != 1))
+
+    def _deleted(self, write: Write, error: StorageError | None) -> None:
+        """Only the deletion of a log is repeated. A later write of the other kinds does what this one could not."""
+        if not isinstance(write, DropLog):
+            if error is not None:
+                LOG.warning("%s failed: %s", type(write).__name__, error)
+            return
+        key = write.key
+        self._going.discard(key)
+        if error is None:
+            self._undropped.pop(key, None)
+        elif key not in self._partitions:
+            if not self._undropped:
+                LOG.warning("cannot delete the logs of removed partitions, will retry: %s", error)
+            self._undropped[key] = None
 
     def _created(self, partition: Partition, outcome: Outcome) -> None:
         if outcome.log is not None and outcome.error is None:
@@ -389,6 +412,9 @@ class ReplicaManager:
         happens in very many, as after the failure of a node, they take turns.
         """
         self._ticks += 1
+        for key in self._undropped if self._ticks % CHECKPOINT_TICKS == 0 else ():
+            if key not in self._going:
+                self._drop(key)
         turn = dict.fromkeys(list(self._partitions.values())[self._ticks % CHECKPOINT_TICKS :: CHECKPOINT_TICKS])
         for partition in turn | dict.fromkeys(islice(self._busy, BUSY_PER_TICK)):
             self._busy.pop(partition, None)

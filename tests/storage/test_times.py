@@ -8,11 +8,12 @@ from unittest import mock
 
 import pytest
 
-from penstock.protocol.batch import crc_of
+from penstock.protocol.batch import ProducerStamp, crc_of
 from penstock.protocol.batch import read as read_records
-from penstock.storage import Append, Log, LogBatch, MoveStart, Store, Truncate
+from penstock.storage import Append, Log, LogBatch, MoveStart, Store, Truncate, search
 from penstock.v1 import record_pb2
-from tests.storage.support import batch, commit, done, new_log, new_store, settle, use_small_limits
+from tests.storage.support import append, batch, commit, done, new_log, new_store, settle, use_small_limits
+from tests.storage.test_transactions import ended
 
 ENDLESS = 2**40
 
@@ -49,6 +50,8 @@ def check(log: Log, asked: range) -> None:
     for timestamp in asked:
         for limit in {end, end // 2, log.state.log_start_offset}:
             assert log.find_timestamp(timestamp, limit) == scan(log, timestamp, limit)
+    latest = max(log.latest_time(end), default=-1)
+    assert (scan(log, latest, end) is not None, scan(log, latest + 1, end)) == (True, None)
 
 
 @pytest.mark.parametrize("shape", ["rising", "constant", "falling", "random", "one high at the start"])
@@ -106,7 +109,51 @@ def test_a_search_reads_one_block(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
             expected = scan(log, timestamp, 400)
             read.reset_mock()
             assert log.find_timestamp(timestamp, 400) == expected
-            assert read.call_count == (expected is not None)
+            assert [call.kwargs["payloads"] for call in read.mock_calls] == [False, True] * (expected is not None)
+
+
+LATE = 10**9
+
+
+@pytest.mark.parametrize("late", ["markers", "aborted", "trimmed"])
+def test_records_that_cannot_be_found_do_not_make_a_search_read_payloads(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, late: str
+) -> None:
+    with contextlib.closing(new_store(tmp_path / "store", durability="os")) as store:
+        log = new_log(store)
+        made = [batch(at, [at], value=bytes(200)) for at in range(200)]
+        if late == "trimmed":
+            made[:2] = [batch(0, [LATE, 1])]
+        for at in () if late == "trimmed" else (10, 60, 110, 198):
+            if late == "aborted":
+                made[at] = batch(at, [LATE], stamp=ProducerStamp(at, 0, 0), transactional=True)
+            made[at + 1] = ended(at + 1, at, committed=False)  # its time is later than that of all other records
+        append(store, log, *made)
+        done(store, MoveStart(log, 0, 1))
+        settle(store)
+        read = mock.Mock(wraps=store.environment.segments.read)
+        monkeypatch.setattr(store.environment.segments, "read", read)
+        assert log.find_timestamp(190, 200, committed=True) == (190, 190)
+        assert list(log.latest_time(200, committed=True))[-1] == {"markers": 198, "aborted": 197, "trimmed": 199}[late]
+        payloads = [call.kwargs["payloads"] for call in read.mock_calls]
+        assert payloads.count(True) == (3 if late == "trimmed" else 1)
+        assert payloads.count(False) <= 20, "both searches together, of 40 blocks"
+
+
+def test_a_search_goes_in_steps_between_which_the_log_may_change(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(search, "STEP_BLOCKS", 4)
+    with contextlib.closing(new_store(tmp_path / "store", durability="os")) as store:
+        log = new_log(store)
+        append(store, log, ended(0, 1, committed=True), *(batch(at, [at], value=bytes(200)) for at in range(1, 200)))
+        settle(store)
+        steps = log.search(0, 200, timestamp_ms=150)
+        assert [next(steps) for _ in range(5)] == [None] * 5
+        assert store.environment.reading()._count == 0
+        done(store, MoveStart(log, 0, 160))
+        settle(store)
+        assert list(steps) == [(160, 160)]
 
 
 def test_below_the_log_start_and_the_limit(tmp_path: Path) -> None:

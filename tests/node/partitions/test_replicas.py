@@ -18,8 +18,9 @@ from penstock.node.partitions.replicas import (
 )
 from penstock.raft.metadata.image import NO_LEADER, Address, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 from penstock.raft.metadata.topic_config import TopicConfig
-from penstock.storage import PartitionKey, Write
+from penstock.storage import Outcome, PartitionKey, StoreFullError, Write
 from tests.node.partitions.replica import request
+from tests.node.services.health.mutants import Mutant
 from tests.simulation.store.memory_disk import MemoryDisk
 
 TOPIC = bytes(15) + b"t"
@@ -71,6 +72,12 @@ class Node:
             writes = list(self._queue)
             self._queue.clear()
             self.replicas.on_outcomes(self._committer.commit(writes))
+
+    def refuse(self) -> None:
+        """Let the waiting writes fail, as on a disk without any space."""
+        writes = list(self._queue)
+        self._queue.clear()
+        self.replicas.on_outcomes([Outcome(write, None, StoreFullError("no space")) for write in writes])
 
     def tick(self) -> None:
         self.now_ms += TICK_MS
@@ -175,6 +182,57 @@ async def test_a_deleted_topic_loses_also_the_logs_whose_replicas_were_not_creat
     node.replicas.apply(replace(node.image, topics={}, topic_ids={}), 1)
     await node.rest()
     assert (list(node.replicas.partitions()), node.store.logs()) == ([], [])
+
+
+async def test_a_deletion_that_fails_is_logged_and_repeated(node: Node, caplog: pytest.LogCaptureFixture) -> None:
+    node.replicas.apply(replace(node.image, topics={}, topic_ids={}), 1)
+    for _ in range(2 * CHECKPOINT_TICKS):
+        node.refuse()
+        node.replicas.tick(0)
+    node.refuse()
+    assert (len(node.store.logs()), node.replicas.strays()) == (PARTITIONS, [])
+    assert caplog.text.count("will retry: no space") == 1
+    for _ in range(CHECKPOINT_TICKS):
+        node.tick()
+    assert node.store.logs() == []
+
+
+@pytest.mark.parametrize("is_back_first", [False, True])
+async def test_rule_28_a_failed_deletion_is_not_repeated_for_a_partition_that_has_come_back(
+    node: Node, *, is_back_first: bool
+) -> None:
+    topic = node.image.topics[TOPIC]
+    away = tuple(replace(info, replicas=(2,), isr=(2,), leader=2) for info in topic.partitions[:1])
+    node.replicas = node._new()
+    node.replicas.apply(replace(node.image, topics={TOPIC: replace(topic, partitions=away)}), 1)
+    (drop,) = node._queue
+    node._queue.clear()
+    steps = [
+        lambda: node.replicas.on_outcomes([Outcome(drop, None, StoreFullError("no space"))]),
+        lambda: node.change(leader_epoch=1, partition_epoch=1),
+    ]
+    for step in reversed(steps) if is_back_first else steps:
+        step()
+    await node.rest()
+    for _ in range(CHECKPOINT_TICKS):
+        node.tick()
+    assert len(node.store.logs()) == PARTITIONS
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "substitute", "is_back_first"),
+    [
+        ("_create", "self._undropped.pop(key, None)", "pass", False),
+        ("_deleted", "key not in self._partitions", "True", True),
+    ],
+)
+async def test_a_broken_rule_is_noticed(
+    node: Node, monkeypatch: pytest.MonkeyPatch, name: str, text: str, substitute: str, *, is_back_first: bool
+) -> None:
+    test = test_rule_28_a_failed_deletion_is_not_repeated_for_a_partition_that_has_come_back
+    Mutant(test, ReplicaManager, name, text, substitute).apply(monkeypatch)
+    with pytest.raises(AssertionError):
+        await test(node, is_back_first=is_back_first)
 
 
 async def test_rule_26_no_replica_is_created_while_the_metadata_lacks_the_registration(node: Node) -> None:

@@ -33,10 +33,10 @@ from penstock.storage import (
 )
 from penstock.storage.compaction import LogChunk, StoredBatchRow
 from penstock.storage.disk_space import DiskSpaceGuard, DiskSpaceState, DiskSpaceStats
-from penstock.storage.layout import BATCH_ROW_BYTES, NO_TIME, pack_marker_undo
-from penstock.storage.log import record_at_or_after, records_of
+from penstock.storage.layout import BATCH_ROW_BYTES, NO_MAXIMUM, NO_TIME, pack_marker_undo
 from penstock.storage.producers import ProducerState
 from penstock.storage.refusals import check_read, dropped
+from penstock.storage.search import records_of
 from penstock.storage.transactions import ended_by, is_last_marker
 
 T = TypeVar("T")
@@ -192,30 +192,27 @@ class MemoryLog(Log):
         row = self._present()
         return frozenset(base for producer_id, base in places if row.is_aborted(producer_id, base))
 
-    def find_offset(self, offset: int, end: int, *, committed: bool = False) -> tuple[int, int] | None:
+    def search(
+        self, start: int, end: int, *, timestamp_ms: int = NO_MAXIMUM, committed: bool = False
+    ) -> Iterator[tuple[int, int] | None]:
         """See Log."""
-        row = self._present()
-        start, end = max(offset, row.state.log_start_offset), min(end, row.state.log_end_offset)
-        if start < end:
-            for batch in row.batches[row.place(start + 1) - 1 : row.stop]:
-                if row.has_records(batch, committed=committed):
-                    for found, timestamp in records_of(row.key, batch):
-                        if found >= start:
-                            return (found, timestamp) if found < end else None
-        return None
+        yield next(
+            (each for each in self._records(start, end, timestamp_ms, committed) if each[1] >= timestamp_ms), None
+        )
 
-    def find_timestamp(self, timestamp_ms: int, end: int, *, committed: bool = False) -> tuple[int, int] | None:
+    def latest_time(self, end: int, *, committed: bool = False) -> Iterator[int]:
         """See Log."""
+        yield max([-1, *(timestamp for _, timestamp in self._records(0, end, 0, committed))])
+
+    def _records(self, start: int, end: int, timestamp_ms: int, committed: bool) -> Iterator[tuple[int, int]]:
+        """Yield offsets and timestamps from the batches that are late enough."""
+        if start >= end:
+            return
         row = self._present()
-        for batch in row.batches[row.first : row.stop]:
-            if batch.base_offset >= end:
-                break
-            if batch.max_time_ms < timestamp_ms or not row.has_records(batch, committed=committed):
-                continue
-            found = record_at_or_after(row.key, batch, timestamp_ms, row.state.log_start_offset)
-            if found is not None:
-                return found if found[0] < end else None
-        return None
+        start = max(start, row.state.log_start_offset)
+        for batch in row.batches[max(row.first, row.place(start + 1) - 1) : row.place(end)]:
+            if batch.max_time_ms >= timestamp_ms and row.has_records(batch, committed=committed):
+                yield from (each for each in records_of(row.key, batch) if start <= each[0] < end)
 
     def summaries(self, start: int, end: int, limit: int) -> list[BatchSummary]:
         """See Log."""

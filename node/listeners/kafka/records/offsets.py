@@ -24,7 +24,6 @@ from penstock.node.listeners.kafka.messages.offset_for_leader_epoch import (
 )
 from penstock.node.listeners.kafka.topic_lookup import topic_of
 from penstock.node.partitions import Partition, TimestampAndOffset
-from penstock.node.process.clock import wall_ms
 from penstock.protocol.errors import PenstockError, from_status
 from penstock.v1 import common_pb2 as common
 from penstock.v1 import consumer_service_pb2 as pb
@@ -100,17 +99,20 @@ def _answer(index: int, partition: Partition, found: TimestampAndOffset) -> List
 async def largest_time(partition: Partition, leader_epoch: int | None, isolation: int) -> TimestampAndOffset | None:
     """Return the first record with the largest timestamp of a partition. None: it has no records.
 
-    The store finds the first record at or after a time, so that some 40 such lookups find the largest time.
+    The headers of batches tell the time. Only if a client has sent a wrong one does it take more than one search.
     """
-    found, largest, above = None, -1, wall_ms() * 2
+    found, largest, asked = None, -1, await partition.latest_time(leader_epoch, isolation)
+    if asked is None:
+        return None
+    above = asked + 1
     while largest + 1 < above:
-        middle = (largest + 1 + above) // 2
-        later = await partition.find_timestamp(middle, leader_epoch, isolation)
+        later = await partition.find_timestamp(asked, leader_epoch, isolation)
         if later.timestamp_ms is None:
-            above = middle
+            above = asked
         else:
             found, largest = later, later.timestamp_ms
-    return None if found is None else await partition.find_timestamp(largest, leader_epoch, isolation)
+        asked = (largest + 1 + above) // 2
+    return found
 
 
 async def epoch_ends(request: OffsetForLeaderEpochRequest, context: RequestContext) -> OffsetForLeaderEpochResponse:
