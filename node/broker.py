@@ -183,7 +183,9 @@ class Broker:
         stack.callback(self._store.close)
         self._clean = platform.clean_mark(config, self._store.durability, self._store.start_ids())
         self._start_id = platform.unique_bytes()
-        committer.commit([RecordStart(self._start_id)])  # rule 27: durable before it is sent
+        (recorded,) = committer.commit([RecordStart(self._start_id)])  # rule 27: durable before it is sent
+        if recorded.error is not None:
+            raise BrokerStartError(f"cannot record this start: {recorded.error}; free space on the disk")
         committer.sync()
         interval_ms = config.limits.fsync_interval_ms if config.durability == "interval" else 0
         self._writer = platform.writer(
@@ -479,6 +481,7 @@ class Broker:
             config=self.config,
             platform=self._platform,
             writer=self._writer,
+            segment_refusal=lambda: self._store.room.segment_refusal,
             clock=self.clock_trust,
             certificates=[security.files for security in (self._tls, self._peer_tls) if security is not None],
             view=self._view,

@@ -99,10 +99,20 @@ def allocate(descriptor: int, position: int, size: int) -> None:
     try:
         os.posix_fallocate(descriptor, position, size)
     except OSError as error:  # where the file system cannot allocate, glibc writes by itself, and musl does not
+        if error.errno in (errno.ENOSPC, errno.EDQUOT) and position < (held := _held_bytes(descriptor)):
+            if held < position + size:  # XFS wants free space even for the part of a range that has its blocks
+                allocate(descriptor, held, position + size - held)
+            return
         if error.errno not in _NOT_OFFERED:
             raise
         for start in range(position, position + size, _CHUNK_BYTES):
             _write_zeros(descriptor, start, min(_CHUNK_BYTES, position + size - start))
+
+
+def _held_bytes(descriptor: int) -> int:
+    """Return up to where a file has blocks, given that it was written and allocated from its beginning on."""
+    stats = os.fstat(descriptor)
+    return min(stats.st_size, stats.st_blocks * 512)
 
 
 def _write_zeros(descriptor: int, position: int, size: int) -> None:

@@ -198,6 +198,10 @@ class BlockIndexWriter:
         """Record how long a segment's file is."""
         self.changed[data, segment] = self.segment(data, segment)._replace(file_bytes=file_bytes)
 
+    def note_start(self, data: int, segment: int, start: int) -> None:
+        """Record that a segment has no blocks below an offset, so that `blocks_in` does not look there again."""
+        self.changed[data, segment] = self.segment(data, segment)._replace(start=start)
+
     def drop_segment(self, data: int, segment: int) -> None:
         """Give up a segment of a log that is deleted, whose blocks nothing reads or counts any more."""
         self.changed[data, segment] = self.segment(data, segment)._replace(live=0)

@@ -33,7 +33,7 @@ from penstock.storage.block_index import (
     SegmentTable,
     blocks_in,
 )
-from penstock.storage.blocks import INLINE, LEGACY, BlockIndexEntry, EncodedBlock, encode, pack_block
+from penstock.storage.blocks import FIRST_SEGMENT, INLINE, LEGACY, BlockIndexEntry, EncodedBlock, encode, pack_block
 from penstock.storage.disk_space import OVERHEAD, RESUME_SHARE, DiskSpaceGuard, DiskSpaceState
 from penstock.storage.env import StoreEnvironment
 from penstock.storage.errors import (
@@ -47,6 +47,7 @@ from penstock.storage.errors import (
 from penstock.storage.layout import BatchRow, LogRow
 from penstock.storage.legacy import LegacySpaceReclaimer
 from penstock.storage.memtable import ROW_WEIGHT, Memtable
+from penstock.storage.meta_pages import remedy_of
 from penstock.storage.pacing import CheckpointThrottle, DutyCycle
 from penstock.storage.rows import STRUCTURE_ERRORS, ChecksummedRows
 from penstock.storage.segment_files import SLACK_BYTES
@@ -103,6 +104,7 @@ class SegmentWriteResult(NamedTuple):
     target: ActiveSegment | None  # as it is now. None: the blocks go inline
     is_refused: bool = False  # the segment could not be written, and only the memtable is moved
     damage: DamagedBlockError | None = None  # of the source or the target, if that is why
+    shortage: str = ""  # what the node lacks, if that is why
 
 
 def perform_move(move: SegmentWrite, snapshots: LogSnapshotSource, segments: SegmentAppender) -> SegmentWriteResult:
@@ -130,7 +132,10 @@ def perform_move(move: SegmentWrite, snapshots: LogSnapshotSource, segments: Seg
         raise layout.damaged(str(error)) from error
     except StorageError as error:  # a lack of space, descriptors or memory, or a segment that is gone or held
         _move_log.debug("cannot move batches of partition %s to a segment now: %s", move.row.key, error)
-        return SegmentWriteResult([], 0, encode(pending), None, is_refused=True)
+        cause = error.__cause__
+        remedy = remedy_of(cause) if isinstance(cause, Exception) else None
+        shortage = "" if isinstance(error, SegmentGoneError) else "; ".join(filter(None, (str(error), remedy)))
+        return SegmentWriteResult([], 0, encode(pending), None, is_refused=True, shortage=shortage)
 
 
 def _append(
@@ -310,7 +315,8 @@ class Checkpointer:
     def __init__(self, store: InMemoryStoreState, next_segment: int) -> None:
         self.release_ms = 0
         self.is_paused = False
-        """A segment could not be written. Memtables go inline, and nothing else is moved, until this is reset."""
+        """A segment could not be written. Memtables go inline, and nothing else is moved, until `resume`."""
+        self._shortage = ""
         self.rewrites_all = False
         """Segments with deleted records are rewritten before they are due."""
         self.has_rested = False
@@ -337,6 +343,11 @@ class Checkpointer:
     def background(self, executor: Executor | None, wake: Callable[[], None]) -> None:
         """Let an executor write and remove files. `wake` is called on any thread when `step` has something to do."""
         self._executor, self._wake, self._removing = executor, wake, None
+
+    def resume(self) -> None:
+        """Try segments again, and pass on why they were refused. Called about every second."""
+        self._store.room.note_refusal(self._shortage)
+        self.is_paused, self._shortage = False, ""
 
     def step(self) -> bool:
         """Finish a checkpoint or begin one. Return whether there may be more to do now.
@@ -589,6 +600,7 @@ class Checkpointer:
             results = [result for job in jobs for result in job.result()]
             for (move, *_), moved in results:
                 self.is_paused |= moved.is_refused and moved.damage is None
+                self._shortage = moved.shortage or self._shortage
                 if moved.damage is not None:
                     row = self._store.row(move.local) or move.row
                     self._damaged[move.row.data, moved.damage.segment] = (move.row.cuts, row.state.first_offset)
@@ -626,6 +638,8 @@ class Checkpointer:
                 state.blocks.cut_legacy(data, block, block.base, moved.legacy_end or block.end)
             else:
                 state.blocks.remove(data, block)
+        if moved.replaced and (last := moved.replaced[-1]).segment >= FIRST_SEGMENT:
+            state.blocks.note_start(data, last.segment, last.end)  # its blocks are moved in order
         if move.memtable is None or running.memtable is None:
             state.blocks.insert(data, moved.blocks)
             memtable = self._store.memtables.get(data)

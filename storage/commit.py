@@ -181,7 +181,7 @@ class Committer:
         store.environment.forget_dead_readers()
         store.environment.retry_ballast()
         store.room.update()
-        store.checkpoints.is_paused = False
+        store.checkpoints.resume()
 
     def sweep(self) -> bool:
         """Do a step of the work between commits: checkpoints, deleting, forgetting producers.

@@ -14,6 +14,7 @@ grow any more, batches stay inline.
 """
 
 import logging
+from collections import deque
 from collections.abc import Callable
 from enum import IntEnum
 from typing import TYPE_CHECKING, NamedTuple
@@ -36,6 +37,8 @@ CALM_BELOW = 0.10
 RESUME_SHARE = 0.95
 """FULL ends when the share in use is below this."""
 EXHAUSTED_BYTES = 1024 * 1024
+REFUSED_SECONDS = (3, 8)
+"""Refused segments are reported if that has happened in so many of the last so many seconds."""
 
 
 class DiskSpaceState(IntEnum):
@@ -79,6 +82,9 @@ class DiskSpaceStats(NamedTuple):
 class DiskSpaceGuard:
     """The check of what is in use against the capacity. Any thread may read `state` and `figures`."""
 
+    segment_refusal = ""
+    """Why segments cannot be written, once that has lasted. Any thread may read it."""
+
     def __init__(self, environment: "StoreEnvironment", usage: Callable[[], StoreSizes]) -> None:
         self.state = DiskSpaceState.OK
         self._environment = environment
@@ -94,6 +100,7 @@ class DiskSpaceGuard:
         self._unmeasured = 0
         self._needed = 0
         self._uncounted = RECOUNT_BYTES
+        self._refusals: deque[str] = deque(maxlen=REFUSED_SECONDS[1])
         self._ran_out = False
         """A commit failed for lack of space, and the ballast is still missing.
 
@@ -170,6 +177,13 @@ class DiskSpaceGuard:
         self._needed += appended
         self._ran_out &= not self._environment.has_ballast and share >= self._watermark - CALM_BELOW
         self._become(self._state_at(share, fits=self._needed <= self._capacity and not self._is_cramped))
+
+    def note_refusal(self, cause: str) -> None:
+        """Take why a segment could not be written in the last second. Empty: none was refused."""
+        is_inodes = cause and self._environment.lacks_inodes()
+        self._refusals.append("its file system has no free inodes; delete other files there" if is_inodes else cause)
+        causes = list(filter(None, self._refusals))
+        self.segment_refusal = causes[-1] if len(causes) >= REFUSED_SECONDS[0] else ""
 
     def on_exhausted(self) -> None:
         """A commit failed for lack of space."""

@@ -90,6 +90,8 @@ class DiskBallast:
         self._allocated = 0
         """The blocks are allocated from the pages in use up to this position. 0: not known yet."""
         self._failed = False
+        self.is_over_quota = False
+        """A quota has refused the last allocation. The file system's free space does not show that."""
 
     def maintain(self, needed: int, *, retry: bool = False) -> bool:
         """Keep the ballast behind the pages, which now need `needed` bytes. False: there is no space for it.
@@ -106,27 +108,32 @@ class DiskBallast:
     def _allocate(self, needed: int) -> bool:
         if not self.size_bytes:
             return True
-        start = max(needed, self._allocated)
         try:
-            self._check_room(needed + self.size_bytes)
-            with self.file.open("r+b", buffering=0) as file:
-                _system.allocate(file.fileno(), start, needed + self.size_bytes - start)
+            self._allocate_to(needed, needed + self.size_bytes)
         except OSError as error:
+            self.is_over_quota = error.errno == errno.EDQUOT
             if not self._failed:
-                _log.warning(
-                    "cannot allocate the ballast of %s, will retry: %s; free space on the disk", self.file, error
-                )
+                remedy = remedy_of(error) or "check the disk"
+                _log.warning("cannot allocate the ballast of %s, will retry: %s; %s", self.file, error, remedy)
+                with suppress(OSError):  # after a migration there is none at all, and deleting needs some
+                    self._allocate_to(needed, needed + min(self.kept_bytes, _free_bytes(self.file) // 3))
             return False
-        self._allocated = needed + self.size_bytes
-        self._length = max(self._length, self._allocated)
+        self.is_over_quota = False
         return True
 
-    def _check_room(self, wanted: int) -> None:
+    def _allocate_to(self, needed: int, end: int) -> None:
         """Check the free space first. Some file systems use up all of it before they report that it is not enough."""
-        stats = os.statvfs(self.file)
-        missing = wanted - self.file.stat().st_blocks * 512
-        if missing > stats.f_bavail * stats.f_frsize:
+        if end - self.file.stat().st_blocks * 512 > _free_bytes(self.file):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        if (start := max(needed, self._allocated)) < end:
+            with self.file.open("r+b", buffering=0) as file:
+                _system.allocate(file.fileno(), start, end - start)
+            self._allocated, self._length = end, max(self._length, end)
+
+
+def _free_bytes(path: Path) -> int:
+    stats = os.statvfs(path)
+    return stats.f_bavail * stats.f_frsize
 
 
 def small_share(path: Path, wanted_bytes: int) -> int:
@@ -432,8 +439,12 @@ class StoreEnvironment:
 
     def free_bytes(self) -> int:
         """Return the free space on the file system that this process may use."""
+        return 0 if self.ballast.is_over_quota else _free_bytes(self.path)
+
+    def lacks_inodes(self) -> bool:
+        """Whether the file system can take no further file. Some have no limit, and count none."""
         stats = os.statvfs(self.path)
-        return stats.f_bavail * stats.f_frsize
+        return stats.f_files > 0 and stats.f_favail == 0
 
     def _check_length(self, needed: int) -> None:
         length = (self.path / DATA_FILE).stat().st_size

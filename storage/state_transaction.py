@@ -3,6 +3,8 @@
 Every commit records where the journal's groups begin that memtables still need. Only then are the others freed.
 """
 
+import errno
+import os
 from collections.abc import Callable
 from functools import cached_property
 from itertools import chain, pairwise
@@ -59,6 +61,7 @@ class StateStoreTransaction:
             environment.grow_map()
             return StoreFullError(f"the state store at {environment.path} had no address space left")
         is_full = isinstance(error, lmdb.DiskError) or room.is_exhausted()  # a full file system can look like EIO
+        is_full |= os.strerror(errno.EDQUOT) in str(error)  # lmdb gives only the text
         if is_full and not isinstance(error, lmdb.PanicError) and not self._has_panicked():
             room.on_exhausted()
             return StoreFullError(f"the file system of {environment.path} is full: {error}")

@@ -8,7 +8,14 @@ import grpc
 from penstock.internal.v1 import conditions_pb2_grpc
 from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.cluster.links.table import LinkTable
-from penstock.node.cluster.vitals.conditions import HealthCondition, highest, of_damage, of_metadata, of_wear
+from penstock.node.cluster.vitals.conditions import (
+    HealthCondition,
+    highest,
+    of_damage,
+    of_metadata,
+    of_segments,
+    of_wear,
+)
 from penstock.node.cluster.vitals.identities import NodeIdentityMonitor
 from penstock.node.cluster.vitals.shell import HealthMonitorDependencies, NodeHealthMonitor
 from penstock.node.cluster.vitals.slowness import EventLoopLagDetector
@@ -50,6 +57,7 @@ class HealthSubsystemDependencies:
     config: NodeConfig
     platform: HostPlatform
     writer: StoreWriterInterface
+    segment_refusal: Callable[[], str]
     clock: ClockSkewDetector
     certificates: Sequence[CertificateFiles]
     view: MetadataCache
@@ -96,7 +104,12 @@ class HealthSubsystem:
             parts.certificates,
             parts.platform.open_files,
             self.counts,
-            lambda: (*self._queues.conditions, *self.mirrors.conditions, *identities.conditions()),
+            lambda: (
+                *self._queues.conditions,
+                *self.mirrors.conditions,
+                *identities.conditions(),
+                *of_segments(node_id, parts.segment_refusal()),
+            ),
             self._of_store,
         )
         self.vitals = NodeHealthMonitor(measured, EventLoopLagDetector(TICK_MS, limits.slow_loop_ms))

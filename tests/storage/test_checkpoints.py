@@ -7,12 +7,14 @@ from collections.abc import Iterator
 from concurrent.futures import Executor, Future
 from itertools import count
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
-from penstock.storage import Append, Committer, DropLog, MoveStart, Store, checkpoints, pacing, store_state
+from penstock.storage import Append, Committer, DropLog, MoveStart, Store, block_index, checkpoints, pacing, store_state
 from penstock.storage.disk_space import DiskSpaceState
-from tests.storage.support import append, batch, done, new_log, new_store, settle
+from penstock.storage.state_transaction import StateStoreTransaction
+from tests.storage.support import append, batch, done, new_log, new_store, settle, use_small_limits
 
 KIB = 1024
 VALUE = b"v" * 16 * KIB
@@ -150,3 +152,31 @@ def test_blocks_that_nobody_reads_leave_the_page_cache(store: Store, is_cached: 
             pytest.skip("this file system does not tell what is cached")
     assert found == is_cached
     assert log.read(0, 64, 2**30) == sent
+
+
+def test_rewriting_a_segment_walks_the_index_once(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a compaction, a segment has blocks from both ends of its log."""
+    use_small_limits(monkeypatch)
+    log = new_log(store)
+    for at in range(0, 300, 20):
+        append(store, log, *(batch(each, value=bytes(2_000)) for each in range(at, at + 20)))
+        settle(store)
+    data, store.checkpoints._targets = store.rows()[log.local].data, {}
+    monkeypatch.setattr(checkpoints, "SEGMENT_BYTES", (2**20, 2**20))
+    with StateStoreTransaction(store) as state:
+        row = store.rows()[log.local]
+        state.replace(row, [(0, 1)], list(state.batches(row).rows_of(next(state.batches(row).blocks(0, 1)), 0, 1)))
+        state.commit()
+    append(store, log, *(batch(each, value=bytes(2_000)) for each in range(300, 330)))
+    settle(store)
+    mixed = max(store.segments.files())
+    assert store.segments.rows[data, mixed].start == 0
+    with StateStoreTransaction(store) as state:
+        state.blocks.note_deleted(data, mixed, -block_index.AT_LATEST_MS, None)
+        state.commit()
+    unpack = mock.Mock(wraps=block_index.unpack_block)
+    monkeypatch.setattr(block_index, "unpack_block", unpack)
+    settle(store)
+    assert mixed not in store.segments.files()
+    assert 300 < unpack.call_count < 400
+    assert len(log.read(0, 330, 2**30)) == 330

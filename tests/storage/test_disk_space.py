@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import lmdb
 import pytest
@@ -295,10 +296,61 @@ def test_a_failed_commit_without_room_refuses(failing: tuple[Store, Log, Any], m
     done(store, Append(log, 0, (batch(1),)))
 
 
-def test_no_space_left_is_no_failed_disk(failing: tuple[Store, Log, Any]) -> None:
+@pytest.mark.parametrize(("kind", "code"), [(lmdb.DiskError, errno.ENOSPC), (lmdb.Error, errno.EDQUOT)])
+def test_no_space_left_is_no_failed_disk(failing: tuple[Store, Log, Any], kind: type[lmdb.Error], code: int) -> None:
     store, log, fail = failing
-    fail(lmdb.DiskError("mdb_txn_commit: No space left on device"))
+    fail(kind(f"mdb_txn_commit: {os.strerror(code)}"))
     assert isinstance(error_of(store, Flush(log)), StoreFullError)
+
+
+def refusing(code: int) -> Any:
+    return mock.Mock(side_effect=OSError(code, os.strerror(code)))
+
+
+def test_a_quota_that_refuses_the_ballast_makes_the_store_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The file system's free space does not show a user's quota."""
+    path = formatted(tmp_path / "store")
+    monkeypatch.setattr(_system, "allocate", refusing(errno.EDQUOT))
+    monkeypatch.setattr(env.StoreEnvironment, "_allocate_readers", lambda *_: None)
+    with contextlib.closing(Store.open(path, options())) as store:
+        log = new_log(store)
+        assert isinstance(error_of(store, Append(log, 0, (batch(0),))), StoreFullError)
+        assert store.room.is_exhausted(), "LMDB reports a short write as EIO"
+        monkeypatch.undo()
+        Committer(store).update_room()
+        append(store, log, batch(0))
+
+
+def test_the_warning_about_the_ballast_has_the_remedy_for_its_cause(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / "file").touch()
+    monkeypatch.setattr(_system, "allocate", refusing(errno.EMFILE))
+    assert not env.DiskBallast(tmp_path / "file", MIB, MIB).maintain(0)
+    assert "raise the limit of open files" in caplog.text
+    assert "free space" not in caplog.text
+
+
+@pytest.mark.parametrize(("code", "cause"), [(errno.EMFILE, "limit of open files"), (errno.ENOSPC, "no free inodes")])
+def test_segments_that_are_refused_for_some_seconds_are_reported_with_the_cause(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, cause: str
+) -> None:
+    with contextlib.closing(new_store(tmp_path / "store", durability="os")) as store:
+        append(store, new_log(store), batch(0, value=BIG))
+
+        def second() -> str:
+            settle(store)
+            Committer(store).update_room()
+            return store.room.segment_refusal
+
+        with monkeypatch.context() as patch:
+            patch.setattr(store.environment.segments, "_append", refusing(code))
+            stats = os.statvfs(tmp_path)
+            inodes = (100, *[0 if code == errno.ENOSPC else 50] * 2)
+            patch.setattr(os, "statvfs", lambda _: os.statvfs_result((*stats[:5], *inodes, *stats[8:])))
+            assert [cause in second() for _ in range(4)] == [False, False, True, True]
+        assert [second() for _ in range(10)][-1] == ""
+        assert store.segments.files()
 
 
 def test_an_environment_that_panicked_ends_the_process(

@@ -3,7 +3,10 @@
 import contextlib
 import itertools
 import os
+import shutil
+import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,6 +14,7 @@ import pytest
 
 from penstock.chaos import filling
 from penstock.chaos.disks import DiskKind, Disks, missing
+from penstock.chaos.mounts import unmount
 from penstock.protocol.batch import NewRecord, build, header_of
 from penstock.storage import (
     ActIn,
@@ -38,6 +42,14 @@ from tests.storage.test_disk_space import BIG, MIB, fill, goes_on_and_resumes, l
 def look(store: Store) -> DiskSpaceState:
     Committer(store).update_room()
     return store.room.state
+
+
+def falls_to(store: Store, state: DiskSpaceState) -> bool:
+    """XFS frees the blocks of a removed file in the background."""
+    deadline = time.monotonic() + 60
+    while look(store) > state and time.monotonic() < deadline:
+        time.sleep(0.01)
+    return store.room.state <= state
 
 
 def test_the_state_rises_with_the_pages_and_falls_with_a_distance(tmp_path: Path) -> None:
@@ -101,6 +113,9 @@ def test_figures(tmp_path: Path) -> None:
 
 
 DISKS = [(DiskKind.TMPFS, 32 * MIB), (DiskKind.EXT4, 64 * MIB)]
+XFS = ("xfs", 300 * MIB)
+"""mkfs.xfs makes none that is smaller."""
+on_xfs_too = pytest.mark.parametrize("shared", [*DISKS, XFS], ids=lambda disk: str(disk[0]), indirect=True)
 LEAST = 4 * MIB
 """What the store must take before it is full on the smaller one."""
 
@@ -109,12 +124,36 @@ LEAST = 4 * MIB
 def shared(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
     """Where a small file system begins; the defaults of reserve and ballast fit it."""
     kind, size = request.param
+    if request.param == XFS:
+        yield from xfs(tmp_path, size)
+        return
     reason = missing(kind, tmp_path)
     if reason is not None:
         pytest.skip(reason)
     with Disks(tmp_path / "disks", kind, size) as disks:
         disks.prepare([1])
         yield disks.root(1)
+
+
+def xfs(folder: Path, size: int) -> Iterator[Path]:
+    """Unlike the others, it wants free space even to allocate a range that has its blocks."""
+    image, root = folder / "image", folder / "xfs"
+    root.mkdir()
+    image.touch()
+    os.truncate(image, size)
+    mkfs = shutil.which("mkfs.xfs") or "/usr/sbin/mkfs.xfs"
+    try:
+        for command in ([mkfs, "-q", image], ["mount", "-t", "xfs", "-o", "loop", image, root]):
+            subprocess.run(command, check=True, capture_output=True, timeout=60)
+    except (OSError, subprocess.CalledProcessError) as error:
+        pytest.skip(f"XFS needs xfsprogs, root and a loop device: {error}")
+    try:
+        filling.fill(root, 140 * MIB)  # the store soon fills the rest, and with more than its reserve
+        (root / filling.FILLING).rename(root / "unused")
+        yield root
+    finally:
+        unmount(root)
+        image.unlink()
 
 
 def fill_disk(root: Path) -> None:
@@ -164,6 +203,7 @@ def test_deleting_works_on_a_disk_that_others_filled_to_the_last_byte(shared: Pa
         assert written * len(BIG) > LEAST // 2
 
 
+@on_xfs_too
 def test_a_whole_topic_is_dropped_on_a_full_disk_and_a_restart_finds_the_same(shared: Path) -> None:
     path = formatted(shared / "store")
     with contextlib.closing(open_default(path)) as store:
@@ -175,7 +215,7 @@ def test_a_whole_topic_is_dropped_on_a_full_disk_and_a_restart_finds_the_same(sh
         assert look(store) is DiskSpaceState.FULL
         done(store, DropLog(key(1)))
         sweep_all(store)
-        assert look(store) is not DiskSpaceState.FULL
+        assert falls_to(store, DiskSpaceState.NEARLY_FULL)
         found = store.log(key(2))
         assert found is not None
         assert len(found.read(0, 100, 2**40)) == 100
@@ -183,6 +223,7 @@ def test_a_whole_topic_is_dropped_on_a_full_disk_and_a_restart_finds_the_same(sh
         assert [log.key for log in store.logs()] == [key(2)]
 
 
+@on_xfs_too
 def test_others_fill_the_disk_while_appends_go_on(shared: Path) -> None:
     """The store finds out at the next look, or when its file cannot grow; nothing that was written is lost."""
     with contextlib.closing(open_default(formatted(shared / "store"))) as store:
@@ -198,7 +239,7 @@ def test_others_fill_the_disk_while_appends_go_on(shared: Path) -> None:
         done(store, CheckpointHighWatermark(log, end), ActIn(log, 0), MoveStart(log, 0, 1))
         sweep_all(store)
         empty_disk(shared)
-        assert look(store) is DiskSpaceState.OK
+        assert falls_to(store, DiskSpaceState.OK)
         append(store, log, batch(end, value=BIG))
 
 
@@ -260,6 +301,15 @@ def test_a_full_journal_has_its_checkpoint_on_a_full_disk(shared: Path, partitio
         assert not store.garbage
         empty_disk(shared)
         assert look(store) is DiskSpaceState.OK
+
+
+@on_xfs_too
+def test_a_start_on_a_full_disk_finds_its_ballast(shared: Path) -> None:
+    path = formatted(shared / "store")
+    open_default(path).close()
+    fill_disk(shared)
+    with contextlib.closing(open_default(path)) as store:
+        assert store.environment.has_ballast
 
 
 def test_the_rest_of_a_trimmed_segment_leaves_it_on_a_full_disk(shared: Path) -> None:

@@ -225,6 +225,22 @@ def test_a_full_disk_is_migrated_in_the_room_of_the_free_pages(
     assert not (path / LEGACY_FILE).exists()
 
 
+def test_a_migration_keeps_ballast_for_deleting(small_disk: Path) -> None:  # noqa: F811
+    """The old ballast is smaller than the new one, and others take whatever is free."""
+    path = small_disk / "store"
+    write_old(path, 20, free_bytes=0)
+    with (path / "data.mdb").open("r+b") as file:
+        _system.allocate(file.fileno(), LmdbPageReader(path / "data.mdb").length, 2 * MIB)
+    fill_up(small_disk)
+    with contextlib.closing(Store.open(path, options())) as store:
+        assert not store.environment.has_ballast
+        (small_disk / "more").mkdir()
+        fill_up(small_disk / "more")
+        done(store, *(DropLog(log.key) for log in store.logs()))
+        settle(store)
+    assert not (path / LEGACY_FILE).exists()
+
+
 # ---- holes
 
 

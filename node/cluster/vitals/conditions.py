@@ -106,6 +106,12 @@ def of_wear(node_id: int, ages_ms: Iterable[int], unchecked_ms: int, interval_ms
         yield HealthCondition("STORE_UNCHECKED", f"the store of broker {node_id} was not checked whole for {span}")
 
 
+def of_segments(node_id: int, refusal: str) -> Iterator[HealthCondition]:
+    """Yield why the store can write no segments, if it cannot."""
+    if refusal:
+        yield HealthCondition("SEGMENTS_REFUSED", f"broker {node_id} cannot write segments: {refusal}")
+
+
 def of_count(count: Count, former: str) -> Iterator[HealthCondition]:
     """Yield that a count is near its limit, or at it. `former`: the reason that it had last, if any.
 

@@ -269,6 +269,10 @@ ADVICE: Mapping[str, Advice] = {
         "nothing changes yet; but the node cannot start again with these files",
         "put a certificate and a key that belong together on node {node_id}: `penstock certificates show {file}`",
     ),
+    "SEGMENTS_REFUSED": Advice(
+        "nothing changes yet; records go to the state store, which grows and does not shrink by itself",
+        "remove the cause that the message names; then `penstock broker compact-store {node_id}` returns the space",
+    ),
     "FILES_RUN_OUT": Advice(
         "nothing changes yet; at the limit, new connections of clients and other nodes fail",
         "`penstock client list` shows who has the connections; or raise the limit (LimitNOFILE in systemd)",

@@ -58,6 +58,7 @@ _WORDINGS: Mapping[str, _ProblemTextPatterns] = {
         "broker N goes on with the certificate that it read before: (.+)",
         "new certificates of {} cannot be used, so the former ones are",
     ),
+    "SEGMENTS_REFUSED": _ProblemTextPatterns("broker N cannot write segments: (.+)", "{} cannot write segments"),
     "FILES_RUN_OUT": _ProblemTextPatterns(
         r"broker N has (\d+) files and connections open, and may open (\d+)",
         "{} can soon open no more files and connections",

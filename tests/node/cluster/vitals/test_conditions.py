@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from penstock.node.cluster.clock_trust import SETTLE_MS, ClockSkewDetector
-from penstock.node.cluster.vitals.conditions import of_certificates, of_clock
+from penstock.node.cluster.vitals.conditions import of_certificates, of_clock, of_segments
 from penstock.node.cluster.vitals.shell import FILES_INTERVAL_MS, HealthMonitorDependencies, NodeHealthMonitor
 from penstock.node.cluster.vitals.slowness import EventLoopLagDetector
 from penstock.node.network.tls.credentials import CertificateStatus, CertificateValidity
@@ -77,6 +77,12 @@ def test_the_log_has_the_beginning_and_the_end_of_a_condition(caplog: pytest.Log
     assert began.levelno == logging.WARNING
     assert began.getMessage().startswith("FILES_RUN_OUT: broker 2 has 800 files")
     assert (ended.levelno, ended.getMessage()) == (logging.INFO, "FILES_RUN_OUT is over after 20 s")
+
+
+def test_refused_segments_are_a_warning_with_the_cause() -> None:
+    assert not list(of_segments(2, ""))
+    (found,) = of_segments(2, "no free inodes")
+    assert (found.message, found.is_problem) == ("broker 2 cannot write segments: no free inodes", False)
 
 
 def test_open_files_are_counted(tmp_path: Path) -> None:
