@@ -13,6 +13,7 @@ from penstock.client.local.cluster import DevCluster
 from penstock.node.parts.platform import HostPlatform
 from penstock.node.settings.config import load
 from penstock.protocol.reasons import Reason
+from penstock.storage.block_index import SEGMENT_FROM_BYTES
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import create_topic, healthy, read_all, until
 from tests.cluster.test_compact_store import penstock
@@ -29,7 +30,8 @@ def cluster(start_cluster: Callable[..., DevCluster]) -> DevCluster:
 
 
 def value(topic: str, offset: int) -> bytes:
-    return f"<{topic} {offset}>".encode().ljust(10_000)
+    """So large that no record stays in the state store, whenever the checkpoints come."""
+    return f"<{topic} {offset}>".encode().ljust(SEGMENT_FROM_BYTES)
 
 
 async def write_and_damage(cluster: DevCluster, topic: str, offsets: dict[int, int]) -> None:

@@ -263,7 +263,8 @@ def restart_check(settings: Settings, node: OptionalNode = None, machine: Machin
     """Check whether a node, or a whole machine, may go offline now, as for a restart. Exit code 10 if not.
 
     It may not if partitions would lose their last in-sync replicas, if the voters would lose their majority, if the
-    other nodes cannot reach each other, while its partitions are moving, or while the cluster has no controller.
+    other nodes cannot reach each other or need it for a repair, while its partitions are moving, or while the cluster
+    has no controller.
 
     \b
     Example: penstock cluster restart-check 2 && ssh node2 systemctl restart penstock

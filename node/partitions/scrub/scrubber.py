@@ -14,7 +14,7 @@ from penstock.storage import DamagedBlockError, PartitionKey, StorageError, Stor
 from penstock.storage.check import portions
 from penstock.v1.cluster_service_pb2 import CheckStoreResponse, DamagedRange
 
-REST = 9
+REST = 14
 """After each portion, all checks rest so many times as long as it took. It takes longer on a busy node."""
 STEP_S, PAUSE_S, SAVE_S, POLL_S = 1.0, 60.0, 300.0, 0.05
 """A step's length, the longest pause between two, how often a mere position is saved, and repairs are looked at."""

@@ -103,6 +103,7 @@ MUTANTS = [
         "faults.linked(rest)",
         "rest",
     ),
+    Mutant(test_the_last_replica_without_damage_must_stay, downtime_checks, "_objection", "gone | lacking", "gone"),
     Mutant(test_an_unfit_node_is_not_counted_on, downtime_checks, "objections", ", *faults.unfit", ""),
     Mutant(
         test_the_only_heir_of_a_leader_with_a_fault_must_stay,
