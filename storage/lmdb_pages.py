@@ -22,6 +22,7 @@ from penstock.storage.layout import damaged
 _META = struct.Struct("=16xII16xI44x48xQQ")
 _TREES_AT = (40, 88)
 _TREE = struct.Struct("=6xHQQQQQ")
+_FLAGS, _USUAL_FLAGS = struct.Struct("=4xH"), (8, 0)  # of those two trees; only the first has numbers as keys
 _PAGE = struct.Struct("=Q2xHHH")  # number, flags, end of the nodes' positions, start of the nodes
 _NODE = struct.Struct("=IHH")  # size of the value, flags, size of the key. In a branch, the first two are the child
 _NUMBER = struct.Struct("=Q")
@@ -93,6 +94,7 @@ class LmdbPageReader:
         if descriptor is None and (found := os.fstat(self._descriptor).st_size) < self.length:
             raise damaged(f"{path} was cut short: it has {found} of {self.length} bytes")
         self._free, self.main = (self._tree(meta[at : at + _TREE.size]) for at in _TREES_AT)
+        self._flags = tuple(_FLAGS.unpack_from(meta, at)[0] & 0xFF for at in _TREES_AT)
 
     @cached_property
     def trees(self) -> dict[bytes, LmdbTree]:
@@ -234,6 +236,13 @@ class LmdbPageReader:
         if min(positions) < upper or max(positions) + _NODE.size > len(page):
             raise self._bad(number)
         return page, positions
+
+    def check_end(self) -> None:
+        """Read the pages that LMDB relies on to add a last row. It would spread their damage, or abort the process."""
+        if self._flags != _USUAL_FLAGS:
+            raise damaged(f"{self.path} has key spaces of another kind")
+        self.floor(self.main, b"\xff" * 512)
+        list(self._free_lists())
 
     def free_runs(self) -> Iterator[PageRange]:
         """Yield the pages that belong to no tree. The list has no CRC, so all of it is checked before the first."""

@@ -108,6 +108,8 @@ class SegmentFiles:
             self._locked(segment, flags, fcntl.LOCK_EX | fcntl.LOCK_NB, length) as descriptor,
             self._open(segment, map_bytes, readahead=False) as environment,
         ):
+            if length:
+                LmdbPageReader(self.file(segment), descriptor).check_end()
             with environment.begin(write=True) as txn:
                 for block, *parts in blocks:
                     for key, part in enumerate(parts, 2 * block.number):
@@ -116,6 +118,10 @@ class SegmentFiles:
             if os.fstat(descriptor).st_size < _needed(environment):  # LMDB does not write last pages that are free
                 os.ftruncate(descriptor, _needed(environment))
                 _system.sync_data(descriptor)
+            pages, first = LmdbPageReader(self.file(segment), descriptor), 2 * blocks[0].block.number
+            keys = [_KEY.pack(first + each) for each in range(2 * len(blocks))]
+            if [node.key for node in pages.nodes(pages.main, keys[0])] != keys:  # the journal still has their batches
+                raise damaged(f"{self.file(segment)} does not have the blocks that were added")
 
     def _uncache(self, segment: int, position: int) -> None:
         """The blocks are durable already. If this fails, they only stay in the cache."""

@@ -13,6 +13,7 @@ from penstock.storage import Committer, DamagedStoreError, StorageError, Store, 
 from penstock.storage.blocks import INLINE, BlockIndexEntry, EncodedBlock
 from penstock.storage.errors import SegmentGoneError
 from penstock.storage.integrity import check_integrity
+from penstock.storage.lmdb_pages import LmdbPageReader
 from penstock.storage.segment_files import SegmentFiles
 from tests.storage.support import append, batch, done, error_of, formatted, new_log, new_store, options, settle
 from tests.systems.pages import PAGE
@@ -26,6 +27,26 @@ def block(number: int, size: int = 10_000) -> EncodedBlock:
     return EncodedBlock(
         BlockIndexEntry(0, 0, number=number, heads_bytes=len(heads), payload_bytes=size), heads, payloads
     )
+
+
+@pytest.mark.parametrize("where", ["flags of the free pages", "height", "number of the last leaf", "last pointer"])
+def test_nothing_is_added_to_a_segment_whose_end_is_damaged(tmp_path: Path, where: str) -> None:
+    segments, length = SegmentFiles(tmp_path), 0
+    for number in range(12):
+        length = segments.append(2, length, [block(number, PAGE // 3)])
+    pages, content = LmdbPageReader(segments.file(2)), bytearray(segments.file(2).read_bytes())
+    meta, root = pages.commit % 2 * PAGE, pages.branch(pages.main.root)
+    at = {
+        "flags of the free pages": meta + 44,
+        "height": meta + 94,
+        "number of the last leaf": root.children[-1] * PAGE,
+        "last pointer": pages.main.root * PAGE + 16 + 2 * (len(root.children) - 1),
+    }[where]
+    content[at] ^= 4
+    segments.file(2).write_bytes(content)
+    with pytest.raises(DamagedStoreError):
+        segments.append(2, length, [block(12)])
+    assert segments.file(2).read_bytes() == content
 
 
 def test_blocks_are_read_by_number_and_no_file_stays_open(tmp_path: Path) -> None:
