@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from penstock.node.cluster.relapses import Relapses
 from penstock.node.partitions.replication.epochs import LeaderEpochEnd, LogBounds, agrees, divergence
 from penstock.node.partitions.replication.events import (
+    ANY_START,
     NO_EPOCH,
     AppendRefusal,
     FollowerPosition,
@@ -461,6 +462,8 @@ class LeaderCore:
         if follower in self._view.isr and position.fetch_offset < self._log.high_watermark:
             self._lost.add(follower)  # rule 27: an ISR member that fetches below HW has lost its store
             outputs += self._shrink(set())
+        elif position.tombstones_below == ANY_START and follower in self._members():
+            outputs += self._release(follower, progress)
         if position.fetch_offset < max(self._removing_below, self._repairing_below):
             return outputs + self._end_session(follower, progress)
         answer = self._start_again(follower, position) or self._agreement(position)
@@ -471,6 +474,16 @@ class LeaderCore:
         if not self._relies_on(follower, answer.end_offset):
             outputs.append(_order(follower, progress.session, answer))
         return outputs + self._end_session(follower, progress)
+
+    def _release(self, follower: int, progress: FollowerProgress) -> Outputs:
+        """Let a member that must be copied anew leave the ISR and the ELR, as if it had lost its store (rule 76).
+
+        Only a member of the ISR can be named as lost. So one of the ELR joins first: it has all that is committed.
+        """
+        self._lost.add(follower)
+        if follower in self._view.isr or self._change.pending is not None:
+            return self._shrink(set())
+        return self._propose(self._view.isr | {follower}, ((follower, self._node_epoch_counted(progress)),), ())
 
     def _agreement(self, position: FollowerPosition) -> LeaderEpochEnd | None:
         """Compare the logs. See `epochs.divergence`."""

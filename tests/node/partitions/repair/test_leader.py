@@ -1,0 +1,61 @@
+"""What a leader does for repairs, on the pure core (rules 74, 76)."""
+
+import pytest
+
+from penstock.node.partitions.replication.events import ANY_START, SendLogStartState, StartReplicating
+from penstock.node.partitions.replication.leader import LeaderCore
+from tests.node.partitions.replication.test_rules import (
+    LAG_MS,
+    A,
+    B,
+    C,
+    at,
+    bounds,
+    join,
+    leader_of,
+    over,
+    proposal_in,
+    session,
+    view_of,
+)
+from tests.simulation.store.mutants import Mutant
+
+
+def test_rule_74_no_follower_goes_on_from_below_tombstones_that_a_repair_takes_away() -> None:
+    leader = leader_of(bounds(10, mark=10), isr=(A, B))
+    join(leader, B, 10)
+    join(leader, C, 3)
+    assert leader.set_repairing(6) == [over(C)]
+    assert leader.on_open(C, session(C, 2), at(3)) == [over(C, 2)]
+    leader.set_repairing(0)  # it has failed
+    assert StartReplicating(C, session(C, 3), 3) in leader.on_open(C, session(C, 3), at(3))
+
+
+def test_rule_76_a_leader_that_is_alone_gives_way_only_to_who_has_all_that_is_committed() -> None:
+    leader = LeaderCore(A, view_of((A,), elr=frozenset({B})), bounds(10, mark=6), LAG_MS, 0)
+    join(leader, C, 7)
+    assert not leader.keeps_elr_out(9)
+    join(leader, B, 5)
+    assert not leader.keeps_elr_out(9)
+    leader.on_fetch(B, session(B), at(7))
+    assert leader.keeps_elr_out(9)
+    assert not leader.keeps_elr_out(7)
+
+
+def test_rule_76_a_member_of_the_elr_is_copied_anew_only_after_it_has_left() -> None:
+    leader = LeaderCore(A, view_of((A,), elr=frozenset({B})), bounds(10, mark=6), LAG_MS, 0)
+    asking = at(8)._replace(tombstones_below=ANY_START)
+    outputs = leader.on_open(B, session(B), asking)
+    assert (proposal_in(outputs).isr, outputs[1:]) == ((A, B), [over(B)])
+    leaving = proposal_in(leader.on_view(view_of((A, B), 2), 0))
+    assert (leaving.isr, leaving.lost) == ((A,), (B,))
+    assert leader.on_open(B, session(B, 2), asking) == [over(B, 2)]
+    leader.on_view(view_of((A,), 3), 0)
+    assert leader.on_open(B, session(B, 3), asking) == [SendLogStartState(B, session(B, 3)), over(B, 3)]
+
+
+@pytest.mark.parametrize("piece", ["self._repairing_below = tombstones_below", "each.acked < tombstones_below"])
+def test_a_mutant_of_set_repairing_is_noticed(piece: str) -> None:
+    mutant = Mutant(74, "followers go on", "they miss tombstones", (LeaderCore, "set_repairing", piece, "False"))
+    with mutant.apply(), pytest.raises(AssertionError):
+        test_rule_74_no_follower_goes_on_from_below_tombstones_that_a_repair_takes_away()
