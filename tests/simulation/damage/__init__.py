@@ -1,6 +1,5 @@
 """Whole clusters on the real store, in which blocks of all nodes are damaged while everything else fails too."""
 
-import random
 import tempfile
 from pathlib import Path
 
@@ -19,6 +18,6 @@ def run(seed, plan=None, *, record=False):
     kind, plan = LossWorld if theme_of(seed) == "loss" else DamageWorld, plan_of(seed) if plan is None else plan
     with (
         tempfile.TemporaryDirectory(prefix="penstock-world-", dir=TMPFS) as folder,
-        in_small(random.Random(f"{seed} store limits")),
+        in_small(seed),
     ):
         return kind(seed, plan, options=options_of(seed), record=record, folder=Path(folder).resolve()).run()

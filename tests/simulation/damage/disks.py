@@ -13,7 +13,7 @@ from penstock.storage.blocks import BlockIndexEntry, DecodedBlock
 from penstock.storage.repair import read_range
 from penstock.storage.snapshots import LogBatchReader
 from penstock.storage.types import EpochStart
-from tests.simulation.cluster.machine import Machine
+from tests.simulation.cluster.machine import Machine, SimPlatform
 from tests.simulation.store.lmdb_disk import LmdbDisk, put_back
 
 EVERYTHING = 2**62
@@ -108,13 +108,17 @@ class DamagedDisk(LmdbDisk):
             if (store := self._running) is None:
                 put_back(path := self._path.with_name(f"{self._path.name}-copy"), self.copy())
                 store = stack.enter_context(contextlib.closing(self._open(path)))
-            stack.enter_context(mock.patch.object(store.environment, "on_damage", new=lambda _: None))
+            stack.enter_context(mock.patch.object(store.environment, "on_damage", _ignore))
             yield store
 
     def survey(self, key):
         """Read all of a log. None: there is none."""
         with self.looked_at() as store:
             return (log := store.log(key)) and _survey(log)
+
+
+def _ignore(_):
+    pass
 
 
 def _survey(log):
@@ -127,8 +131,17 @@ def _survey(log):
     return Copy(log.state, log.epochs(), stored, frozenset(damaged))
 
 
+class ScrubbingPlatform(SimPlatform):
+    """Lets the scrubber run."""
+
+    def scrub_file(self, config):
+        return self._machine.world.folder / f"{self._machine.host}-findings"
+
+
 class DamagedMachine(Machine):
     """Has such a disk, on which time passes."""
+
+    platform = ScrubbingPlatform
 
     def _store_disk(self):
         scheduler = self.world.scheduler
@@ -142,4 +155,5 @@ class DamagedMachine(Machine):
 
     def config(self):
         config = super().config()
-        return replace(config, limits=replace(config.limits, transactions_topic_partitions=1))
+        limits = {"transactions_topic_partitions": 1, "store_check_interval_ms": self.world.check_interval_ms}
+        return replace(config, limits=replace(config.limits, **limits))

@@ -1,17 +1,21 @@
 """The faults of a world with damage. Damage that is not fair (see `fairness`) is undone at once."""
 
 import contextlib
+from functools import partial
 
 from penstock.internal.v1 import controller_pb2
 from penstock.protocol.errors import PenstockError
-from penstock.storage import Flush
+from penstock.storage import Flush, PartitionKey
 from penstock.storage.blocks import INLINE
+from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.faults import Faults
 from tests.simulation.cluster.plan import Action
+from tests.simulation.cluster.workload import TOPICS, ProbingClient
 from tests.simulation.damage import fairness, harm
 
 AT_REPAIR = ("bounce", "bounce", "power_in_commit", "power_in_commit", "fail_commit", "depose", "pause", "damage")
 """What may meet a node, or another one, while a repair is written."""
+STILL_S = 2.5
 
 
 class DamageFaults(Faults):
@@ -60,6 +64,9 @@ class DamageFaults(Faults):
         world, info = self._world, self._world.checks.partition(key)
         ends = [*filter(None, (info.original or info.replicas, info.target)), *self._targets.get(key, ())]
         copies = self.copies(key, sorted({node for nodes in ends for node in nodes}))
+        for node in filter(partial(self._must_be_copied_anew, key), list(copies)):
+            copy = copies[node]  # it has found its leader whole, or is about to: its own copies count for nothing
+            copies[node] = copy._replace(damaged=frozenset(range(copy.state.first_offset, copy.state.log_end_offset)))
         if len(ends) > 1 or all(copy.damaged for copy in copies.values()):
             world.checks.count("tries during moves" if len(ends) > 1 else "tries with all replicas damaged")
         for nodes in ends:
@@ -70,6 +77,11 @@ class DamageFaults(Faults):
             if staying and not fairness.keeps_tombstones(staying, in_sync, is_compacting=world.is_compacting(key)):
                 return False
         return True
+
+    def _must_be_copied_anew(self, key, node):
+        broker = self._world.machines[node].broker
+        partition = broker and broker.replicas.find(key)
+        return partition is not None and partition.shell.blocked_cut is not None
 
     def _offset(self, key, rng):
         end = self._world.checks.truth(key).end
@@ -117,9 +129,9 @@ class DamageFaults(Faults):
             copies = self.copies(key, replicas := world.checks.partition(key).replicas)
             ends = [copies[node].blocks[-1].end if node in copies and copies[node].blocks else 0 for node in replicas]
             if end := min(*ends, world.checks.truth(key).end):
-                offset = rng.randrange(end)
+                offset = rng.randrange(int(value * end), end)
                 for node in replicas:
-                    for ways in (None, [harm.bit_in_heads]):
+                    for ways in (None if value < 0.5 else harm.OF_BLOCKS, [harm.bit_in_heads]):
                         if offset not in world.machines[node].disk.survey(key).damaged:
                             self.harm(world.machines[node], key, offset, rng, ways=ways, is_fair=False)
                 return
@@ -128,18 +140,46 @@ class DamageFaults(Faults):
 
     def _orphan_tail(self, machine, value):
         """A leader is cut off, and what it takes meanwhile is damaged. It is back before another leads, or after."""
-        world, rng = self._world, self._rng(value)
-        if (key := self._key(machine, rng, leads=True)) is None:
-            return
-        seconds, peers = rng.choice((0.45, 2.5)), self._hosts(machine, clients=False)
+        rng = self._rng(value)
+        if key := self._key(machine, rng, leads=True):
+            self._orphan(machine, key, rng, rng.choice((0.45, 2.5)), has_last_copy=value < 0.7)
+
+    def _long_absence(self, _, value):
+        self._orphan(*self._first_leader(), self._rng(value), 3.0, has_last_copy=True)
+
+    def _short_absence(self, _, value):
+        self._orphan(*self._first_leader(), self._rng(value), 0.45, has_last_copy=False)
+
+    def _demand_progress(self, *_):
+        """The controller would replace a leader that is stuck, but only after seconds (rule 70)."""
+        world, truth = self._world, self._world.checks.truth(self._first_leader()[1])
+        if (still_s := world.scheduler.now - truth.committed_at(truth.end - 1)) > STILL_S:
+            world.fail(Violation(f"LeadersResign: nothing was committed for {still_s:.1f} s"))
+
+    def _first_leader(self):
+        key = PartitionKey(self._world.checks.image.topic_ids[TOPICS[0]], 0)
+        return self._world.leader_of(key), key
+
+    def _orphan(self, machine, key, rng, seconds, *, has_last_copy):
+        world, peers = self._world, self._hosts(machine, clients=False)
         for peer in peers:
             world.network.cut(machine.host, peer, reset=True)
             world.network.cut(peer, machine.host, reset=True)
         self._cut_for(seconds, [way for peer in peers for way in ((machine.host, peer), (peer, machine.host))])
+        self._write_once(key)
         world.scheduler.after(0.3, self._flush, machine, key)
         world.scheduler.after(0.4, lambda: self.harm(machine, key, 2**62, rng, ways=[harm.bit_in_heads]))
-        if value < 0.7:  # it must not be copied anew while it has the last good copy of an old record
+        if has_last_copy:  # it must not be copied anew while it has the last good copy of an old record
             world.scheduler.after(seconds, self._leave_one_copy, machine, key, 0, rng, harm.OF_BLOCKS)
+
+    def _write_once(self, key):
+        """The producers may all be waiting."""
+        workload, name = self._world.workload, self._world.checks.image.topics[key.topic_id].name
+        if name == TOPICS[0]:
+            client = ProbingClient(workload._site(f"w{len(workload.clients)}"), workload.topics)
+            client.given = [(name, key.partition)]
+            workload.clients.append(client)
+            client.start()
 
     def _flush(self, machine, key):
         if machine.broker is not None and (log := machine.broker.store.log(key)) is not None:
@@ -148,7 +188,15 @@ class DamageFaults(Faults):
     # ---- during repairs
 
     def _scrub(self, machine, _):
-        self._world.scrub(machine)
+        """As an operator's command does."""
+
+        async def check(scrubber):
+            with contextlib.suppress(PenstockError):
+                await scrubber.step(b"", "")
+
+        if machine.broker is not None:
+            loop = machine.process.loop
+            loop.run(lambda: loop.create_task(check(machine.broker._scrubber)))
 
     def _at_repair(self, _, value):
         self._at_repairs.append(value)

@@ -1,13 +1,15 @@
 """A world in which all copies of some records are destroyed. Readers are told, and only an operator ends it."""
 
+import asyncio
+
 from penstock.client import Consumer, PenstockError
-from penstock.protocol.errors import PenstockError as ProtocolError
 from penstock.protocol.reasons import Reason
 from tests.simulation.cluster.checks import Violation, records_of
 from tests.simulation.cluster.history import Row, Spot
 from tests.simulation.cluster.invariants import OneValueAnOffset, ProducersMatchTheLog
 from tests.simulation.cluster.process import ALLOWED, ClientProcess
 from tests.simulation.cluster.workload import ProbingClient
+from tests.simulation.damage.operators import LossHandler
 from tests.simulation.damage.world import DamageWorld
 
 LEFT_ALONE_S = 3.0
@@ -40,6 +42,7 @@ class SkippingReader(ClientProcess):
             partition = next(each for each in consumer.assignment() if each.partition == index)
             consumer.pause(*(each for each in consumer.assignment() if each != partition))
             end = (await consumer.end_offsets([partition]))[partition]
+            await asyncio.sleep(0.5)  # the consumer fetches ahead, up to the loss
             while consumer.position(partition) < end:
                 try:
                     read.update(record.offset for record in await consumer.poll(1_000, timeout=1.0))
@@ -67,7 +70,6 @@ class LossWorld(DamageWorld):
         self._lost = {}
         self._finish, self.workload.finish = self.workload.finish, self._live_with_the_loss
         self._check, self.workload.check = self.workload.check, self._check_the_rest
-        self._clients = []
         for looks in (self.checks._at_end, self.checks._on_commit):
             looks[:] = [look for look in looks if not isinstance(look.__self__, NOT_AFTER_GIVING_UP)]
 
@@ -96,34 +98,19 @@ class LossWorld(DamageWorld):
         self._finish()
 
     def _run_client(self, client):
-        self._clients.append(client)
-        client.start()
+        self.start_client(client)
         self._await(lambda: None if client.done else f"client {client.name}", "not going on beside the loss")
         return client
 
     def _give_up(self, key, lost):
-        truth, given_up, tasks = self.checks.truth(key), set(), []
+        truth, name = self.checks.truth(key), self.checks.image.topics[key.topic_id].name
         differs = truth.differs
         truth.differs = lambda batch: (
             bool(batch.header.record_count or not lost.issuperset(range(batch.base_offset, batch.last_offset + 1)))
             and differs(batch)
         )
 
-        async def ask(broker):
-            try:
-                ranges = await broker._repairer.give_up(broker.replicas.find(key))
-            except ProtocolError as error:
-                self.trace("give up", str(error))
-            else:
-                given_up.update(at for start, end in ranges for at in range(start, end))
-
-        def problem():
-            leader = self.leader_of(key)
-            if not given_up and all(task.done() for task in tasks) and leader is not None and leader.broker:
-                tasks.append(leader.process.loop.run(leader.process.loop.create_task, ask(leader.broker)))
-            return None if given_up else f"{key}: {sorted(lost)}"
-
-        self._await(problem, "not given up")
+        given_up = self._run_client(LossHandler(self.workload._site("handler"), name, key.partition)).given_up
         if given_up != lost:
             raise Violation(f"OnlyTheLostIsGivenUp: {key}: {sorted(given_up)}, lost were {sorted(lost)}")
 
@@ -137,8 +124,3 @@ class LossWorld(DamageWorld):
                 ]
             rows.sort(key=lambda row: row.offset)
         self._check()
-
-    def _close(self):
-        for client in self._clients:
-            client.loop.close()
-        super()._close()

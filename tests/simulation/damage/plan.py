@@ -3,12 +3,13 @@
 import contextlib
 import random
 from dataclasses import replace
+from typing import NamedTuple
 from unittest import mock
 
 from penstock.node.partitions.repair import repairer
 from penstock.storage import block_index, blocks, checkpoints, commit, repair, store_state
 from tests.simulation.cluster import plan as every_plan
-from tests.simulation.cluster.plan import WARM_UP_S, Action
+from tests.simulation.cluster.plan import WARM_UP_S, Action, Options
 
 THEMES = ("plain", "cleanup", "transactions", "tails", "cleanup", "loss", "moves", "laggards")
 """Seeds take turns at them."""
@@ -38,12 +39,34 @@ USUAL = {
 MORE = {"tails": {"orphan_tail": 40}, "moves": {"reassign": 30}, "laggards": {"absence": 20, "fall_behind": 10}}
 
 
+class Scene(NamedTuple):
+    """What chance seldom brings about. The first seeds have these in place of a plan."""
+
+    name: str
+    min_insync_replicas: int
+    actions: dict[float, str]
+
+
+SCENES = (
+    Scene("the last good copy is on a follower that cannot cut its tail", 2, {3.0: "long_absence", 6.5: "heal"}),
+    Scene("a member of the ELR cannot cut its tail", 3, {3.0: "long_absence", 6.5: "heal"}),
+    Scene("a leader cannot send its tail", 2, {3.0: "short_absence", 6.5: "demand_progress"}),
+    Scene("loss", 2, {4.0: "destroy"}),
+)
+
+
+def scene_of(seed):
+    return SCENES[seed] if seed < len(SCENES) else None
+
+
 def theme_of(seed):
-    return THEMES[seed % len(THEMES)]
+    return SCENES[seed].name if scene_of(seed) else THEMES[seed % len(THEMES)]
 
 
 def options_of(seed):
     """Draw what the seed's world is like."""
+    if scene_of(seed):
+        return Options(partitions=1, consumers=0, records_per_s=40.0, replica_lag_max_ms=1_200, tail_cache_bytes=1)
     rng, theme, usual = random.Random(f"{seed} damage options"), theme_of(seed), every_plan.options_of(seed)
     has_group = theme not in ("transactions", "loss") and rng.random() < 0.3
     return replace(
@@ -72,6 +95,8 @@ def options_of(seed):
 
 def plan_of(seed):
     """Draw the seed's faults."""
+    if scene := scene_of(seed):
+        return tuple(Action(time, kind, 1, value=0.5) for time, kind in scene.actions.items())
     rng, theme, options = random.Random(f"{seed} damage plan"), theme_of(seed), options_of(seed)
     usual = USUAL | MORE.get(theme, {}) | ({"trim": 4, "alter_cleanup": 2} if options.cleanup else {})
     actions = []
@@ -88,9 +113,10 @@ def plan_of(seed):
 
 
 @contextlib.contextmanager
-def in_small(rng):
+def in_small(seed):
     """Let logs of some dozen batches have many blocks and segments, and let repairs take several reads."""
-    from_bytes = rng.choice((200, 600, 2_000))
+    rng = random.Random(f"{seed} store limits")
+    from_bytes = 1 << 20 if seed == 0 else rng.choice((200, 600, 2_000))  # in the first scene, all is inline
     limits = (
         (blocks, "BLOCK_BYTES", rng.choice((600, 6_000))),
         (blocks, "BLOCK_BATCHES", rng.choice((2, 5, 12))),

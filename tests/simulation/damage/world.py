@@ -12,13 +12,16 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.storage import Committer, DamagedStoreError, DropLog, Repair, ResetLog
 from penstock.storage.integrity import check_integrity
-from penstock.storage.repair import read_range
 from tests.simulation.cluster import kept
 from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.world import World
 from tests.simulation.damage import fairness
 from tests.simulation.damage.disks import DamagedMachine, WrittenBlocks
 from tests.simulation.damage.faults import DamageFaults
+from tests.simulation.damage.operators import HealthWatcher
+from tests.simulation.damage.plan import scene_of
+
+CHECK_INTERVAL_MS = 3_000
 
 
 class DamageWorld(World):
@@ -28,6 +31,11 @@ class DamageWorld(World):
         self.written = WrittenBlocks()
         super().__init__(seed, plan, **more)
         self.faults = DamageFaults(self)
+        self._is_whole = False
+        self._checks_always = not scene_of(seed) and self.scheduler.rng("checks").random() < 0.3
+        self._clients = []
+        if scene := scene_of(seed):
+            self.workload._min_isr = (scene.min_insync_replicas,)
         self._compactions = []
         """The process and the partition of each that is under way."""
         checks, trace, folder = self.checks, self.scheduler.trace, str(self.folder)
@@ -97,7 +105,7 @@ class DamageWorld(World):
 
     def _misplaced(self, real, held):
         """The first batch and the sums of a damaged log may be behind until it is repaired."""
-        return real(held) if self.workload.is_done else ""
+        return real(held) if self._is_whole else ""
 
     def _on_commit(self, machine, outcomes):
         for write, log, error in (outcome[:3] for outcome in outcomes):
@@ -109,26 +117,42 @@ class DamageWorld(World):
 
     # ---- the course
 
-    def scrub(self, machine):
-        """Let a node read all its logs."""
-        if machine.broker is not None:
-            for log in machine.broker.store.logs():
-                offset = log.state.first_offset
-                while offset < log.state.log_end_offset:
-                    found = read_range(log, offset, log.state.log_end_offset, 2**62)
-                    offset = found.damage.end if found.damage else found.end
-
     def _watch(self, *counts):
         """Each second, as the writer's thread does, a store tries again to write segments."""
         super()._watch(*counts)
         for machine in self.machines.values():
-            if machine.broker is not None and machine.broker.store.environment.is_open:
+            if machine.broker is not None:
                 machine.broker.store.checkpoints.is_paused = False
-                if self.is_healed:
-                    self.scrub(machine)
+                machine.broker._scrubber.every_ms = self.check_interval_ms
+
+    @property
+    def check_interval_ms(self):
+        """In most worlds damage lies dormant until the faults are over, unless something reads it."""
+        return CHECK_INTERVAL_MS * (self.is_healed or self._checks_always)
+
+    def _unrepaired(self):
+        running = (machine for machine in self.machines.values() if machine.broker is not None)
+        return [
+            (one.process, damage)
+            for one in running
+            for damage in one.broker._repairer.damages()
+            if damage.why_unrepaired
+        ]
+
+    def start_client(self, client):
+        self._clients.append(client)
+        client.start()
+        return client
+
+    def _close(self):
+        for client in self._clients:
+            client.loop.close()
+        super()._close()
 
     def _why_not(self):
-        return super()._why_not() or self._damage_left()
+        problem = super()._why_not() or self._damage_left()
+        self._is_whole = problem is None
+        return problem
 
     def _damage_left(self):
         for node, machine in self.machines.items():
@@ -140,7 +164,10 @@ class DamageWorld(World):
         return None
 
     def _run(self):
+        watcher = self.start_client(HealthWatcher(self.workload._site("operator"), self._unrepaired))
         super()._run()
+        watcher.finish()
+        self._await(lambda: None if watcher.done else str(watcher.problems), "not healthy")
         for node, machine in self.machines.items():
             with machine.disk.looked_at() as store:
                 committer = Committer(store)

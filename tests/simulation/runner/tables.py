@@ -72,6 +72,7 @@ TABLES = {
     "publishing": "tests.simulation.cluster.publishing_mutants",
     "transactions": "tests.simulation.transactions.mutants",
     "copying": "tests.simulation.copying.mutants",
+    "damage": "tests.simulation.damage.mutants",
     "queues": "tests.simulation.queues.mutants",
     "mirror": "tests.simulation.mirror.mutants",
 }

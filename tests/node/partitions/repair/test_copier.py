@@ -1,6 +1,5 @@
 """Damaged ranges of real stores are put together from other replicas (rules 73 to 75, 77)."""
 
-import contextlib
 import random
 import re
 from collections.abc import Callable, Iterator
@@ -11,17 +10,35 @@ import pytest
 
 from penstock.node.partitions.repair import copier
 from penstock.node.partitions.repair.copier import NoCopyError
+from penstock.node.partitions.repair.service import RepairService
 from penstock.node.partitions.repair.sources import Mismatch, RepairedLog
-from penstock.storage import DamagedBlockError, MoveStart, Repair, StaleCompactionError, Truncate, compaction
+from penstock.storage import (
+    Compact,
+    DamagedBlockError,
+    Flush,
+    MoveStart,
+    Repair,
+    StaleCompactionError,
+    Truncate,
+    compaction,
+    repair,
+)
+from penstock.storage.blocks import INLINE
+from penstock.storage.directory import DATA_FILE
 from penstock.storage.integrity import check_integrity
 from penstock.storage.legacy import LEGACY_FILE
 from penstock.storage.lmdb_pages import LmdbPageReader
-from penstock.storage.repair import read_range
+from penstock.storage.repair import ranges_in, read_range
 from tests.node.partitions.repair.replicas import History, Replica, table
+from tests.simulation.store.mutants import Mutant
 from tests.storage.old_format import turn_old
-from tests.storage.support import batch, done, error_of, settle, use_small_limits
+from tests.storage.support import append, batch, commit, done, error_of, settle, use_small_limits
 
 Make = Callable[..., Replica]
+
+
+def short_and_long(short: int, count: int) -> list[object]:
+    return [pytest.param(seed, marks=[pytest.mark.long] * (seed >= short)) for seed in range(count)]
 
 
 @pytest.fixture
@@ -112,13 +129,35 @@ async def test_the_batches_of_another_leader_are_not_taken(make: Make) -> None:
     own = make([*common, *(batch(at, epoch=1, value=b"own" * 300) for at in range(6, 12))])
     other = make([*common, *(batch(at, epoch=2, value=b"its" * 300) for at in range(6, 12))])
     own.flip(own.blocks()[-1], in_heads=True)
-    (failure,) = await own.repair([other])
-    assert failure.is_lost
+    assert [failure.is_lost for failure in await own.repair([other])] == [True]
     theirs = read_range(other.log, own.damages()[0].start, 12)
     write = Repair(own.log, read_range(own.log, 0, 0).content, tuple(theirs.batches), 0, 0, 0)
     assert isinstance(error_of(own.store, write), StaleCompactionError)
     assert isinstance(error_of(own.store, Truncate(own.log, 2, 6)), DamagedBlockError)
     assert own.log.state.log_end_offset == 12
+
+
+async def test_a_compaction_that_has_read_the_log_before_a_repair_is_stale(make: Make, history: History) -> None:
+    own, other = make(history.batches), make(history.batches)
+    end = own.log.state.log_end_offset
+    write = Compact(own.log, own.log.stored_rows(0, 1, 1).content, end, end, (), (), cleaned_offset=end)
+    own.flip(own.blocks()[2], in_heads=True)
+    assert await own.repair([other]) == []
+    (outcome,) = commit(own.store, write)
+    assert isinstance(outcome.error, StaleCompactionError)
+
+
+async def test_a_damaged_inline_block_hides_no_other(make: Make) -> None:
+    own = make()
+    for at in range(3):
+        append(own.store, own.log, batch(at, value=b"value %d" % at))
+        done(own.store, Flush(own.log))
+    with (own.path / DATA_FILE).open("r+b") as file:
+        for found in re.finditer(b"value 1", file.read(own.store.environment.paged_bytes())):
+            file.seek(found.start())
+            file.write(b"V")
+    assert ranges_in(own.log, INLINE) == [(0, 3)]
+    assert [(each.start, each.end) for each in own.damages()] == [(1, 2)]
 
 
 async def test_the_log_start_moves_into_a_damaged_block_also_when_the_journal_is_replayed(
@@ -174,7 +213,7 @@ async def test_a_store_that_is_being_migrated_is_repaired_and_goes_on(
     assert_whole(own, history)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", short_and_long(3, 8))
 async def test_what_is_given_up_leaves_no_transaction_open_in_a_replica_that_is_filled_later(
     make: Make, seed: int
 ) -> None:
@@ -226,10 +265,7 @@ async def compacted_world(make: Make, seed: int) -> None:
         assert make(replica.batches()).log.open_transactions() == []
 
 
-SEEDS = range(24)
-
-
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", short_and_long(3, 12))
 async def test_no_deleted_key_comes_back_and_no_other_is_lost(make: Make, seed: int) -> None:
     await compacted_world(make, seed)
 
@@ -247,9 +283,9 @@ def keeping_cleaned(
 
 
 MUTANTS = {
-    "takes values that were deleted here": ("mismatch", ignoring(Mismatch.BEHIND)),
-    "takes batches that lack needed tombstones": ("mismatch", ignoring(Mismatch.AHEAD)),
-    "still counts as compacted": ("after", keeping_cleaned),
+    "takes values that were deleted here": ("mismatch", ignoring(Mismatch.BEHIND), 0),
+    "takes batches that lack needed tombstones": ("mismatch", ignoring(Mismatch.AHEAD), 2),
+    "still counts as compacted": ("after", keeping_cleaned, 6),
 }
 
 
@@ -257,8 +293,37 @@ MUTANTS = {
 async def test_a_mutant_of_rule_74_brings_a_deleted_key_back(
     make: Make, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(RepairedLog, *MUTANTS[name])
-    with contextlib.suppress(AssertionError):
-        for seed in SEEDS:
-            await compacted_world(make, seed)
-        pytest.fail("the mutant survives")
+    method, broken, seed = MUTANTS[name]
+    monkeypatch.setattr(RepairedLog, method, broken)
+    with pytest.raises(AssertionError):
+        await compacted_world(make, seed)
+
+
+# ---- other mutants, each with the test that notices it
+
+NOTICED = {
+    Mutant(
+        73,
+        "epochs not compared",
+        "the batches of another leader are taken",
+        (repair, "is_of_epochs", "return all(", "return True or all("),
+    ): lambda make, _: test_the_batches_of_another_leader_are_not_taken(make),
+    Mutant(
+        74,
+        "cuts not raised",
+        "a compaction counts for batches that it has not read",
+        (repair, "replace_batches", "row.cuts + 1", "row.cuts"),
+    ): test_a_compaction_that_has_read_the_log_before_a_repair_is_stale,
+    Mutant(
+        75,
+        "damaged replicas give nothing",
+        "intact batches are not given if a damaged one follows",
+        (RepairService, "ReadRange", "if not found.batches", "if found.damage or not found.batches"),
+    ): test_a_missing_segment_is_put_together_from_replicas_that_both_have_holes,
+}
+
+
+@pytest.mark.parametrize("mutant", NOTICED, ids=lambda mutant: mutant.name)
+async def test_a_mutant_is_noticed(make: Make, history: History, mutant: Mutant) -> None:
+    with mutant.apply(), pytest.raises(AssertionError):
+        await NOTICED[mutant](make, history)

@@ -1,0 +1,23 @@
+"""Whole clusters whose blocks are damaged: the scenes, a world of each theme, and each deliberate bug."""
+
+import pytest
+
+from tests.simulation.damage import run
+from tests.simulation.damage.mutants import MUTANTS, Mutant, caught
+from tests.simulation.damage.plan import SCENES, THEMES
+
+
+@pytest.mark.parametrize("seed", range(len(SCENES) + len(THEMES)))
+def test_damage_is_repaired_or_told(seed: int) -> None:
+    assert run(seed).failure is None, f"replay: make replay WORLD=damage SEED={seed}"
+
+
+def test_a_world_can_be_repeated() -> None:
+    first, second = run(4), run(4)
+    assert first.facts["repairs"]
+    assert (first.hash, first.steps, first.facts) == (second.hash, second.steps, second.facts)
+
+
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_deliberate_bug_is_caught(mutant: Mutant) -> None:
+    assert caught(mutant, [mutant.first_seed]) is not None
