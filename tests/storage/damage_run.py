@@ -26,6 +26,7 @@ from penstock.storage import (
     Append,
     CheckpointHighWatermark,
     Committer,
+    DamagedBlockError,
     DamagedStoreError,
     Flush,
     Log,
@@ -197,7 +198,7 @@ def in_a_process(path: Path, expected: list[object], ask: Callable[[Path], list[
         try:
             code = RIGHT if ask(path) == expected else WRONG
         except (DamagedStoreError, NotFormattedError) as error:
-            code = DAMAGED if "replace-store" in str(error) else ERROR
+            code = DAMAGED if isinstance(error, DamagedBlockError) or "replace-store" in str(error) else ERROR
         except BaseException as error:  # noqa: BLE001  whatever it is, the parent must hear of it
             print(repr(error), file=sys.stderr)
         finally:

@@ -16,6 +16,8 @@ from penstock.v1.cluster_service_pb2 import CheckStoreResponse, DamagedRange
 
 REST = 14
 """After each portion, all checks rest so many times as long as it took. It takes longer on a busy node."""
+QUIET_S, QUIET_REST = 10.0, 0.5
+"""When nothing was appended for so long, they rest only so many times as long."""
 STEP_S, PAUSE_S, SAVE_S, POLL_S = 1.0, 60.0, 300.0, 0.05
 """A step's length, the longest pause between two, how often a mere position is saved, and repairs are looked at."""
 MAX_RANGES = 10_000
@@ -28,6 +30,8 @@ class Scrubber:
     def __init__(self, store: Store, repairer: Repairer, view: MetadataCache, file: Path | None, every_ms: int) -> None:
         self.repairer, self.file, self.every_ms = repairer, file, every_ms if file else 0
         self._store, self._view, self._turn = store, view, asyncio.Lock()
+        self._appended = (-1, 0.0)
+        """What the store had appended at the last look, and when that had changed."""
         saved = load(file) if file else CheckStoreResponse()
         self.checked_ms, self.started_ms, self._position = saved.checked_ms, wall_ms(), saved.next_page_token
         self._earlier = [(PartitionKey(one.topic_id, one.partition), one) for one in saved.damaged]
@@ -84,11 +88,16 @@ class Scrubber:
                     began_s, portion = loop_s(), await asyncio.to_thread(next, reading, None)
                 except StorageError as error:
                     raise PenstockError(Reason.NOT_SERVING, f"cannot check the store: {error}") from error
-                await asyncio.sleep(min(STEP_S, REST * (loop_s() - began_s)))
+                await asyncio.sleep(min(STEP_S, self._rest() * (loop_s() - began_s)))
             if portion is None:
                 return await self._end(answer, until_s + STEP_S, topic_id)
             answer.next_page_token, answer.read_bytes = portion[0], answer.read_bytes + portion[1]
         return answer
+
+    def _rest(self) -> float:
+        if self._store.appended != self._appended[0]:
+            self._appended = (self._store.appended, loop_s() if self._store.appended else -QUIET_S)
+        return REST if loop_s() < self._appended[1] + QUIET_S else QUIET_REST
 
     async def _end(self, answer: CheckStoreResponse, until_s: float, topic_id: bytes) -> CheckStoreResponse:
         """Wait for the repairer. With much that it cannot repair it never rests, but then the result is known."""
