@@ -13,7 +13,7 @@ import logging
 import os
 import shlex
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -245,17 +245,19 @@ def recover_cluster(
     """
     from penstock.node.recovery import forced_recovery, store_replacement
 
-    def confirm(report: Iterator[str]) -> bool:
+    def confirm(report: Iterable[str], question: str = "Give up the lost nodes, and what only they have?") -> bool:
         typer.echo("\n".join(report))
-        return yes or (sys.stdin.isatty() and typer.confirm("Give up the lost nodes, and what only they have?"))
+        return yes or (sys.stdin.isatty() and typer.confirm(question))
 
     if join == bool(lost):
         raise typer.BadParameter("use exactly one of --lost and --join")
     with _stopped_node(config) as node:
-        if not lost:
-            store_replacement.replace_journal(node)
+        forgets = f"With --join, node {node.node_id} forgets its metadata. It keeps its records."
+        if not lost and confirm([forgets], "Has another node been recovered with --lost?"):
+            former = store_replacement.replace_journal(node)
             typer.echo(f"node {node.node_id} can join: name only the recovered node in its [voters], and start it")
-        elif forced_recovery.recover(node, lost, confirm):
+            typer.echo(f"its former metadata is in {former}; delete that when the cluster is healthy")
+        elif lost and forced_recovery.recover(node, lost, confirm):
             typer.echo(
                 f"node {node.node_id} is the only voter: start it. No setting was changed, so writes, commits of "
                 "groups and ends of transactions wait until enough nodes have joined for min_insync_replicas"

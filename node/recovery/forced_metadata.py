@@ -14,27 +14,47 @@ from penstock.v1.common_pb2 import DURABILITY_COMMIT
 NARROW_GAP = 10**6
 """For counters with 31 bits in Kafka's protocol. Generations are doubled there, so it fits a thousand times."""
 WIDE_GAP = 10**12
-"""For metadata versions, which are also node epochs, and for producer ids."""
+"""For metadata versions, which are also node epochs."""
+PRODUCER_GAP = 10**8
+"""For producer ids. A backup has an entry for each million of them."""
 
 
-def eligible(info: PartitionInfo, node_id: int, lost: Collection[int]) -> tuple[int, ...]:
-    """Return who may lead: complete replicas before those that are behind, and this node before others, or at last."""
-    left = [one for one in info.replicas if one not in lost]
+def eligible(info: PartitionInfo, node_id: int, lost: Collection[int], *, has_log: bool = True) -> tuple[int, ...]:
+    """Return who may lead: complete replicas before those that are behind, and this node before others, or at last.
+
+    Without its log, as after `replace-store`, this node counts as no replica, whatever the metadata says.
+    """
+    left = [one for one in info.replicas if one not in lost and (has_log or one != node_id)]
     best = [one for one in left if one in info.isr or one in info.elr]
     if node_id in (best or left or [node_id]):
         return (node_id,)
     return tuple(sorted(best or left[:1]))
 
 
-def forced(image: MetadataImage, own: NodeInfo, lost: Collection[int], cluster_uuid: str, now_ms: int) -> MetadataImage:
-    """Return the image in which `own` is the only voter. Lost nodes stay registered, so new ones inherit their ids."""
+def forced(
+    image: MetadataImage,
+    own: NodeInfo,
+    lost: Collection[int],
+    logs: Collection[tuple[bytes, int]],
+    cluster_uuid: str,
+    now_ms: int,
+) -> MetadataImage:
+    """Return the image in which `own`, with these logs, is the only voter.
+
+    Lost nodes stay registered, so new ones inherit their ids.
+    """
+
+    def partition(topic_id: bytes, info: PartitionInfo) -> PartitionInfo:
+        has_log = (topic_id, info.partition) in logs
+        return _partition(info, own.node_id, eligible(info, own.node_id, lost, has_log=has_log))
+
     nodes = {
         # With this durability a survivor keeps its places after an unclean stop too: no replica is better (rule 9).
         node_id: replace(node, fenced=True, voter=node is own, may_vote=node is own, durability=DURABILITY_COMMIT)
         for node_id, node in {**image.nodes, own.node_id: own}.items()
     }
     topics = {
-        topic_id: replace(topic, partitions=tuple(_partition(info, own.node_id, lost) for info in topic.partitions))
+        topic_id: replace(topic, partitions=tuple(partition(topic_id, info) for info in topic.partitions))
         for topic_id, topic in image.topics.items()
     }
     groups = {
@@ -49,14 +69,13 @@ def forced(image: MetadataImage, own: NodeInfo, lost: Collection[int], cluster_u
         nodes=nodes,
         topics=topics,
         groups=groups,
-        next_producer_id=image.next_producer_id + 2 * WIDE_GAP,  # the second half is for the transactional ids
+        next_producer_id=image.next_producer_id + 2 * PRODUCER_GAP,  # the second half is for the transactional ids
         schemas=replace(image.schemas, last_schema_id=min(image.schemas.last_schema_id + gap, MAX_SCHEMA_ID)),
         voter_change=None,
     )
 
 
-def _partition(info: PartitionInfo, node_id: int, lost: Collection[int]) -> PartitionInfo:
-    elr = eligible(info, node_id, lost)
+def _partition(info: PartitionInfo, node_id: int, elr: tuple[int, ...]) -> PartitionInfo:
     if elr[0] not in info.replicas:
         info = replace(info, replicas=(node_id, *info.settled[1:]), adding=(), target=(), colocated=())
     leader_epoch, partition_epoch = info.leader_epoch + NARROW_GAP, info.partition_epoch + NARROW_GAP

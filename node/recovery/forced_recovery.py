@@ -6,17 +6,19 @@ repeated on the result of any other.
 
 import contextlib
 import secrets
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
 
-from penstock.node.coordinators.internal_log.log import READ_BYTES, Latest, append_request, collect_latest
+from penstock import _system
+from penstock.node.coordinators.internal_log.log import Latest, append_request, collect_latest
 from penstock.node.coordinators.transaction.records import TransactionStateRecord, encode
 from penstock.node.coordinators.transaction.states import TransactionPhase
 from penstock.node.coordinators.transaction.transactions_log import build_table
+from penstock.node.partitions.scrub import findings
 from penstock.node.parts.platform import store_options
 from penstock.node.process.clock import wall_ms
 from penstock.node.recovery import UNFINISHED
-from penstock.node.recovery.forced_metadata import WIDE_GAP, eligible, forced
+from penstock.node.recovery.forced_metadata import PRODUCER_GAP, eligible, forced
 from penstock.node.recovery.stored_metadata import read_metadata
 from penstock.node.settings.config import ConfigError, NodeConfig
 from penstock.raft.cluster import OUTDATED_FILE
@@ -27,8 +29,10 @@ from penstock.raft.metadata.image import TRANSACTIONS_TOPIC, MetadataImage
 from penstock.raft.metadata.records import encode_image
 from penstock.raft.snapshot import SnapshotFrame
 from penstock.storage import Committer, Log, LogBatch, PartitionKey, Store
+from penstock.storage.repair import read_range
 from penstock.storage.segment_files import sync_directory
 from penstock.storage.writes import Append, CheckpointHighWatermark, RecordStart, Write
+from penstock.v1.cluster_service_pb2 import DamagedRange
 
 
 def recover(config: NodeConfig, lost: Collection[int], confirm: Callable[[Iterator[str]], bool]) -> bool:
@@ -41,12 +45,19 @@ def recover(config: NodeConfig, lost: Collection[int], confirm: Callable[[Iterat
         stack.callback(store.close)
         before, start_id = read_metadata(journal), secrets.token_bytes(16)
         _check(before, config, lost)
-        if not confirm(_report(before, store, lost)):
+        unfinished = config.data_dir / UNFINISHED  # it has the report, since the changed metadata would give another
+        report = unfinished.read_text().splitlines() if unfinished.exists() else []
+        report = report or list(_report(before, store, lost, findings.load(config.data_dir / findings.FILE).damaged))
+        if not confirm(iter(report)):
             return False
         own = replace(before.nodes[node_id], store_id=store.identity.store_id, start_id=start_id, journal_id=journal_id)
-        image = forced(before, own, lost, successor_of(before.cluster_uuid, secrets.token_bytes(16)), wall_ms())
+        cluster_uuid = successor_of(before.cluster_uuid, secrets.token_bytes(16))
+        image = forced(before, own, lost, {log.key for log in store.logs()}, cluster_uuid, wall_ms())
         writes = [RecordStart(start_id), *_commit_logs(image, store)]
-        (config.data_dir / UNFINISHED).touch()
+        with unfinished.with_suffix(".new").open("w") as file:
+            print(*report, sep="\n", file=file, flush=True)
+            _system.sync_file(file.fileno())
+        unfinished.with_suffix(".new").replace(unfinished)
         sync_directory(config.data_dir)
         voters = VoterSet((Voter(node_id, str(config.peer_advertise), journal_id),))
         frame = SnapshotFrame(image.version, journal.getCurrentTerm() + 1, voters, encode_image(image))
@@ -57,14 +68,18 @@ def recover(config: NodeConfig, lost: Collection[int], confirm: Callable[[Iterat
                 raise outcome.error
         committer.sync()
         (config.data_dir / OUTDATED_FILE).unlink(missing_ok=True)
-        (config.data_dir / UNFINISHED).unlink()
+        unfinished.unlink()
         sync_directory(config.data_dir)
     return True
 
 
 def _check(image: MetadataImage, config: NodeConfig, lost: Collection[int]) -> None:
     if config.node_id not in image.nodes:
-        raise ConfigError(f"node {config.node_id} has never registered with its cluster: recover from another one")
+        former = sorted(config.raft_dir.parent.glob(f"{config.raft_dir.name}.replaced-*"))
+        way = (
+            f"put {former[0]} back in its place, or recover from another one" if former else "recover from another one"
+        )
+        raise ConfigError(f"{config.raft_dir} does not have node {config.node_id} as a member of its cluster: {way}")
     others = {*image.nodes, *config.voters} - {config.node_id}
     if not others.issuperset(lost):
         raise ConfigError(f"--lost may name only the other nodes of the cluster: {sorted(others)}")
@@ -73,20 +88,25 @@ def _check(image: MetadataImage, config: NodeConfig, lost: Collection[int]) -> N
         raise ConfigError(f"voters {sorted(left)} are a majority: start them, and the cluster goes on by itself")
 
 
-def _report(image: MetadataImage, store: Store, lost: Collection[int]) -> Iterator[str]:
-    node_id = store.identity.node_id
+def _report(image: MetadataImage, store: Store, lost: Collection[int], damage: Iterable[DamagedRange]) -> Iterator[str]:
+    node_id, damaged = store.identity.node_id, {(one.topic_id, one.partition) for one in damage}
     for topic in sorted(image.topics.values(), key=lambda topic: topic.name):
         for info in topic.partitions:
             roles = {"in sync": info.isr, "eligible": info.elr, "behind": info.replicas, "no replica": (node_id,)}
             role = next(name for name, members in roles.items() if node_id in members)
             log = store.log(PartitionKey(topic.topic_id, info.partition))
             held = "no log" if log is None else f"offsets {log.state.log_start_offset} to {log.state.log_end_offset}"
-            leader = eligible(info, node_id, lost)[0]
+            leader = eligible(info, node_id, lost, has_log=log is not None)[0]
             fate = "complete" if leader in (*info.isr, *info.elr) else "MAY LACK RECORDS"
+            if leader == node_id and (topic.topic_id, info.partition) in damaged:
+                fate = f"{fate}, DAMAGED".removeprefix("complete, ")
             fate = "EMPTY" if leader == node_id and log is None else fate
-            yield f"{f'{topic.name}/{info.partition}':<30} {role:<10}  {held:<28} {fate} on node {leader}"
+            rivals = [one for one in info.replicas if one != leader and one not in lost and fate != "complete"]
+            rival = f"; node {rivals[0]} may have more" if rivals and (rivals[0] != node_id or log is not None) else ""
+            yield f"{f'{topic.name}/{info.partition}':<30} {role:<10}  {held:<28} {fate} on node {leader}{rival}"
     yield f"This holds for metadata version {image.version}, the last that node {node_id} has. If the cluster went on"
     yield "without it, later records, topics, schemas and changes of users are missing too."
+    yield "It shows damaged records only if `penstockd check-store`, or the running node, has found them before."
 
 
 def _commit_logs(image: MetadataImage, store: Store) -> Iterator[Write]:
@@ -97,7 +117,7 @@ def _commit_logs(image: MetadataImage, store: Store) -> Iterator[Write]:
             topic, end = image.topics[log.key.topic_id], log.state.log_end_offset
             if topic.name == TRANSACTIONS_TOPIC:
                 step = len(topic.partitions)  # see `transactions_index`
-                first_id = (image.next_producer_id - WIDE_GAP) // step * step + info.partition
+                first_id = (image.next_producer_id - PRODUCER_GAP) // step * step + info.partition
                 for key, value in _with_new_producer_ids(log, first_id, step):
                     header, payload, *_ = append_request([key], [value], now_ms := wall_ms())
                     batch = LogBatch(end, end, info.leader_epoch, now_ms, header, payload)
@@ -113,9 +133,10 @@ def _with_new_producer_ids(log: Log, first_id: int, step: int) -> Iterator[tuple
     """
     latest: Latest = {}
     offset = log.state.log_start_offset
-    while batches := log.read(offset, log.state.log_end_offset, READ_BYTES):
-        collect_latest(latest, batches)
-        offset = batches[-1].last_offset + 1
+    while offset < log.state.log_end_offset:  # damage must not lock all other records in
+        found = read_range(log, offset, log.state.log_end_offset)
+        collect_latest(latest, [each.batch for each in found.batches])
+        offset = found.damage.end if found.damage else found.end
     for number, (name, state) in enumerate(build_table(latest)):
         aborted = state._replace(state=TransactionPhase.ABORTING, cause="the cluster was recovered")
         decided = state if state.is_decided else aborted._replace(kept=None, unnoticed=state.kept or state.unnoticed)

@@ -44,12 +44,13 @@ def replace_store(config: NodeConfig) -> StoreReplacement:
     return StoreReplacement(identity.store_id, former, only_here)
 
 
-def replace_journal(config: NodeConfig) -> None:
-    """Move the consensus journal aside and format one that joins. The store keeps its id, and so its places."""
+def replace_journal(config: NodeConfig) -> Path | None:
+    """Move the consensus journal aside, say where, and format one that joins. The store keeps its id and its places."""
     with contextlib.closing(Store.open(config.store_dir, store_options(config), node_id=config.node_id)) as store:
-        _move_aside(place := config.raft_dir.resolve())
+        former = _move_aside(place := config.raft_dir.resolve())
         (config.data_dir / OUTDATED_FILE).unlink(missing_ok=True)
         RaftJournal.format(place, store.identity.cluster_id, config.node_id, founding=False)
+    return former
 
 
 def led_only_by(image: MetadataImage, node_id: int) -> list[str]:

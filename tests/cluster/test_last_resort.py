@@ -70,7 +70,7 @@ async def test_one_voter_and_an_observer_become_a_whole_cluster_again(
         for line in ("orders/0 +in sync +offsets 0 to 2 +complete on node 1", "on-4/0 .* on node 4", "gone/0 .* EMPTY"):
             assert re.search(line, shown.stdout)
         assert (await recover(cluster, 1, "--lost", "2", "--lost", "3", "--yes")).returncode == 0
-        assert (await recover(cluster, 4, "--join")).returncode == 0
+        assert (await recover(cluster, 4, "--join", "--yes")).returncode == 0
         name_only_voter_1(cluster, 4)
         cluster.start([1])
         await asyncio.to_thread(cluster.wait_serving, [1])

@@ -661,6 +661,12 @@ class ReplicaShell:
         if self._link is not None:
             self._link.send_fetch(out.session, out.position)
 
+    def _write_truncation(self, out: WriteLogTruncation) -> None:
+        if out.end_offset < (mark := self.leading().log.high_watermark):
+            text = "partition %s: dropping the committed offsets %d to %d, which the leader does not have"
+            LOG.warning(text, self.name, out.end_offset, mark - 1)
+        self._submit(Truncate(self._log(), out.leader_epoch, out.end_offset))
+
     def _write_reset(self, out: WriteLogReset) -> None:
         if self._seed is None:
             raise InvariantViolationError("the core resets the log without a seed")
@@ -701,7 +707,7 @@ class ReplicaShell:
         OpenReplicaSession: _send_open,
         SendFetch: _send_fetch,
         CloseReplicaSession: _leave,
-        WriteLogTruncation: lambda self, out: self._submit(Truncate(self._log(), out.leader_epoch, out.end_offset)),
+        WriteLogTruncation: _write_truncation,
         WriteLogReset: _write_reset,
         WriteLogStart: lambda self, out: self._submit(MoveStart(self._log(), out.leader_epoch, out.log_start_offset)),
         WriteLeaderEpoch: lambda self, out: self._submit(ActIn(self._log(), out.leader_epoch)),

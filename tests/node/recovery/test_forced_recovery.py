@@ -1,6 +1,7 @@
 """`penstockd recover-cluster` on the files of a stopped node: what it shows, changes and refuses."""
 
 import contextlib
+import random
 import re
 from collections.abc import Iterator
 from dataclasses import replace
@@ -37,10 +38,12 @@ from penstock.raft.metadata.image import (
     TopicInfo,
 )
 from penstock.raft.metadata.records import config_record, encode_image
+from penstock.raft.metadata.recreation import commands_of
 from penstock.raft.snapshot import SnapshotFrame
 from penstock.storage import Committer, LogBatch, PartitionKey, Store
 from penstock.storage.writes import Append, CreateLog
 from tests.node.test_main import Node
+from tests.storage.support import done, settle
 
 UUID = "c70d2d20-6fa9-4d7e-9cae-933f184b3eb0"
 ORDERS, TRANSACTIONS, LATE = (bytes([number]) * 16 for number in (1, 2, 3))
@@ -142,7 +145,9 @@ def check_counters(image: MetadataImage) -> None:
     info, group = image.topics[ORDERS].partitions[0], image.groups["g"]
     for narrow in (info.leader_epoch, info.partition_epoch, 2 * group.generation + 1, image.schemas.last_schema_id):
         assert 10**6 <= narrow < 2**31 // 100
-    assert min(image.version, image.next_producer_id) >= 10**12
+    assert image.version >= 10**12
+    assert image.next_producer_id >= 10**8
+    assert len(list(commands_of(image))) < 1_000  # the entries of a backup
     assert not group.members
 
 
@@ -155,7 +160,7 @@ def check_transactions(image: MetadataImage, store: Store) -> None:
     assert phases == {"idle": "aborting", "open": "aborting", "decided": "committing"}
     following = {state.following.producer_id for state in states.values()}
     assert len(following) == len(STATES)
-    assert all(10**12 <= one < image.next_producer_id and one % 2 == 1 for one in following)
+    assert all(10**8 <= one < image.next_producer_id and one % 2 == 1 for one in following)
 
 
 def test_without_confirmation_it_only_shows_what_may_be_missing(node: Node) -> None:
@@ -190,7 +195,8 @@ def test_an_interrupted_recovery_must_be_repeated_before_a_start(node: Node, own
         patch.setattr(owner, step, crash)
         assert recover(node, *LOST, "--yes").exit_code == 1
     assert "was interrupted on this node" in node.refusal()
-    assert recover(node, *LOST, "--yes").exit_code == 0
+    repeated = recover(node, *LOST, "--yes")
+    assert (repeated.exit_code, "MAY LACK RECORDS" in repeated.stdout) == (0, True)
     check_recovered(node)
     assert sorted(path.name for path in node.data.iterdir()) == ["raft", "store"]
 
@@ -203,11 +209,11 @@ def only_committed(journal: RaftJournal) -> MetadataImage:
 MUTANTS: dict[str, tuple[object, str, Any]] = {
     "the UUID stays": (forced_recovery, "successor_of", lambda former, _: former),
     "epochs go on without a gap": (forced_metadata, "NARROW_GAP", 1),
-    "producer ids go on without a gap": (forced_metadata, "WIDE_GAP", 2),
+    "producer ids go on without a gap": (forced_metadata, "PRODUCER_GAP", 2),
     "only what is known as committed is applied": (forced_recovery, "read_metadata", only_committed),
     "the high watermarks stay": (forced_recovery, "_commit_logs", lambda *_: ()),
     "transactional ids keep their producer ids": (forced_recovery, "_with_new_producer_ids", lambda *_: ()),
-    "this node leads everything": (forced_metadata, "eligible", lambda *_: (1,)),
+    "this node leads everything": (forced_metadata, "eligible", lambda *_, **__: (1,)),
 }
 
 
@@ -236,18 +242,38 @@ def test_a_mistake_changes_nothing(node: Node, options: tuple[str, ...], text: s
         assert journal.cluster_uuid == UUID
 
 
-@pytest.mark.parametrize("options", [(*LOST, "--yes"), ("--join",)])
+@pytest.mark.parametrize("options", [(*LOST, "--yes"), ("--join", "--yes")])
 def test_it_refuses_a_node_that_runs(node: Node, options: tuple[str, ...]) -> None:
     with opened(node):
         assert "in use by another process" in recover(node, *options).stderr
 
 
 def test_another_survivor_keeps_its_store_and_forgets_its_cluster(node: Node) -> None:
-    assert recover(node, "--join").exit_code == 0
+    assert (recover(node, "--join").exit_code, (node.data / "raft.replaced-1").exists()) == (1, False)
+    assert recover(node, "--join", "--yes").exit_code == 0
     with opened(node) as (journal, store):
         assert (journal.cluster_uuid, journal.may_vote, len(store.logs())) == ("", False, 6)
     assert (node.data / "raft.replaced-1").is_dir()
-    assert "has never registered" in recover(node, *LOST, "--yes").stderr
+    assert "raft.replaced-1 back in its place" in recover(node, *LOST, "--yes").stderr
+
+
+def test_a_node_without_its_log_does_not_lead_where_another_survivor_has_a_replica() -> None:
+    assert eligible(partition(0, (1, 4, 2), (1, 4, 2)), 1, {2, 3}, has_log=False) == (4,)
+    assert eligible(partition(0, (1, 4, 2), (1, 2)), 1, {2, 3}, has_log=False) == (4,)
+    assert eligible(partition(0, (1, 3, 2), (1, 2)), 1, {2, 3}, has_log=False) == (1,)
+
+
+def test_damage_is_shown_and_locks_no_other_records_in(node: Node) -> None:
+    with opened(node) as (_, store):
+        log = store.log(PartitionKey(TRANSACTIONS, 1))
+        header, payload, *_ = append_request([b"key"], [random.Random(1).randbytes(100_000)], 1)
+        done(store, Append(log, 0, (LogBatch(3, 3, 0, 1, header, payload),)))
+        settle(store)
+    (segment,) = (node.data / "store" / "segments").iterdir()
+    segment.unlink()
+    assert CliRunner().invoke(app, ["check-store", "--config", str(node.config)]).exit_code == 1
+    recovered = recover(node, *LOST, "--yes")
+    assert (recovered.exit_code, recovered.stdout.count("DAMAGED on node 1")) == (0, 1)
 
 
 @pytest.mark.parametrize(
