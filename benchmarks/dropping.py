@@ -136,13 +136,13 @@ async def compaction(arguments: argparse.Namespace, cluster: DevCluster) -> None
         await admin.create_topic("table", 1, arguments.nodes)
         await admin.create_topic("beside", 1, arguments.nodes)
         await _fill(cluster.bootstrap, arguments.records, arguments.keys)
-        before, _ = await _open_loop(cluster.bootstrap, arguments.rate, arguments.seconds, None)
+        before, _ = await open_loop(cluster.bootstrap, arguments.rate, arguments.seconds, None)
         began = time.perf_counter()
         await admin.alter_topic("table", {"cleanup_policy": "compact"})
         watcher = asyncio.create_task(samples.take())
-        during, took = await _open_loop(cluster.bootstrap, arguments.rate, 3600, samples)
+        during, took = await open_loop(cluster.bootstrap, arguments.rate, 3600, samples)
         watcher.cancel()
-        after, _ = await _open_loop(cluster.bootstrap, arguments.rate, arguments.seconds, None)
+        after, _ = await open_loop(cluster.bootstrap, arguments.rate, arguments.seconds, None)
     print(f"compaction took {took - began:.1f} s; own memory at most {max(samples.own_bytes) // MEBIBYTE} MiB")
     for name, histogram in (("before", before), ("during", during), ("after", after)):
         print(f"{name:7} p50 {histogram.percentile(50):.2f} ms  p99 {histogram.percentile(99):.2f} ms")
@@ -166,7 +166,7 @@ async def _fill(bootstrap: str, records: int, keys: int) -> None:
                 await producer.wait_for_room()
 
 
-async def _open_loop(
+async def open_loop(
     bootstrap: str, rate: int, seconds: float, samples: Samples | None
 ) -> tuple[LatencyHistogram, float]:
     """Measure single records at a steady rate. With `samples`: until a compaction has begun and ended."""
