@@ -1,15 +1,20 @@
-"""Damages files on disk: flips bits or truncates them.
+"""Damages files on disk: flips bits or truncates them, in one file or in the segments of three replicas.
 
 Only bytes that were written are damaged: a store's file is mostly holes and reserved space, where damage does nothing.
-No process may have the files open. All choices come from the given random generator.
+A running node's segment is damaged under its lock. All choices come from the given random generator.
 """
 
+import contextlib
 import errno
+import fcntl
 import os
 import random
+import re
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
+from typing import BinaryIO
 
 PAGE_BYTES = 4096
 FLIPPED_PAGES = (1, 4, 24)
@@ -18,6 +23,7 @@ PAGES_MAX = 1 << 18
 """How many pages of a file are considered: the first GiB of what was written."""
 CUT_SHARES = (0.2, 0.9)
 """A file is truncated to between these shares of its written size."""
+RECORD, KEY = re.compile(rb"(\d+) \.{16}"), b"key-"  # as in history.payload and workload.senders
 
 
 class Damage(StrEnum):
@@ -46,6 +52,42 @@ def damage(path: Path, how: Damage, rng: random.Random) -> Damaged:
     return Damaged(path, done[0], done[1])
 
 
+def damage_replicas(folders: Mapping[int, Path], rng: random.Random) -> str:
+    """Damage the segments of three nodes so that each batch keeps an intact copy. Return what was done.
+
+    The first may lose anything. On the others, bits flip in records that both have. The third spares the records of the
+    files hit on the second, and all files with keys: compaction merges batches differently on each node.
+    """
+    first, second, third = folders
+    known = [{r for file in _segments(folders[node]) for r in RECORD.findall(file.read())} for node in (second, third)]
+    allowed, hit = known[0] & known[1], dict.fromkeys(folders, 0)
+    for node in (second, third):
+        for file in _segments(folders[node], rng):
+            data = file.read()
+            records = {found[1]: found.end(1) - 1 for found in RECORD.finditer(data)}
+            if (places := [records[r] for r in records if r in allowed]) and (node == second or KEY not in data):
+                os.pwrite(file.fileno(), bytes([data[at := rng.choice(places)] ^ 1]), at)  # the checker reads digits
+                allowed, hit[node] = allowed - records.keys(), hit[node] + 1
+    for file in _segments(folders[first], rng):
+        hit[first] += 1
+        if harm := rng.choice((_cut, _scramble, None)):
+            harm(file.fileno(), _written_pages(file.fileno()), rng)
+        else:
+            Path(file.name).unlink(missing_ok=True)
+    return f"node {first} loses segments or parts of them, and bits flip on the others; files by node: {hit}"
+
+
+def _segments(folder: Path, rng: random.Random | None = None) -> Iterator[BinaryIO]:
+    """Yield all segments, or a random half. Each is locked as its node does it, and is synced afterwards."""
+    paths = sorted(folder.glob("*.mdb"))
+    for path in rng.sample(paths, (len(paths) + 1) // 2) if rng else paths:
+        with contextlib.suppress(FileNotFoundError), path.open("r+b") as file:  # a running node removes segments
+            fcntl.flock(file, fcntl.LOCK_EX)
+            if os.fstat(file.fileno()).st_size:  # else its node is just creating it
+                yield file
+                os.fsync(file.fileno())
+
+
 def _written_pages(file: int) -> list[int]:
     """Return the numbers of the pages that are not all zeros."""
     pages: list[int] = []
@@ -72,6 +114,11 @@ def _flip(file: int, pages: list[int], rng: random.Random) -> tuple[str, int]:
         at = rng.choice([index for index, byte in enumerate(page) if byte])  # zero bytes may be unused
         os.pwrite(file, bytes([page[at] ^ (1 << rng.randrange(8))]), number * PAGE_BYTES + at)
     return f"{len(chosen)} of {len(pages)} written pages have a flipped bit", len(chosen)
+
+
+def _scramble(file: int, pages: list[int], rng: random.Random) -> None:
+    for number in rng.sample(pages, min(rng.choice(FLIPPED_PAGES), len(pages))):
+        os.pwrite(file, rng.randbytes(PAGE_BYTES), number * PAGE_BYTES)
 
 
 def _cut(file: int, pages: list[int], rng: random.Random) -> tuple[str, int]:

@@ -91,7 +91,7 @@ The runner's own actions have type `info` and process `nemesis` or `runner`:
 | | `end`; healthy, in the last two; lasting, in the first: clients must go on while a fault stays |
 | `fault` | id, fault, phase (`inject`, `injected`, `heal`, `healed`, `failed`, `skipped`), params, detail, hit, |
 | | evidence; in `injected`: nodes, majority (do a majority and min_insync replicas of each partition work and |
-| | reach each other?), cut_hosts (client hosts that do not reach them) |
+| | reach each other?), cut_hosts (client hosts that do not reach them); in `healed`: unrepaired (see Hit) |
 | `remade_told` | line: what a program of the topic that is made again has said, for people; `process` names it |
 | `end_of_log` | topic, partition, offset: where the final reading ended, after everything was healed |
 | `group_drained` | group, drained: true if it committed everything, after `waited_s`; false if it made no progress |

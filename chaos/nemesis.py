@@ -134,7 +134,7 @@ class Nemesis:
         except Exception as error:  # noqa: BLE001  as in _inject
             self._failed(active.planned, "healed", error)
             return
-        self._note(active.planned, "healed", hit=hit.hit, evidence=hit.evidence)
+        self._note(active.planned, "healed", hit=hit.hit, evidence=hit.evidence, unrepaired=hit.unrepaired)
 
     def _injected(self, active: _Active) -> None:
         effect = active.effect

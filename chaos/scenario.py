@@ -154,6 +154,7 @@ def dropping(options: WorkloadOptions) -> WorkloadOptions:
 DROPPING_LIMITS = {"compaction_interval_ms": 500, "internal_compaction_bytes": 1}
 BULKY = WorkloadOptions(senders=(Senders(count=3), Senders(count=1, rate=60.0, sizes=(3_000, 8_000))))
 """Partitions soon have enough for a segment."""
+SPARSE = WorkloadOptions((TopicPlan(ORDERS, 3),), (Senders(count=1, rate=15.0, sizes=(1_000, 3_000)),))
 SMALL_JOURNAL = {"store_journal_bytes": 3 * 1024 * 1024}
 """It wraps every few seconds, and checkpoints are frequent."""
 POWER_LOSSES = ("power-loss-node", "power-loss-all")
@@ -259,7 +260,7 @@ GROUP_FAULTS = [fault.name for fault in registry.GROUPS["group"]]
 CHANGES = [fault.name for fault in registry.GROUPS["change"]]
 """They come one after the other, without other faults: nobody may notice them."""
 _OF_MIRRORS = ("mirror", "mirror-link", "mirror-node")
-_APART = ("change", "address", "machine", "queue", "lasting", *_OF_MIRRORS)
+_APART = ("change", "address", "machine", "queue", "lasting", "damage", *_OF_MIRRORS)
 """Groups of faults that need scenarios of their own."""
 _EVERYTHING = [fault.name for group, faults in registry.GROUPS.items() if group not in _APART for fault in faults]
 
@@ -413,6 +414,15 @@ _ALL: tuple[Scenario, ...] = (
         dropping(WorkloadOptions(senders=(Senders(count=2), Senders(count=1, rate=20.0, sizes=(3_000, 8_000))))),
         disk=DiskKind.EXT4,
         limits=DROPPING_LIMITS | {"store_journal_bytes": 16 * 1024 * 1024},
+    ),
+    Scenario(
+        "damage",
+        "segments of all nodes are damaged at once, with kills and losses of power during the repairs",
+        Profile({"bad-blocks": 1.0}, (1.0, 4.0), quiet_s=(3.0, 8.0), warm_up_s=20.0),
+        300.0,
+        dropping(SPARSE.only("senders", "readers", "ends")),
+        disk=DiskKind.EXT4,
+        limits=DROPPING_LIMITS | SMALL_JOURNAL,
     ),
     _long("clocks", "clocks jump", ["clock"]),
     _long("membership", "nodes are added, drained, removed; leaderships move", ["membership"], spare=1),

@@ -121,6 +121,16 @@ class NoReturn:
                 yield _under(self.kind, fault, f"the node lacked its share for {RETURN_S:.0f} s after the repair")
 
 
+class NoRepair:
+    """After damage that has left each batch an intact copy, a node ends, or some of the damage stays."""
+
+    kind: ClassVar[str] = "no-repair"
+
+    def find(self, facts: Facts) -> Iterator[Anomaly]:
+        """See Check."""
+        return (_under(self.kind, one, one.unrepaired) for one in facts.course.faults.result() if one.unrepaired)
+
+
 def _lasting(facts: Facts) -> Iterator[tuple[Fault, float, float]]:
     """Return each lasting fault that had an effect, and from when until when."""
     for fault in facts.course.faults.result():

@@ -27,7 +27,7 @@ from penstock.chaos.checker.leases import (
     SettledJobReturns,
     TooManyDeliveries,
 )
-from penstock.chaos.checker.liveness import FalseGreen, FalseRed, FaultNotNamed, NoProgress, NoRest, NoReturn
+from penstock.chaos.checker.liveness import FalseGreen, FalseRed, FaultNotNamed, NoProgress, NoRepair, NoRest, NoReturn
 from penstock.chaos.checker.missing import (
     AckedPastFinalLog,
     Compacted,
@@ -115,6 +115,7 @@ CHECKS: tuple[type[Check], ...] = (
     NoRest,
     FaultNotNamed,
     NoReturn,
+    NoRepair,
     JobLost,
     JobHeldTwice,
     SettledJobReturns,

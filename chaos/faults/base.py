@@ -77,6 +77,8 @@ class Hit:
     hit: bool
     evidence: str
     """What was measured, for example "3 of 3 nodes were running and are gone"."""
+    unrepaired: str = ""
+    """What the nodes should have repaired by themselves, and have not. It makes the run invalid."""
 
 
 @dataclass(frozen=True, slots=True)

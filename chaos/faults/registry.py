@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from penstock.chaos.faults import (
     addresses,
+    bad_blocks,
     changes,
     clock,
     disks,
@@ -25,6 +26,7 @@ GROUPS: Mapping[str, tuple[Fault, ...]] = {
     "machine": silence.FAULTS,
     "link": links.FAULTS,
     "disk": disks.FAULTS,
+    "damage": (bad_blocks.BadBlocks(),),
     "clock": clock.FAULTS,
     "group": groups.FAULTS,
     "queue": queues.FAULTS,

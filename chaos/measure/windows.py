@@ -42,6 +42,7 @@ class Fault:
     cut_hosts: tuple[str, ...] = ()
     hit: bool | None = None
     evidence: str = ""
+    unrepaired: str = ""
 
     def overlaps(self, other: "Fault") -> bool:
         """Whether both were active at the same time."""
@@ -112,6 +113,7 @@ def _fault(phases: dict[str, Entry], no_majority_from: float | None) -> Fault:
         cut_hosts=tuple(known.get("cut_hosts", ())),
         hit=known.get("hit"),
         evidence=str(known.get("evidence", "")),
+        unrepaired=str(known.get("unrepaired", "")),
     )
 
 

@@ -22,6 +22,7 @@ from penstock.chaos.scenario import (
     IN_ORDER,
     KEYED_JOBS,
     QUEUE_LIMITS,
+    SMALL_JOURNAL,
     dropping,
     working,
 )
@@ -125,6 +126,7 @@ CUT_CONTROLLER = _schedule(*(_fault(2 + 9 * wave, "cut-node", 5, role="controlle
 KILL_COORDINATORS = _schedule(*(_fault(at_s, "kill-coordinator", 3, group=0.0) for at_s in (7, 14)))
 KILL_QUEUE_NODES = _schedule(*(_fault(at_s, "kill-queue-node", 1, queue=0.0) for at_s in (5, 14)))
 LOSE_POWER = _schedule(*(_fault(at_s, "power-loss-all", 1) for at_s in (12, 26)))
+DAMAGE_ALL = _schedule(_fault(15, "bad-blocks", 2, seed=1, crash=None))
 CALM = _schedule(_fault(20, "pause-all-briefly", 0.2))
 """What befalls members is enough."""
 
@@ -185,6 +187,7 @@ LEAVING = _crew(upsets={"leave": 1.0}, commits=("auto",), most_records=(200,))
 PROCESSING = _crew(upsets={"leave": 1.0}, commits=("process",), most_records=(200,))
 QUEUED = working(replace(IN_ORDER, processes=3, lease_s=5.0, pace_s=0.5), KEYED_JOBS)
 """Many jobs are leased or delayed at any time."""
+SEGMENTED = replace(JUST_SENDERS, senders=(Senders(1, 40.0, sizes=(6_000, 8_000)),))
 
 MUTANTS = (
     Mutant(("acked at the local commit",), CUT_LEADER),
@@ -220,4 +223,6 @@ MUTANTS = (
     Mutant(("jobs without keys",), KILL_QUEUE_NODES, QUEUED, limits=QUEUE_LIMITS),
     Mutant(("jobs without delays",), KILL_QUEUE_NODES, QUEUED, limits=QUEUE_LIMITS),
     Mutant(("journal only written",), LOSE_POWER, BULKY, disk=DiskKind.EXT4),
+    Mutant(("repaired with nothing",), DAMAGE_ALL, SEGMENTED, limits=SMALL_JOURNAL),
+    Mutant(("never repaired",), DAMAGE_ALL, SEGMENTED, limits=SMALL_JOURNAL),
 )

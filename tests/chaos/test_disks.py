@@ -11,8 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from penstock.chaos.damage import PAGE_BYTES, Damage, damage
+from penstock.chaos.damage import PAGE_BYTES, Damage, damage, damage_replicas
 from penstock.chaos.disks import DiskError, DiskKind, Disks, missing
+from penstock.chaos.history import payload
 from penstock.chaos.mount_register import MountRegister, sweep
 from penstock.chaos.mounts import MountError, is_mounted
 from tests.storage.support import append, batch, new_log, new_store, settle
@@ -233,3 +234,23 @@ def test_every_kind_of_a_real_stores_files_is_damaged(tmp_path: Path) -> None:
             settle(store)
         done = [disks.damage(1, Damage.BIT_FLIPS, random.Random(seed)) for seed in range(12)]
         assert {each.path.name for each in done} == {"data.mdb", "journal", "000000000002.mdb"}
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_damage_of_all_replicas_leaves_each_batch_a_copy(tmp_path: Path, seed: int) -> None:
+    """Each node divides the batches among its files in another way, and node 3 lags."""
+    plain = [b"|".join(payload(10 * batch + n, 200) for n in range(3)) + b"|" for batch in range(100, 160)]
+    keyed = [b"key-1|" + payload(value, 200) for value in range(10)]
+    folders = {node: tmp_path / str(node) for node in (1, 2, 3)}
+    for node, folder in folders.items():
+        folder.mkdir()
+        kept, step = plain[:50] if node == 3 else plain, 2 + node
+        for number, data in enumerate([*(b"".join(kept[at : at + step]) for at in range(0, len(kept), step)), *keyed]):
+            (folder / f"{number}.mdb").write_bytes(data)
+
+    damage_replicas(folders, random.Random(seed))
+
+    left = {node: b"".join(path.read_bytes() for path in folder.iterdir()) for node, folder in folders.items()}
+    assert all(any(batch not in data for batch in [*plain[:50], *keyed]) for data in left.values())
+    assert all(batch in left[2] or batch in left[3] for batch in plain)
+    assert all(batch in left[3] for batch in keyed)

@@ -147,7 +147,7 @@ async def test_a_fault_is_recorded_from_its_injection_to_its_healing(stage: Stag
         {**common, "phase": "inject", "params": {"strength": 1}},
         {**common, "phase": "injected", "detail": "node 2", "nodes": [2], "majority": True, "cut_hosts": ["c1"]},
         {**common, "phase": "heal"},
-        {**common, "phase": "healed", "hit": True, "evidence": "noted"},
+        {**common, "phase": "healed", "hit": True, "evidence": "noted", "unrepaired": ""},
     ]
 
 

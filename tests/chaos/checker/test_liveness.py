@@ -122,6 +122,7 @@ STORIES = {
     "red for a moment": (replace(RED, red=range(200, 205)), ""),
     "red after an ISR has changed": (replace(RED, flaps=range(150, 151)), ""),
     "red after an election": (replace(RED, elections=range(150, 151)), ""),
+    "a node ends of damage": (Story(lasting=False, effect={"unrepaired": "node 3 ended"}), "no-repair"),
     "writes fail": (Story(refused=range(20, 55)), "no-progress"),
     "writes fail, but mostly after the repair": (Story(refused=range(100, 135), red=range(22, 140)), ""),
     "writes fail without a majority": (Story(refused=range(20, 55), effect={"majority": False}), ""),
