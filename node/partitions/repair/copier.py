@@ -69,6 +69,8 @@ class RangeCopier:
         """The nodes that have not answered, and why."""
         self._partition, self._log, self._channels, self._writes = partition, log, channels, writes
         self._timeout_s = timeout_s
+        self._taken_over = (0, 0, 0)
+        """Up to where all batches were replaced in this round, the data id, and `RepairedLog.applied_below` there."""
 
     async def repair(self, damage: DamagedBlockError) -> int:
         """Replace a damaged range, or a first portion of it. Return where that ends.
@@ -83,6 +85,7 @@ class RangeCopier:
             try:
                 return await self._copy(await self._take_over_before(damage.start, ahead), damage, [ahead])
             except NoCopyError:
+                self._taken_over = (0, 0, 0)
                 raise error from None
 
     async def give_up(self, damage: DamagedBlockError, filler: GapFiller, *, force: bool) -> list[tuple[int, int]]:
@@ -114,7 +117,10 @@ class RangeCopier:
 
     async def _draft(self, start: int) -> _Draft:
         own = await asyncio.to_thread(read_range, self._log, start, start)
-        return _Draft(own, RepairedLog.at(own.state, start))
+        log = RepairedLog.at(own.state, start)
+        if self._taken_over[:2] == (start, own.content[0]):
+            log = log._replace(applied_below=max(log.applied_below, self._taken_over[2]))
+        return _Draft(own, log)
 
     async def _copy(self, draft: _Draft, damage: DamagedBlockError, nodes: Sequence[int]) -> int:
         offset = damage.start
@@ -128,8 +134,8 @@ class RangeCopier:
 
         Return the draft with which the range from `end` on begins.
         """
-        draft = await self._draft(self._log.state.first_offset)
-        offset = draft.own.state.first_offset
+        offset = max(self._log.state.first_offset, self._taken_over[0] if self._taken_over[0] <= end else 0)
+        draft = await self._draft(offset)
         while offset < end:
             stop = (await asyncio.to_thread(read_range, self._log, offset, end)).end
             if not stop:
@@ -137,8 +143,7 @@ class RangeCopier:
             while offset < stop:
                 offset = await self._add_remote(draft, offset, stop, [node])
             await self._write(draft)
-            applied_below, draft = draft.log.applied_below, await self._draft(offset)
-            draft.log = draft.log._replace(applied_below=applied_below)
+            draft = await self._draft(offset)
         return draft
 
     async def _add(self, draft: _Draft, start: int, end: int, nodes: Sequence[int], *, takes_any: bool = False) -> int:
@@ -220,6 +225,8 @@ class RangeCopier:
             await self._writes.commit(write)
         finally:
             self._set_repairing(0)
+        if write.start <= max(self._taken_over[0], draft.own.state.first_offset):
+            self._taken_over = (write.end, write.content[0], draft.log.applied_below)
 
     def _set_repairing(self, tombstones_below: int) -> None:
         self._partition.shell.run(lambda core: core.leader.set_repairing(tombstones_below) if core.leader else [])

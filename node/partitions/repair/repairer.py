@@ -197,11 +197,14 @@ class Repairer:
         try:
             while (partition := self._replicas.find(key)) is not None and (log := partition.shell.log) is not None:
                 began_ms = monotonic_ms()
+                copier = self._copier(partition, log, TIMEOUT_MS + pause_ms)
                 async with damaged.turn:
-                    await self._round(partition, log, damaged, self._copier(partition, log, TIMEOUT_MS + pause_ms))
+                    has_repaired = await self._round(partition, log, damaged, copier)
                 if not damaged.known and not damaged.reported.is_set():
                     self._logs.pop(key, None)
                     return
+                if has_repaired:  # what has failed may have waited for that
+                    continue
                 pause_ms = min(max(FIRST_PAUSE_MS, 2 * pause_ms), LAST_PAUSE_MS)
                 await wait_with_timeout(damaged.reported, max(pause_ms, 3 * (monotonic_ms() - began_ms)) / 1000)
         except Exception:  # the next tick begins again
@@ -222,8 +225,8 @@ class Repairer:
         node = self._image().nodes.get(node_id)
         return None if node is None or node.fenced else self._channel_to(node_id)
 
-    async def _round(self, partition: Partition, log: Log, damaged: _DamagedLog, copier: RangeCopier) -> None:
-        """Read all that is suspected or known, and try to repair each damaged range once."""
+    async def _round(self, partition: Partition, log: Log, damaged: _DamagedLog, copier: RangeCopier) -> bool:
+        """Read all that is suspected or known, and try each damaged range once. Return whether any was repaired."""
         before, repaired, tried = damaged.known, list[Damage](), set[int]()
         for each in before:
             damaged.suspect(each.start, each.end)
@@ -244,6 +247,7 @@ class Repairer:
         self.counts.copied_bytes += copier.copied_bytes
         _log_round(partition, copier, repaired, [each for each in damaged.known if each not in before])
         await self._get_past(partition, log, damaged, copier)
+        return bool(repaired)
 
     async def _step(
         self, partition: Partition, log: Log, damaged: _DamagedLog, copier: RangeCopier, tried: set[int]

@@ -270,6 +270,20 @@ async def test_no_deleted_key_comes_back_and_no_other_is_lost(make: Make, seed: 
     await compacted_world(make, seed)
 
 
+async def test_a_log_that_has_compacted_less_takes_over_what_comes_before_only_once(make: Make) -> None:
+    history = History(random.Random(3), 200, transactions=False)
+    own, other = make(history.batches), make(history.batches)
+    for now_ms in (0, 1_000):
+        other.compact(now_ms)
+    for block in own.blocks()[10:-3]:
+        own.flip(block, in_heads=True)
+    copying = own.copier([other])
+    for damage in own.damages():
+        await copying.repair(damage)
+    assert table(own.records()) == table(history.records)
+    assert copying.copied_bytes < 3 * other.log.state.size_bytes
+
+
 def ignoring(ignored: Mismatch) -> Callable[..., Mismatch | None]:
     mismatch = RepairedLog.mismatch
     return lambda *arguments: None if (found := mismatch(*arguments)) is ignored else found
