@@ -10,6 +10,7 @@ from penstock.node.recovery.stored_metadata import read_metadata
 from penstock.node.settings.config import NodeConfig
 from penstock.raft.journal import RaftJournal
 from penstock.storage.check import portions
+from penstock.storage.integrity import check_state
 from penstock.storage.repair import file_of
 from penstock.v1.cluster_service_pb2 import CheckStoreResponse
 
@@ -20,6 +21,7 @@ def check_store(config: NodeConfig) -> list[str]:
     try:
         image = read_metadata(journal)
         with closing(HostPlatform().open_store(config)[0]) as store:
+            check_state(store)
             for error in (error for _, _, error in portions(store, store.logs()) if error):
                 new = Damage(error.key, error.start, error.end, file_of(error.segment), "", "it was not tried yet")
                 is_joined = found and (found[-1].key, found[-1].end, found[-1].file) == (new.key, new.start, new.file)

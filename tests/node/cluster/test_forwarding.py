@@ -197,6 +197,7 @@ NO_FORWARDING = {
     "parts/platform.py": "it opens channels",
     "parts/health": "wiring",
     "partitions/replica": "replication",
+    "partitions/repair/": "it asks each replica",
     "cluster/links/": "it probes each node",
     "cluster/metadata_propagation.py": "it asks each node",
     "cluster/vitals/": "it asks each node",
