@@ -114,6 +114,8 @@ class Committer:
             store.room.check(appended)
         if not store.environment.has_ballast and (rewrites := [write for write in writes if type(write) is Compact]):
             store.room.check_rewrite(sum(len(row) for write in rewrites for _, row in write.rows))
+        if repairs := [write for write in writes if type(write) is Repair]:
+            store.room.check_repair(sum(len(each.batch.payload) for write in repairs for each in write.batches))
         try:
             return self._perform(writes, refused, use_journal=appended < store.journal.capacity)
         except _JournalFullError as full:

@@ -162,6 +162,12 @@ class DiskSpaceGuard:
             text = f"the store at {self._environment.path} has no room for {size_bytes} bytes of compacted batches"
             raise StoreFullError(f"{text}; {self._remedy()}")
 
+    def check_repair(self, size_bytes: int) -> None:
+        """Raise StoreFullError if copied batches would leave no room for deleting, or less than half the reserve."""
+        environment = self._environment
+        if not self.can_spare(size_bytes) or environment.free_bytes() - size_bytes < environment.reserve_bytes // 2:
+            raise StoreFullError(f"the store has no room for the copied batches; {self._remedy()}")
+
     def _is_easy(self) -> bool:
         return (
             self.state is not DiskSpaceState.FULL and self._needed <= self._capacity and self._environment.has_ballast

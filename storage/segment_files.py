@@ -33,6 +33,8 @@ from penstock.storage.rows import STRUCTURE_ERRORS, unreadable
 
 SLACK_BYTES = 1024 * 1024
 """More than an append needs for LMDB's own pages."""
+DENIED = "the node's user may not read the file"
+"""It counts as damage, since a repair helps too."""
 _KEY = struct.Struct(">I")
 _NAME = re.compile(r"([0-9]{12,20})\.mdb")
 _LARGEST_PAGE = 64 * 1024
@@ -73,6 +75,8 @@ class SegmentFiles:
                 if [node.key for node in nodes] != keys or any(node.size > length for node in nodes):
                     raise damaged(f"{self.file(segment)} lacks its block {number}")
                 return pages.value(nodes[0]), pages.value(nodes[1]) if payloads else b""
+        except PermissionError as error:
+            raise damaged(DENIED) from error
         except OSError as error:
             raise unreadable(f"cannot read {self.file(segment)}", error) from error
 
@@ -97,6 +101,8 @@ class SegmentFiles:
         except (*_DAMAGE, lmdb.KeyExistsError) as error:
             raise damaged(f"{self.file(segment)}: {error}") from error
         except (OSError, lmdb.Error) as error:
+            if length and isinstance(error, PermissionError):  # nothing was written
+                raise damaged(DENIED) from error
             # LMDB reports a short write, as on a full disk, as EIO.
             if is_shortage(error) or self._free_bytes() < SLACK_BYTES:
                 raise SegmentRefusedError(f"cannot write {self.file(segment)}: {error}") from error

@@ -143,7 +143,7 @@ class HealthSubsystem:
 
     def _of_store(self) -> Iterator[HealthCondition]:
         node_id, scrubber = self._parts.config.node_id, self._parts.scrubber
-        yield from of_damage(node_id, scrubber.damages())
+        yield from of_damage(node_id, scrubber.damages(), scrubber.under_way())
         ages_ms = [monotonic_ms() - at_ms for at_ms in scrubber.repairer.counts.found_ms]
         unchecked_ms = wall_ms() - (scrubber.checked_ms or scrubber.started_ms)
         yield from of_wear(node_id, ages_ms, unchecked_ms, scrubber.every_ms)

@@ -52,14 +52,25 @@ def test_no_lack_is_damage(
     segments = SegmentFiles(tmp_path)
     segments.file(1).touch()
     monkeypatch.setattr(lmdb, "open", refuse)
+    number_of_read = errno.EMFILE if number == errno.EACCES else number  # a segment that is denied is repaired
+    with pytest.raises(StorageError, match=os.strerror(number_of_read)) as raised:
+        read_with(segments, monkeypatch, OSError(number_of_read, os.strerror(number_of_read)))
+    assert not isinstance(raised.value, DamagedStoreError)
     for use in (
         lambda: Store.open(tmp_path / "store", options()),
-        lambda: read_with(segments, monkeypatch, OSError(number, os.strerror(number))),
         lambda: RaftJournal.open(tmp_path / "raft"),
     ):
         with pytest.raises((StorageError, JournalError), match=advice) as raised:
             use()
         assert not isinstance(raised.value, DamagedStoreError | DamagedJournalError)
+
+
+def test_a_segment_that_may_not_be_read_counts_as_damaged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(DamagedStoreError, match="may not read the file"):
+        read_with(SegmentFiles(tmp_path), monkeypatch, OSError(errno.EACCES, os.strerror(errno.EACCES)))
+    monkeypatch.setattr(os, "open", mock.Mock(side_effect=OSError(errno.EACCES, os.strerror(errno.EACCES))))
+    with pytest.raises(DamagedStoreError, match="may not read the file"):
+        SegmentFiles(tmp_path).append(1, 8192, [])
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux keeps to a limit of the address space")

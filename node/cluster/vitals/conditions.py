@@ -84,14 +84,20 @@ def of_files(node_id: int, opened: int, limit: int) -> Iterator[HealthCondition]
         yield HealthCondition("FILES_RUN_OUT", text)
 
 
-def of_damage(node_id: int, ranges: Iterable[DamagedRange]) -> Iterator[HealthCondition]:
-    """Yield a problem for each partition with damage of which a repair has failed, those with lost records first."""
+def of_damage(
+    node_id: int, ranges: Iterable[DamagedRange], under_way: Iterable[DamagedRange] = ()
+) -> Iterator[HealthCondition]:
+    """Yield a problem for each partition whose repair has failed or is `under_way`, those with lost records first."""
     found: dict[tuple[str, int], list[DamagedRange]] = {}
     for one in sorted((one for one in ranges if one.why_unrepaired), key=lambda one: not one.lost):
         found.setdefault((one.topic, one.partition), []).append(one)
+    for one in under_way:
+        found.setdefault((one.topic, one.partition), [one])
     for (topic, index), (one, *more) in list(found.items())[:NAMED_PARTITIONS]:
         text = f"broker {node_id} cannot repair offsets {one.start_offset} to {one.end_offset - 1} of partition {index}"
         text += f" of {topic!r} in {one.file}{f' and {len(more)} more ranges' * bool(more)}: {one.why_unrepaired}"
+        if not one.why_unrepaired:
+            text = f"broker {node_id} is repairing partition {index} of {topic!r}, now at offset {one.start_offset}"
         text += f" (one of {len(found)} such partitions)" * (len(found) > NAMED_PARTITIONS)
         about = (("replica", f"{topic}/{index}"), ("topic", topic), ("partition", str(index)))
         yield HealthCondition("RECORDS_LOST" if one.lost else "REPLICA_DAMAGED", text, is_problem=True, about=about)

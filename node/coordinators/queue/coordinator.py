@@ -415,5 +415,8 @@ def _meet(topic_id: bytes, cursors: Sequence[int], queue: Queue) -> None:
 
 def _apply_batches(table: QueueLogTable, batches: Sequence[LogBatch]) -> None:
     for batch in batches:
+        if not batch.header.record_count:
+            table.apply_gap()
+            continue
         for record in read_records(parse(batch.payload)[1]):
             table.apply(record.value)

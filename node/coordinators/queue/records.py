@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeAlias
 
 from penstock.internal.v1 import queues_pb2 as pb
 from penstock.node.coordinators.queue.messages import TopicPartition
-from penstock.node.coordinators.queue.partition import Entry, Lease, Parcel, QueuePartition
+from penstock.node.coordinators.queue.partition import LOG_START, Entry, Lease, Parcel, QueuePartition
 from penstock.node.coordinators.queue.queue import Queue, QueueTopic
 from penstock.raft.metadata.image import MetadataImage
 
@@ -93,6 +93,8 @@ class StoredPartition:
     totals: list[int] = field(default_factory=list)
     entries: dict[int, tuple[int, int, int, StoredState]] = field(default_factory=dict)
     """By offset: size, hash of the key, append time, and the rest."""
+    again_from: int | None = None
+    """Records about the partition may have been given up. Then jobs from this offset on may be open."""
 
 
 @dataclass(slots=True)
@@ -113,6 +115,15 @@ class QueueLogTable:
         """By id, also those that were deleted."""
         self.metadata_version = 0
         self.log_bytes = 0
+        self._again_from: int | None = None
+        """For the partitions that are first met from now on."""
+
+    def apply_gap(self) -> None:
+        """Records are missing here, because an operator has given them up (rule 77)."""
+        self._again_from = LOG_START
+        for stored in (stored for queue in self.queues.values() for stored in queue.partitions.values()):
+            if stored.again_from is None:
+                stored.again_from = min([stored.cursor, *stored.entries])
 
     def apply(self, value: bytes) -> None:
         """Apply the next record. Raises DecodeError."""
@@ -128,14 +139,15 @@ class QueueLogTable:
             for retried in change.retried:
                 queue.retried[retried.topic_id, retried.partition] = retried.offset
             for written in change.partitions:
-                _apply(written, queue.partitions.setdefault((written.topic_id, written.partition), StoredPartition()))
+                new = StoredPartition(again_from=self._again_from)
+                _apply(written, queue.partitions.setdefault((written.topic_id, written.partition), new))
 
 
 def _apply(written: pb.QueueLogPartition, stored: StoredPartition) -> None:
     stored.cursor, stored.cursor_epoch, stored.totals = written.cursor, written.cursor_epoch, written.totals[:]
     stored.floor, stored.log_start_offset = written.floor, written.log_start_offset
     if written.cleared:
-        stored.entries = {}
+        stored.entries, stored.again_from = {}, None
     for offset in written.gone:
         stored.entries.pop(offset, None)
     for group in written.entries:
@@ -164,14 +176,26 @@ def load_queue(queue: Queue, stored: StoredQueue, image: MetadataImage) -> Itera
     What the metadata lacks was deleted. Leases go on (rule 48), and parcels keep their numbers (rule 54).
     """
     queue.topics, queue.retried = stored.topics, stored.retried
+    for (topic_id, _), own in stored.partitions.items():  # the record with its topic's name may be missing too
+        if own.again_from == LOG_START and (topic := image.topics.get(topic_id)) and topic.name not in queue.topics:
+            queue.name_topic(topic.name, QueueTopic(topic_id, queue.own_source(topic_id)))
+    uncertain: dict[QueuePartition, StoredPartition] = {}
     for met in stored.topics.values():
         if (topic := image.topics.get(met.topic_id)) is None:
             continue
         queue.grow(topic)
         for partition in queue.partitions[met.topic_id]:
-            if (own := stored.partitions.pop((met.topic_id, partition.index), None)) is not None:
-                yield from _load_partition(partition, own)
+            if (known := stored.partitions.pop((met.topic_id, partition.index), None)) is None:
+                continue
+            if known.again_from is None:
+                yield from _load_partition(partition, known)
+            else:
+                uncertain[partition] = known
     queue.context.dirty = {}
+    for partition, known in uncertain.items():  # a job may be done twice, but none is forgotten
+        cursor = min([known.cursor, known.again_from or 0, *known.entries])
+        partition.clear(max(cursor, known.floor) if known.floor else cursor)
+        partition.floor, partition.totals[: len(known.totals)] = known.floor, known.totals
 
 
 def _load_partition(partition: QueuePartition, stored: StoredPartition) -> Iterator[None]:

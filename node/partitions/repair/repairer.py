@@ -28,6 +28,7 @@ from penstock.storage import DamagedBlockError, Log, PartitionKey, StorageError
 from penstock.storage.blocks import FIRST_SEGMENT
 from penstock.storage.lmdb_pages import joined
 from penstock.storage.repair import file_of, ranges_in, read_range
+from penstock.storage.segment_files import DENIED
 
 LOG = logging.getLogger("penstock.node.partitions.repair.repairer")
 
@@ -37,6 +38,8 @@ READER_WAIT_MS = 3_000
 """A reader waits so long for a repair. Then it is told to try again."""
 FIRST_PAUSE_MS, LAST_PAUSE_MS = 250, 16_000
 """Between rounds. It is at least three times as long as the round."""
+LASTING_MS = 1_000
+"""Repairs that go on for longer show in health."""
 TIMEOUT_MS = 1_500
 """For the answer of another node, plus the pause before the round."""
 
@@ -91,6 +94,8 @@ class _DamagedLog:
     progress: asyncio.Event = field(default_factory=asyncio.Event)
     """Set and replaced after each step."""
     reading: tuple[int, int] = (0, 0)
+    repaired: tuple[int, Damage] | None = None
+    """When the round under way made its first repair, and its latest one."""
     task: asyncio.Task[None] | None = None
 
     def damage_at(self, offset: int) -> Damage | None:
@@ -141,6 +146,16 @@ class Repairer:
     def damages(self) -> list[Damage]:
         """Return what the replicas of this node cannot read, by partition and offset."""
         return sorted(each for key, log in self._logs.items() if self._replicas.find(key) for each in log.known)
+
+    def under_way(self) -> list[Damage]:
+        """Return the latest repair of each log that has been making repairs for a while. More may be damaged."""
+        found = (log.repaired for log in self._logs.values() if log.repaired is not None)
+        return [damage for since_ms, damage in found if monotonic_ms() - since_ms >= LASTING_MS]
+
+    def try_again(self) -> None:
+        """End the pauses before the next rounds."""
+        for damaged in self._logs.values():
+            damaged.reported.set()
 
     @property
     def is_busy(self) -> bool:
@@ -211,7 +226,7 @@ class Repairer:
             LOG.exception("partition %s: cannot repair its log, will retry", key)
             await asyncio.sleep(LAST_PAUSE_MS / 1000)
         finally:
-            damaged.task = None
+            damaged.task = damaged.repaired = None
 
     def _copier(self, partition: Partition, log: Log, timeout_ms: int) -> RangeCopier:
         image = self._image()
@@ -243,6 +258,7 @@ class Repairer:
             damaged.progress.set()
             damaged.progress = asyncio.Event()
         damaged.reported.clear()
+        damaged.repaired = None
         self.counts.repaired += len(repaired)
         self.counts.copied_bytes += copier.copied_bytes
         _log_round(partition, copier, repaired, [each for each in damaged.known if each not in before])
@@ -271,12 +287,14 @@ class Repairer:
             try:
                 reached = await copier.repair(error)
             except (NoCopyError, StorageError) as failure:
-                is_lost = isinstance(failure, NoCopyError) and failure.is_lost
-                damaged.know(damage._replace(why_unrepaired=str(failure), is_lost=is_lost))
+                is_lost = isinstance(failure, NoCopyError) and failure.is_lost and damage.what != DENIED
+                why = f"{DENIED}; {failure}" if damage.what == DENIED else str(failure)
+                damaged.know(damage._replace(why_unrepaired=why, is_lost=is_lost))
                 tried.add(error.start)
                 damaged.suspect(error.end, end)
                 return []
             damaged.forget(error.start, reached)
+            damaged.repaired = (damaged.repaired[0] if damaged.repaired else monotonic_ms(), damage)
             damaged.suspect(reached, max(end, error.end, reached + 1))  # the next block too
             return [damage._replace(end=reached)]
         finally:

@@ -43,6 +43,10 @@ class Scrubber:
         known = [described(one, self._view.image) for one in self.repairer.damages()[:MAX_RANGES]]
         return [*(one for _, one in self._earlier), *known][:MAX_RANGES]
 
+    def under_way(self) -> list[DamagedRange]:
+        """Return a range of each log that is being repaired, and has been for a while."""
+        return [described(one, self._view.image) for one in self.repairer.under_way()]
+
     def _findings(self, position: str = "") -> CheckStoreResponse:
         return CheckStoreResponse(next_page_token=position, checked_ms=self.checked_ms, damaged=self.damages())
 
@@ -77,6 +81,8 @@ class Scrubber:
         """Read for a moment, of one topic or of all. Raises INVALID_ARGUMENT, NOT_SERVING."""
         if not _POSITION.fullmatch(position):
             raise PenstockError(Reason.INVALID_ARGUMENT, "page_token is not one that CheckStore has returned")
+        if not position:
+            self.repairer.try_again()
         image, node_id, until_s = self._view.image, self._store.identity.node_id, loop_s() + STEP_S
         placed = ((log, image.partition(*log.key)) for log in self._store.logs() if topic_id in {b"", log.key.topic_id})
         logs = [log for log, info in placed if info is not None and node_id in info.replicas]

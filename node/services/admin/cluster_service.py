@@ -356,7 +356,7 @@ class ClusterService(services.ClusterServiceServicer):
         if (faults := self.faults()) is not None and self.scrubber.file is not None:
             with contextlib.suppress(TimeoutError):  # a node is silent
                 found = (await asyncio.wait_for(self.health(), HEALTH_TIMEOUT_S)).problems
-                about = [one.metadata for one in found if one.reason == "REPLICA_DAMAGED"]
+                about = [one.metadata for one in found if one.reason in {"REPLICA_DAMAGED", "RECORDS_LOST"}]
                 faults = faults._replace(damaged=frozenset((one["replica"], one["node_id"]) for one in about))
         known = (None, KnownFaults()) if faults is None else (self._controller(), faults)
         if request.machine:

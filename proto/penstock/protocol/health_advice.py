@@ -239,7 +239,7 @@ ADVICE: Mapping[str, Advice] = {
     ),
     "REPLICA_DAMAGED": Advice(
         "readers of these offsets wait while this node leads; the records have one copy less",
-        "start or upgrade the nodes that are named, or make room on node {node_id}: the repair follows by itself. "
+        "wait while it is repairing. Else start or upgrade the nodes that are named, or make room on node {node_id}. "
         "If they are gone for good, see docs/operations/damage.md",
     ),
     "RECORDS_LOST": Advice(

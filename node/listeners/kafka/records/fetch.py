@@ -216,7 +216,12 @@ class _DelayedFetch:
             if self._responses.used > SHORT_RESPONSE_BYTES and (most := min(most, LITTLE_RESPONSE_BYTES - had)) <= 0:
                 break
             self._responses.hold(self, had + most)
-            batches = await leading.read(request._replace(max_bytes=most))
+            try:
+                batches = await leading.read(request._replace(max_bytes=most))
+            except PenstockError as error:  # the records before a damaged one are given first
+                if buffers and error.reason in {Reason.RECORDS_LOST, Reason.LEADER_NOT_AVAILABLE}:
+                    break
+                raise
             if not batches or (buffers and size + _first_size(batches) > request.max_bytes):
                 break
             if (first := _first_size(batches)) > most:

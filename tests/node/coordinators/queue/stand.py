@@ -56,7 +56,7 @@ class Stand:
     def replace_coordinator(self):
         table = QueueLogTable()
         for value in self.log:
-            table.apply(value)
+            table.apply(value) if value else table.apply_gap()
         self.core, self._reads = QueueCoordinatorCore(self.core.context.leader_epoch + 1), []
         list(self.core.load(table, self.image))
         self.core.on_committed(self.now_ms)

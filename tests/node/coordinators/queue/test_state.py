@@ -47,6 +47,23 @@ def test_rule_55_a_state_with_long_reasons_is_not_written_again_without_end(monk
     assert stand.partition.dying == 100
 
 
+@pytest.mark.parametrize("lost", [slice(0, 2), slice(-4, -2), slice(-2, None), slice(0, -1)])
+def test_rule_77_no_job_is_forgotten_with_records_that_were_given_up(lost):
+    stand = Stand(40)
+    stand.settle(stand.take(10))
+    stand.settle(stand.take(20), AGAIN, delay_ms=20_000)
+    stand.settle(stand.take(10))
+    stand.log[lost] = [b""] * len(stand.log[lost])
+    stand.replace_coordinator()
+    stand.wait(20_000)
+    taken = stand.take()
+    assert set(range(10, 30)) <= set(offsets_of(taken))
+    assert lost.start == 0 or 0 not in offsets_of(taken)
+    stand.settle(taken)
+    stand.replace_coordinator()
+    assert not stand.take().jobs
+
+
 # ---- pages
 
 

@@ -124,6 +124,14 @@ async def test_nothing_is_replaced_while_a_part_has_no_copy(make: Make, history:
     assert_whole(own, history)
 
 
+async def test_a_repair_leaves_the_reserve_of_the_disk(make: Make, history: History) -> None:
+    own, other = make(history.batches), make(history.batches)
+    own.flip(own.blocks()[2], in_heads=True)
+    own.store.environment.reserve_bytes = 2**60
+    (failure,) = await own.repair([other])
+    assert "no room for the copied batches" in str(failure)
+
+
 async def test_the_batches_of_another_leader_are_not_taken(make: Make) -> None:
     common = [batch(at, value=bytes(700)) for at in range(6)]
     own = make([*common, *(batch(at, epoch=1, value=b"own" * 300) for at in range(6, 12))])

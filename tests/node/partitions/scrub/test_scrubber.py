@@ -92,7 +92,7 @@ def test_only_new_segments_of_a_leader_stay_in_the_page_cache(
 def new_scrubber(replica: Replica, file: Path, every_ms: int = WEEK_MS) -> Scrubber:
     known: list[Damage] = []
     repairer = SimpleNamespace(known=known, damages=lambda: known, is_busy=False, counts=RepairCounts(), reports=[])
-    repairer.on_damage = repairer.reports.append
+    repairer.on_damage, repairer.try_again = repairer.reports.append, lambda: None
     replica.store.on_damage(repairer.on_damage)
     image = SimpleNamespace(topics={}, partition=lambda *_: SimpleNamespace(replicas=[NODE]))
     return Scrubber(replica.store, repairer, SimpleNamespace(image=image), file, every_ms)
@@ -177,6 +177,12 @@ def test_health_names_some_partitions_and_lost_ones_first() -> None:
     assert (lost.reason, lost.is_problem, "one of 31 such" in lost.message) == ("RECORDS_LOST", True, True)
     advice = advice_for(HealthProblem(reason=lost.reason, metadata=dict(lost.about)))
     assert "`penstock topic give-up --topic -b --partition 4`" in advice.remedy
+
+
+def test_a_repair_that_lasts_is_a_problem() -> None:
+    (one,) = of_damage(1, [], [DamagedRange(topic="a", partition=2, start_offset=7)])
+    assert (one.reason, one.is_problem, dict(one.about)["replica"]) == ("REPLICA_DAMAGED", True, "a/2")
+    assert one.message == "broker 1 is repairing partition 2 of 'a', now at offset 7"
 
 
 @pytest.mark.parametrize(
