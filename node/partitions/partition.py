@@ -100,6 +100,8 @@ class Partition:
         self._own = frozenset({dependencies.node_id})
         self._trims = 0
         """Number of trims in progress."""
+        self.has_new_gap = False
+        """Records were given up here (rule 77). The partition's coordinator resets this."""
         self.is_waiting = False
         """Whether something waited for an answer when `expire` was called last."""
         self.count_in(NodeCounters())

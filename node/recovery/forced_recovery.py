@@ -53,7 +53,7 @@ def recover(config: NodeConfig, lost: Collection[int], confirm: Callable[[Iterat
         own = replace(before.nodes[node_id], store_id=store.identity.store_id, start_id=start_id, journal_id=journal_id)
         cluster_uuid = successor_of(before.cluster_uuid, secrets.token_bytes(16))
         image = forced(before, own, lost, {log.key for log in store.logs()}, cluster_uuid, wall_ms())
-        writes = [RecordStart(start_id), *_commit_logs(image, store)]
+        writes = [RecordStart(start_id), *_commit_logs(image, store, lost)]
         with unfinished.with_suffix(".new").open("w") as file:
             print(*report, sep="\n", file=file, flush=True)
             _system.sync_file(file.fileno())
@@ -109,7 +109,7 @@ def _report(image: MetadataImage, store: Store, lost: Collection[int], damage: I
     yield "It shows damaged records only if `penstockd check-store`, or the running node, has found them before."
 
 
-def _commit_logs(image: MetadataImage, store: Store) -> Iterator[Write]:
+def _commit_logs(image: MetadataImage, store: Store, lost: Collection[int]) -> Iterator[Write]:
     """Commit all of the logs that this node will lead. Below min_insync_replicas it could not do that (rule 8)."""
     for log in store.logs():
         info = image.partition(*log.key)
@@ -118,7 +118,8 @@ def _commit_logs(image: MetadataImage, store: Store) -> Iterator[Write]:
             if topic.name == TRANSACTIONS_TOPIC:
                 step = len(topic.partitions)  # see `transactions_index`
                 first_id = (image.next_producer_id - PRODUCER_GAP) // step * step + info.partition
-                for key, value in _with_new_producer_ids(log, first_id, step):
+                has_peer = bool(set(info.replicas) - {*lost, *info.elr})
+                for key, value in _with_new_producer_ids(log, first_id, step, has_peer=has_peer):
                     header, payload, *_ = append_request([key], [value], now_ms := wall_ms())
                     batch = LogBatch(end, end, info.leader_epoch, now_ms, header, payload)
                     yield Append(log, info.leader_epoch, (batch,))
@@ -126,16 +127,21 @@ def _commit_logs(image: MetadataImage, store: Store) -> Iterator[Write]:
             yield CheckpointHighWatermark(log, end)
 
 
-def _with_new_producer_ids(log: Log, first_id: int, step: int) -> Iterator[tuple[bytes, bytes | None]]:
+def _with_new_producer_ids(
+    log: Log, first_id: int, step: int, *, has_peer: bool
+) -> Iterator[tuple[bytes, bytes | None]]:
     """Yield a record for each transactional id that ends its transaction, and names the producer id that follows.
 
     Other logs may have later epochs than this one knows. Their transactions would never end, or join the next ones.
+    `has_peer`: another survivor may repair what is damaged. The ids that may have a later state there are left alone.
     """
     latest: Latest = {}
     offset = log.state.log_start_offset
     while offset < log.state.log_end_offset:  # damage must not lock all other records in
         found = read_range(log, offset, log.state.log_end_offset)
         collect_latest(latest, [each.batch for each in found.batches])
+        if found.damage and has_peer:
+            latest.clear()
         offset = found.damage.end if found.damage else found.end
     for number, (name, state) in enumerate(build_table(latest)):
         aborted = state._replace(state=TransactionPhase.ABORTING, cause="the cluster was recovered")

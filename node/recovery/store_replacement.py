@@ -12,8 +12,9 @@ from typing import NamedTuple
 
 from penstock.node.parts.platform import store_options
 from penstock.node.recovery.stored_metadata import read_metadata
-from penstock.node.settings.config import NodeConfig
+from penstock.node.settings.config import ConfigError, NodeConfig
 from penstock.raft.cluster import OUTDATED_FILE
+from penstock.raft.errors import JournalError
 from penstock.raft.journal import RaftJournal
 from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import StorageError, Store, StoreLockedError
@@ -47,10 +48,26 @@ def replace_store(config: NodeConfig) -> StoreReplacement:
 def replace_journal(config: NodeConfig) -> Path | None:
     """Move the consensus journal aside, say where, and format one that joins. The store keeps its id and its places."""
     with contextlib.closing(Store.open(config.store_dir, store_options(config), node_id=config.node_id)) as store:
+        _check_same_store(config, store.identity.store_id)
         former = _move_aside(place := config.raft_dir.resolve())
         (config.data_dir / OUTDATED_FILE).unlink(missing_ok=True)
         RaftJournal.format(place, store.identity.cluster_id, config.node_id, founding=False)
     return former
+
+
+def _check_same_store(config: NodeConfig, store_id: bytes) -> None:
+    """The recovered node counts on the records that this one had. An election of its empty logs would drop all."""
+    with contextlib.suppress(JournalError):  # a journal that cannot be read says nothing
+        journal = RaftJournal.open(config.raft_dir, config.node_id)
+        try:
+            node = read_metadata(journal).nodes.get(config.node_id)
+        finally:
+            journal.abandon()
+        if node is not None and node.store_id != store_id:
+            raise ConfigError(
+                f"the store of node {config.node_id} was replaced, so the node counts as lost. Stop the recovered "
+                f"node, repeat its recover-cluster with --lost {config.node_id} too, and format this one with --join"
+            )
 
 
 def led_only_by(image: MetadataImage, node_id: int) -> list[str]:

@@ -110,8 +110,8 @@ class QueueCoordinator(BaseCoordinator):
 
     async def _replay(self, partition: Partition, leader_epoch: int) -> QueueLogTable:
         """Read the log. With older metadata than its last step had, a new topic would be taken for a deleted one."""
-        end, table = await known_end(partition, leader_epoch), QueueLogTable()
-        offset = partition.log_start_offset
+        end, offset = await known_end(partition, leader_epoch), partition.log_start_offset
+        table = QueueLogTable(offset)
         while offset < end:
             batches = await partition.read(PartitionReadRequest(offset, READ_BYTES, UNCOMMITTED, leader_epoch))
             if not batches:
@@ -158,6 +158,8 @@ class QueueCoordinator(BaseCoordinator):
         elif self.refusal is None and self._is_appending and self.partition.lacks_replicas:
             text = f"partition {self.partition.name}: {Reason.NOT_ENOUGH_REPLICAS.text}"
             self._refuse(PenstockError(Reason.NOT_ENOUGH_REPLICAS, text))
+        if self.partition.has_new_gap:  # this coordinator still knows all, and the next one would repeat jobs
+            self.partition.has_new_gap, self.core.must_restate = False, True
         if self.core.queues:
             self.core.tick()
             self._plan_step()

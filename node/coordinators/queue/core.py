@@ -125,6 +125,8 @@ class QueueCoordinatorCore:
         self._lease_lag_ms = 0
         self._log_bytes = 0
         self._restating: Iterator[None] | None = None
+        self.must_restate = False
+        """The whole state is to be written again, however short the log is."""
         self._restated_from = 0
         self._restated_bytes = 0
         """Of the log when the state had last been written again. Long names and reasons exceed ENTRY_BYTES by far."""
@@ -294,14 +296,19 @@ class QueueCoordinatorCore:
 
     def _restate(self, log_end_offset: int) -> int | None:
         """Write some of the state again, if the log is long. Return the new log start with the last piece (rule 55)."""
-        if self._restating is None and self._log_bytes > max(RESTATE_BYTES, 2 * self._restated_bytes):
-            partitions = sum(len(own) for queue in self.queues.values() for own in queue.partitions.values())
-            if self._log_bytes > RESTATE_FACTOR * (ENTRY_BYTES * self.context.open_jobs + PARTITION_BYTES * partitions):
-                self._restating, self._restated_from, self._log_bytes = self._pieces(), log_end_offset, 0
+        if self._restating is None and (self.must_restate or self._is_log_long()):
+            self._restating, self._restated_from, self._log_bytes = self._pieces(), log_end_offset, 0
+            self.must_restate = False
         if self._restating is None or next(self._restating, True) is None:
             return None
         self._restating = None
         return self._restated_from
+
+    def _is_log_long(self) -> bool:
+        if self._log_bytes <= max(RESTATE_BYTES, 2 * self._restated_bytes):
+            return False
+        partitions = sum(len(own) for queue in self.queues.values() for own in queue.partitions.values())
+        return self._log_bytes > RESTATE_FACTOR * (ENTRY_BYTES * self.context.open_jobs + PARTITION_BYTES * partitions)
 
     def _pieces(self) -> Iterator[None]:
         """Mark all values as changed, and yield after each piece. What changes meanwhile is written anyway."""

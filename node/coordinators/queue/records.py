@@ -107,10 +107,16 @@ class StoredQueue:
     retried: dict[TopicPartition, int] = field(default_factory=dict)
 
 
+RESTATING_RECORDS = 5_000
+"""A trimmed log has stated all its open jobs within so many records, unless they are more than ten million."""
+
+
 class QueueLogTable:
     """The result of replaying a partition of __queues."""
 
-    def __init__(self) -> None:
+    def __init__(self, log_start_offset: int = 0) -> None:
+        self._incomplete_for = RESTATING_RECORDS if log_start_offset else 0
+        """For so many more records, jobs may be open of which the table knows nothing (rule 55)."""
         self.queues: dict[int, StoredQueue] = {}
         """By id, also those that were deleted."""
         self.metadata_version = 0
@@ -123,12 +129,13 @@ class QueueLogTable:
         self._again_from = LOG_START
         for stored in (stored for queue in self.queues.values() for stored in queue.partitions.values()):
             if stored.again_from is None:
-                stored.again_from = min([stored.cursor, *stored.entries])
+                stored.again_from = LOG_START if self._incomplete_for > 0 else min([stored.cursor, *stored.entries])
 
     def apply(self, value: bytes) -> None:
         """Apply the next record. Raises DecodeError."""
         record = pb.QueueLogRecord.FromString(value)
         self.log_bytes += len(value)
+        self._incomplete_for -= 1
         self.metadata_version = max(self.metadata_version, record.metadata_version)
         for change in record.queues:
             queue = self.queues.setdefault(change.queue_id, StoredQueue())

@@ -21,6 +21,7 @@ from penstock.storage import DamagedBlockError, Log, Repair, StorageError
 from penstock.storage.blocks import LEGACY
 from penstock.storage.compaction import part_of
 from penstock.storage.repair import RANGE_BYTES, LogRange, is_of_epochs, read_range
+from penstock.storage.segment_files import DENIED
 from penstock.storage.writes import CopiedBatch
 
 NO_COPY = "has no intact copy"
@@ -93,6 +94,8 @@ class RangeCopier:
 
         Without `force`, raises NoCopyError if a replica does not answer, or has a copy that cannot be taken now.
         """
+        if damage.what == DENIED and not force:
+            raise NoCopyError(damage.start, damage.end, {self._partition.shell.node_id: f"says that {DENIED}"}, None)
         draft, offset, lost = await self._draft(damage.start), damage.start, []
         while offset < damage.end:
             try:

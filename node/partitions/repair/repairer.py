@@ -361,6 +361,7 @@ class Repairer:
                 damaged.reported.set()
                 for start, end in _joined(lost):
                     self.counts.given_up += end - start
+                    partition.has_new_gap = True
                     LOG.warning("partition %s: offsets %d to %d were given up", partition.name, start, end - 1)
         return list(_joined(lost))
 

@@ -14,6 +14,7 @@ from penstock.node.partitions.replicas import ReplicaLogStore
 from penstock.node.partitions.replication.wire import batches_of
 from penstock.storage import PartitionKey, StorageError
 from penstock.storage.repair import read_range
+from penstock.storage.segment_files import DENIED
 from penstock.storage.writes import CopiedBatch
 
 READS_AT_ONCE = 2
@@ -38,6 +39,8 @@ class RepairService(services.RepairServiceServicer):
                 found = await asyncio.to_thread(read_range, log, start, request.end_offset)
         except StorageError as error:
             await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
+        if found.damage is not None and found.damage.what == DENIED:  # it may well be intact, so it is not lost
+            await context.abort(grpc.StatusCode.UNAVAILABLE, DENIED)
         state = found.state
         if request.only_checks:
             return pb.ReadRangeResponse(read_end=found.end or (0 if found.damage else request.end_offset))

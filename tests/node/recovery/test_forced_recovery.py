@@ -41,7 +41,7 @@ from penstock.raft.metadata.records import config_record, encode_image
 from penstock.raft.metadata.recreation import commands_of
 from penstock.raft.snapshot import SnapshotFrame
 from penstock.storage import Committer, LogBatch, PartitionKey, Store
-from penstock.storage.writes import Append, CreateLog
+from penstock.storage.writes import Append, CreateLog, Flush
 from tests.node.test_main import Node
 from tests.storage.support import done, settle
 
@@ -212,7 +212,7 @@ MUTANTS: dict[str, tuple[object, str, Any]] = {
     "producer ids go on without a gap": (forced_metadata, "PRODUCER_GAP", 2),
     "only what is known as committed is applied": (forced_recovery, "read_metadata", only_committed),
     "the high watermarks stay": (forced_recovery, "_commit_logs", lambda *_: ()),
-    "transactional ids keep their producer ids": (forced_recovery, "_with_new_producer_ids", lambda *_: ()),
+    "transactional ids keep their producer ids": (forced_recovery, "_with_new_producer_ids", lambda *_, **__: ()),
     "this node leads everything": (forced_metadata, "eligible", lambda *_, **__: (1,)),
 }
 
@@ -248,7 +248,28 @@ def test_it_refuses_a_node_that_runs(node: Node, options: tuple[str, ...]) -> No
         assert "in use by another process" in recover(node, *options).stderr
 
 
+def test_a_survivor_whose_store_was_replaced_is_sent_to_count_as_lost(node: Node) -> None:
+    refused = recover(node, "--join", "--yes")  # its metadata names another store
+    assert (refused.exit_code, "with --lost 1 too" in refused.stderr) == (2, True)
+    assert not (node.data / "raft.replaced-1").exists()
+
+
+@pytest.mark.parametrize("has_peer", [True, False])
+def test_no_state_is_overridden_that_another_survivor_may_have_intact(node: Node, has_peer: bool) -> None:
+    with opened(node) as (_, store):
+        log = store.log(PartitionKey(TRANSACTIONS, 1))
+        done(store, Flush(log))
+        header, payload, *_ = append_request([b"key"], [b"decision"], 1)
+        done(store, Append(log, 0, (LogBatch(3, 3, 0, 1, header, payload),)), Flush(log))
+        with store.environment.begin(write=True) as txn, txn.cursor(store.environment.db["inline"]) as pieces:
+            assert pieces.last()
+            pieces.put(bytes(pieces.key()), b"damaged")
+        records = list(forced_recovery._with_new_producer_ids(log, 1, 2, has_peer=has_peer))
+    assert len(records) == (0 if has_peer else len(STATES))
+
+
 def test_another_survivor_keeps_its_store_and_forgets_its_cluster(node: Node) -> None:
+    assert recover(node, *LOST, "--yes").exit_code == 0  # now its metadata names its store
     assert (recover(node, "--join").exit_code, (node.data / "raft.replaced-1").exists()) == (1, False)
     assert recover(node, "--join", "--yes").exit_code == 0
     with opened(node) as (journal, store):

@@ -54,7 +54,7 @@ class Stand:
         return self.queue.partitions[MAILS][0]
 
     def replace_coordinator(self):
-        table = QueueLogTable()
+        table = QueueLogTable(self.log_start_offset)
         for value in self.log:
             table.apply(value) if value else table.apply_gap()
         self.core, self._reads = QueueCoordinatorCore(self.core.context.leader_epoch + 1), []

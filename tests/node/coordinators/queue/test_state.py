@@ -64,6 +64,28 @@ def test_rule_77_no_job_is_forgotten_with_records_that_were_given_up(lost):
     assert not stand.take().jobs
 
 
+def test_rule_77_a_lost_piece_of_a_restatement_forgets_no_job(monkeypatch):
+    monkeypatch.setattr(core, "RESTATED_ENTRIES", 5)
+    stand = Stand(30)
+    stand.settle(stand.take(20), AGAIN, delay_ms=20_000)
+    stand.core.must_restate = True
+    stand.wait(1)
+    stand.settle(stand.take(10))
+    stand.log[:2] = [stand.log[-1], b""]  # as if a worker's step had come before the pieces with the oldest jobs
+    stand.replace_coordinator()
+    stand.wait(20_000)
+    assert set(range(20)) <= set(offsets_of(stand.take()))
+
+
+def test_rule_77_a_coordinator_that_still_knows_all_repeats_no_job():
+    stand = Stand(30)
+    stand.settle(stand.take(30))
+    stand.log[1], stand.core.must_restate = b"", True
+    stand.wait(1)
+    stand.replace_coordinator()
+    assert not stand.take().jobs
+
+
 # ---- pages
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import grpc
 import lmdb
 
 from penstock.node.partitions.awaited_writes import AwaitedWrites
@@ -113,14 +114,20 @@ class Replica:
         """The replica is its own channel."""
 
         async def call(request: Any, **_: Any) -> Any:
-            response = await self.service.ReadRange(type(request).FromString(request_serializer(request)), None)
+            response = await self.service.ReadRange(type(request).FromString(request_serializer(request)), self)
             return response_deserializer(response.SerializeToString())
 
         return call
 
+    async def abort(self, code: grpc.StatusCode, details: str) -> None:
+        """And the context of its calls."""
+        raise grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), details)
+
     def copier(self, others: Iterable["Replica"]) -> RangeCopier:
         channels = {node: lambda each=each: None if each.is_down else each for node, each in enumerate(others, 2)}
-        follower = SimpleNamespace(shell=SimpleNamespace(run=lambda step: step(SimpleNamespace(leader=None))))
+        follower = SimpleNamespace(
+            shell=SimpleNamespace(node_id=1, run=lambda step: step(SimpleNamespace(leader=None)))
+        )
         return RangeCopier(follower, self.log, channels, self.writes, 1)
 
     # ---- damage

@@ -5,6 +5,7 @@ import re
 from collections.abc import Callable, Iterator
 from itertools import pairwise
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -122,6 +123,18 @@ async def test_nothing_is_replaced_while_a_part_has_no_copy(make: Make, history:
     down.is_down = False
     assert await own.repair([other, down]) == []
     assert_whole(own, history)
+
+
+@pytest.mark.parametrize("is_own", [True, False])
+async def test_a_file_that_may_not_be_read_is_not_given_up(
+    make: Make, history: History, is_own: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own, other = make(history.batches), make(history.batches)
+    denied, flipped = (own, other) if is_own else (other, own)
+    flipped.flip(flipped.blocks()[0], in_heads=True)
+    monkeypatch.setattr(denied.store.environment.segments, "_locked", mock.Mock(side_effect=PermissionError))
+    with pytest.raises(NoCopyError, match="may not read the file"):
+        await own.give_up([other])
 
 
 async def test_a_repair_leaves_the_reserve_of_the_disk(make: Make, history: History) -> None:
