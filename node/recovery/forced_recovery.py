@@ -18,7 +18,7 @@ from penstock.node.partitions.scrub import findings
 from penstock.node.parts.platform import store_options
 from penstock.node.process.clock import wall_ms
 from penstock.node.recovery import UNFINISHED
-from penstock.node.recovery.forced_metadata import PRODUCER_GAP, eligible, forced
+from penstock.node.recovery.forced_metadata import PRODUCER_GAP, WIDE_GAP, eligible, forced
 from penstock.node.recovery.stored_metadata import read_metadata
 from penstock.node.settings.config import ConfigError, NodeConfig
 from penstock.raft.cluster import OUTDATED_FILE
@@ -106,6 +106,8 @@ def _report(image: MetadataImage, store: Store, lost: Collection[int], damage: I
             yield f"{f'{topic.name}/{info.partition}':<30} {role:<10}  {held:<28} {fate} on node {leader}{rival}"
     yield f"This holds for metadata version {image.version}, the last that node {node_id} has. If the cluster went on"
     yield "without it, later records, topics, schemas and changes of users are missing too."
+    if image.version >= WIDE_GAP:
+        yield "The cluster was recovered before. What was missing then is not shown again."
     yield "It shows damaged records only if `penstockd check-store`, or the running node, has found them before."
 
 

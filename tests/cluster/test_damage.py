@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import os
+import re
 import subprocess
 from collections.abc import Callable
 from contextlib import closing
@@ -139,3 +141,34 @@ async def test_records_without_a_copy_are_reported_over_a_restart_until_they_are
     logs = "".join((cluster.data_dir(node_id) / "audit.log").read_text() for node_id in cluster.node_ids)
     settings = [one for line in logs.splitlines() for one in json.loads(line).get("settings", ())]
     assert [one["new"] for one in settings if one["name"] == "given_up" and one["new"]] == [[[7, 7]]]
+
+
+async def test_offsets_that_are_given_up_are_gone_at_once_and_not_at_the_next_start(
+    start_cluster: Callable[..., DevCluster],
+) -> None:
+    alone = start_cluster(nodes=1, store_check_interval_ms=0, offsets_topic_partitions=1, **CALM)
+    group, offsets = "group-with-a-gap", {TopicPartition("read", 0): 0}
+    async with Admin(alone.bootstrap) as admin:
+        await admin.create_topic("read", partitions=1)
+        await admin.alter_offsets(group, offsets)
+    alone.stop()
+    config = load(alone.node_dir(1) / "node.toml")
+    with closing(HostPlatform().open_store(config)[0]) as store:
+        settle(store)
+        written = store.environment.paged_bytes()
+    alone.start()
+    await asyncio.to_thread(alone.wait_serving)
+    async with Admin(alone.bootstrap) as admin:
+        assert (await admin.group_offsets(group)).keys() == offsets.keys()  # the coordinator has read them
+        with (config.store_dir / "data.mdb").open("r+b", buffering=0) as file:
+            for found in re.finditer(group.encode(), file.read(written)):
+                os.pwrite(file.fileno(), b"G", found.start())
+
+        async def is_given_up() -> bool:
+            return bool((await admin.check_store(1)).damaged and await admin.give_up_records("__offsets", 0))
+
+        async def are_gone() -> bool:
+            return not await admin.group_offsets(group)
+
+        await until(is_given_up)
+        await until(are_gone)

@@ -171,7 +171,7 @@ class RangeCopier:
                 continue
             batches = [each for each in _within(found.batches, start, end) if is_of_epochs(each.batch, epochs)]
             if not batches or batches[0].batch.base_offset > wanted:
-                reasons[node] = "has deleted them already" if found.is_deleted else NO_COPY
+                reasons[node] = found.why_none or NO_COPY
                 resumes_at = min(resumes_at, found.resumes_at if found.resumes_at > wanted else EVERYTHING)
                 continue
             found = found._replace(batches=[*empty_batches(epochs, start, batches[0].batch.base_offset), *batches])

@@ -39,15 +39,14 @@ class RepairService(services.RepairServiceServicer):
                 found = await asyncio.to_thread(read_range, log, start, request.end_offset)
         except StorageError as error:
             await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
-        if found.damage is not None and found.damage.what == DENIED:  # it may well be intact, so it is not lost
-            await context.abort(grpc.StatusCode.UNAVAILABLE, DENIED)
         state = found.state
         if request.only_checks:
             return pb.ReadRangeResponse(read_end=found.end or (0 if found.damage else request.end_offset))
         if start < state.first_offset:
             return pb.ReadRangeResponse(resumes_at=state.first_offset, is_deleted=True)
         if not found.batches:
-            return pb.ReadRangeResponse(resumes_at=EVERYTHING if found.damage is None else found.damage.end)
+            resumes_at, what = (found.damage.end, found.damage.what) if found.damage else (EVERYTHING, "")
+            return pb.ReadRangeResponse(resumes_at=resumes_at, is_denied=what == DENIED)
         if request.tombstones_below > max(start, state.cleaned_offset, state.tombstones_below):
             self._compact(log.key)
         response = pb.ReadRangeResponse(
@@ -70,7 +69,8 @@ class RemoteRange(NamedTuple):
     resumes_at: int
     high_watermark: int
     stage: CompactionStage
-    is_deleted: bool
+    why_none: str
+    """Why it has no batches, if that is neither damage nor a shorter log."""
 
 
 async def read_remote(channel: grpc.aio.Channel, request: pb.ReadRangeRequest, timeout_s: float) -> RemoteRange:
@@ -83,6 +83,5 @@ async def read_remote(channel: grpc.aio.Channel, request: pb.ReadRangeRequest, t
     )
     batches = [CopiedBatch(batch, undo, since_ms) for batch, (_, undo, since_ms) in zip(checked, sent, strict=True)]
     stage = CompactionStage(response.cleaned_offset, response.tombstones_below)
-    return RemoteRange(
-        batches, response.read_end, response.resumes_at, response.high_watermark, stage, response.is_deleted
-    )
+    why_none = "has deleted them already" * response.is_deleted or f"says that {DENIED}" * response.is_denied
+    return RemoteRange(batches, response.read_end, response.resumes_at, response.high_watermark, stage, why_none)

@@ -180,8 +180,9 @@ def test_without_confirmation_it_only_shows_what_may_be_missing(node: Node) -> N
 
 
 def test_the_node_goes_on_alone_with_all_its_records_and_fresh_numbers(node: Node) -> None:
-    for _ in range(2):
-        assert recover(node, *LOST, "--yes").exit_code == 0
+    for is_repeated in (False, True):
+        recovered = recover(node, *LOST, "--yes")
+        assert (recovered.exit_code, "was recovered before" in recovered.stdout) == (0, is_repeated)
         check_recovered(node)
 
 

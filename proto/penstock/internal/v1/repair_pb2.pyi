@@ -66,6 +66,7 @@ class ReadRangeResponse(_message.Message):
     CLEANED_OFFSET_FIELD_NUMBER: _builtins.int
     TOMBSTONES_BELOW_FIELD_NUMBER: _builtins.int
     IS_DELETED_FIELD_NUMBER: _builtins.int
+    IS_DENIED_FIELD_NUMBER: _builtins.int
     read_end: _builtins.int
     """where they end; 0 without batches"""
     resumes_at: _builtins.int
@@ -76,6 +77,8 @@ class ReadRangeResponse(_message.Message):
     tombstones_below: _builtins.int
     is_deleted: _builtins.bool
     """the log begins after start_offset"""
+    is_denied: _builtins.bool
+    """the node may not read the file, which may well be intact"""
     @_builtins.property
     def batches(self) -> _containers.RepeatedCompositeFieldContainer[Global___RangeBatch]:
         """from the one that contains start_offset on; not always up to end_offset"""
@@ -90,10 +93,11 @@ class ReadRangeResponse(_message.Message):
         cleaned_offset: _builtins.int = ...,
         tombstones_below: _builtins.int = ...,
         is_deleted: _builtins.bool = ...,
+        is_denied: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "cleaned_offset", b"cleaned_offset", "high_watermark", b"high_watermark", "is_deleted", b"is_deleted", "read_end", b"read_end", "resumes_at", b"resumes_at", "tombstones_below", b"tombstones_below"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "cleaned_offset", b"cleaned_offset", "high_watermark", b"high_watermark", "is_deleted", b"is_deleted", "is_denied", b"is_denied", "read_end", b"read_end", "resumes_at", b"resumes_at", "tombstones_below", b"tombstones_below"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

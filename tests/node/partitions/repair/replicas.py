@@ -7,7 +7,6 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-import grpc
 import lmdb
 
 from penstock.node.partitions.awaited_writes import AwaitedWrites
@@ -114,14 +113,10 @@ class Replica:
         """The replica is its own channel."""
 
         async def call(request: Any, **_: Any) -> Any:
-            response = await self.service.ReadRange(type(request).FromString(request_serializer(request)), self)
+            response = await self.service.ReadRange(type(request).FromString(request_serializer(request)), None)
             return response_deserializer(response.SerializeToString())
 
         return call
-
-    async def abort(self, code: grpc.StatusCode, details: str) -> None:
-        """And the context of its calls."""
-        raise grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), details)
 
     def copier(self, others: Iterable["Replica"]) -> RangeCopier:
         channels = {node: lambda each=each: None if each.is_down else each for node, each in enumerate(others, 2)}

@@ -27,9 +27,11 @@ from penstock.storage import (
 from penstock.storage.blocks import INLINE
 from penstock.storage.directory import DATA_FILE
 from penstock.storage.integrity import check_integrity
+from penstock.storage.layout import damaged
 from penstock.storage.legacy import LEGACY_FILE
 from penstock.storage.lmdb_pages import LmdbPageReader
 from penstock.storage.repair import ranges_in, read_range
+from penstock.storage.segment_files import DENIED
 from tests.node.partitions.repair.replicas import History, Replica, table
 from tests.simulation.store.mutants import Mutant
 from tests.storage.old_format import turn_old
@@ -135,6 +137,24 @@ async def test_a_file_that_may_not_be_read_is_not_given_up(
     monkeypatch.setattr(denied.store.environment.segments, "_locked", mock.Mock(side_effect=PermissionError))
     with pytest.raises(NoCopyError, match="may not read the file"):
         await own.give_up([other])
+
+
+async def test_a_node_that_may_not_read_one_block_gives_the_others(
+    make: Make, history: History, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own, other = make(history.batches), make(history.batches)
+    first, _, third, *_ = own.blocks()
+    for block in (first, third):
+        own.flip(block, in_heads=True)
+    read = other.store.environment.segments.read
+
+    def deny(segment: int, length: int, number: int, *, payloads: bool) -> tuple[bytes, bytes]:
+        if (segment, number) == (first.segment, first.number):
+            raise damaged(DENIED)
+        return read(segment, length, number, payloads=payloads)
+
+    monkeypatch.setattr(other.store.environment.segments, "read", deny)
+    assert await own.give_up([other], force=True) == [(first.base, first.end)]
 
 
 async def test_a_repair_leaves_the_reserve_of_the_disk(make: Make, history: History) -> None:
