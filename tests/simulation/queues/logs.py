@@ -173,6 +173,7 @@ class StateReplica:
 
     name = "__queues-0"
     key = PartitionKey(b"q" * 16, 0)
+    has_new_gap = False
 
     def __init__(self, world, log):
         self._world, self._log = world, log
