@@ -28,6 +28,7 @@ SHARES = {
     "threads": 12,
     "frail": 10,
     "copying": 12,
+    "damage": 12,
     "transactions": 8,
     "mirror": 10,
     "queueing": 8,
