@@ -163,7 +163,7 @@ class RangeCopier:
     ) -> int:
         epochs, wanted = self._log.epochs(), max(start, draft.own.state.log_start_offset)
         if wanted >= end:  # nobody reads them, and others may have deleted them
-            return self._take(draft, list(empty_batches(epochs, start, end)), draft.log.stage)
+            return self._take(draft, list(empty_batches(epochs, start, end)), CompactionStage(EVERYTHING, 0))
         reasons, mismatches, resumes_at = dict[int, str](), dict[Mismatch, tuple[int, RemoteRange]](), end
         for node in nodes:
             if (found := await self._ask(node, wanted, end, tombstones_below=draft.log.stage.tombstones_below)) is None:

@@ -459,11 +459,11 @@ class LeaderCore:
     def _begin(self, follower: int, progress: FollowerProgress, position: FollowerPosition) -> Outputs:
         """A session opens. If the logs do not agree, answer with an order, and end the session (rules 2, 43)."""
         outputs: Outputs = []
+        if position.tombstones_below == ANY_START and follower in self._members():  # whatever HW is: it may lag
+            return self._release(follower, progress) + self._end_session(follower, progress)
         if follower in self._view.isr and position.fetch_offset < self._log.high_watermark:
             self._lost.add(follower)  # rule 27: an ISR member that fetches below HW has lost its store
             outputs += self._shrink(set())
-        elif position.tombstones_below == ANY_START and follower in self._members():
-            outputs += self._release(follower, progress)
         if position.fetch_offset < max(self._removing_below, self._repairing_below):
             return outputs + self._end_session(follower, progress)
         answer = self._start_again(follower, position) or self._agreement(position)

@@ -42,6 +42,12 @@ def test_rule_76_a_leader_that_is_alone_gives_way_only_to_who_has_all_that_is_co
     assert not leader.keeps_elr_out(7)
 
 
+def test_rule_76_a_new_leader_with_a_low_watermark_lets_no_member_start_again() -> None:
+    leader = leader_of(bounds(10, mark=0), isr=(A, B, C))
+    outputs = leader.on_open(B, session(B), at(12)._replace(tombstones_below=ANY_START))
+    assert (proposal_in(outputs).lost, outputs[1:]) == ((B,), [over(B)])
+
+
 def test_rule_76_a_member_of_the_elr_is_copied_anew_only_after_it_has_left() -> None:
     leader = LeaderCore(A, view_of((A,), elr=frozenset({B})), bounds(10, mark=6), LAG_MS, 0)
     asking = at(8)._replace(tombstones_below=ANY_START)
