@@ -22,7 +22,7 @@ from penstock.node.cluster.links.shell import LinkProber
 from penstock.node.cluster.links.table import LinkTable
 from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
 from penstock.node.cluster.peers import FOR_RECORDS, PeerChannelPool, PeerEndpoint, lost_nodes
-from penstock.node.cluster.producer_ids import ProducerIdManager
+from penstock.node.cluster.producer_ids import ProducerIdManager, producer_id_base
 from penstock.node.cluster.session import BrokerLifecycleManager
 from penstock.node.cluster.session.shell import registration
 from penstock.node.coordinators.internal_log.local_coordinators import create_internal_topic
@@ -334,7 +334,9 @@ class Broker:
         )
         self._groups = ConsumerGroupSubsystem(parts, forwarder)
         stack.callback(self._groups.coordinators.close)
-        self._producer_ids = ProducerIdManager(self._client.allocate_producer_ids)
+        self._producer_ids = ProducerIdManager(
+            self._client.allocate_producer_ids, lambda: producer_id_base(self._view.image)
+        )
         self._transactions.connect(
             TransactionSubsystemDependencies(
                 self._replicas,

@@ -1,19 +1,35 @@
-"""Producer ids, taken from blocks that the controller allocates, so that not every id needs a Raft command."""
+"""Producer ids, taken from blocks that the controller allocates, so that not every id needs a Raft command.
+
+The controller counts from 0 in every cluster. An id is that count plus the cluster's base (ADR 66).
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from hashlib import sha256
 
 from penstock.node.process.clock import loop_s
+from penstock.raft.metadata.image import MetadataImage
 
 BLOCK = 1000
 DEFAULT_TIMEOUT_S = 30.0
+SPAN = 2**40
+"""More than a cluster ever counts. Kafka's ids, and those of earlier versions, are below it."""
+END = 2**53
+"""JavaScript's numbers are exact below it."""
+
+
+def producer_id_base(image: MetadataImage) -> int:
+    """Return where the cluster's producer ids begin. It is as random as the UUID, and changes only with that."""
+    digest = sha256(f"{image.cluster_id}/{image.cluster_uuid}".encode()).digest()
+    return SPAN + int.from_bytes(digest) % (END - 2 * SPAN)
 
 
 class ProducerIdManager:
     """A source of ids that no node has returned before. The rest of a block is lost when the node restarts."""
 
-    def __init__(self, allocate: Callable[[int, float], Awaitable[range]]) -> None:
+    def __init__(self, allocate: Callable[[int, float], Awaitable[range]], base: Callable[[], int] = int) -> None:
         self._allocate = allocate
+        self._base = base
         self._block: range = range(0)
         self._sorted: dict[int, range] = {}
         """By remainder: the ids left of a block of its own, for `next_with`."""
@@ -28,7 +44,7 @@ class ProducerIdManager:
                 if not self._block:
                     self._block = await self._new_block(BLOCK, deadline)
         producer_id, self._block = self._block[0], self._block[1:]
-        return producer_id
+        return self._base() + producer_id
 
     async def next_with(self, remainder: int, modulus: int, timeout_s: float | None = None) -> int:
         """Return a new producer id that leaves this remainder. Raises the same as `next`.
@@ -37,6 +53,8 @@ class ProducerIdManager:
         """
         deadline = _deadline(timeout_s)
         async with self._lock:
+            base = self._base()
+            remainder = (remainder - base) % modulus
             if self._modulus != modulus:
                 self._modulus, self._sorted = modulus, {}
             if not self._sorted.get(remainder):
@@ -46,7 +64,11 @@ class ProducerIdManager:
                         self._sorted[first % modulus] = block[first - block[0] :: modulus]
             ids = self._sorted[remainder]
             self._sorted[remainder] = ids[1:]
-            return ids[0]
+            return base + ids[0]
+
+    def is_own(self, producer_id: int) -> bool:
+        """Return False for an id from before an upgrade or a forced recovery, which another cluster may have too."""
+        return 0 <= producer_id - self._base() < SPAN
 
     async def _new_block(self, count: int, deadline: float) -> range:
         return await self._allocate(count, max(0.001, deadline - loop_s()))

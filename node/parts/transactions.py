@@ -140,6 +140,7 @@ class TransactionSubsystem:
             max_timeout_ms=self._config.limits.transaction_max_timeout_ms,
             most_ids=self._config.limits.transactional_ids,
             keep_ms=self._config.limits.transactional_id_keep_ms,
+            is_own_producer_id=parts.producer_ids.is_own,
         )
         self.coordinators = LocalTransactionCoordinators(host, dependencies)
 

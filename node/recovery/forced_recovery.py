@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
 
 from penstock import _system
+from penstock.node.cluster.producer_ids import producer_id_base
 from penstock.node.coordinators.internal_log.log import Latest, append_request, collect_latest
 from penstock.node.coordinators.transaction.records import TransactionStateRecord, encode
 from penstock.node.coordinators.transaction.states import TransactionPhase
@@ -119,7 +120,8 @@ def _commit_logs(image: MetadataImage, store: Store, lost: Collection[int]) -> I
             topic, end = image.topics[log.key.topic_id], log.state.log_end_offset
             if topic.name == TRANSACTIONS_TOPIC:
                 step = len(topic.partitions)  # see `transactions_index`
-                first_id = (image.next_producer_id - PRODUCER_GAP) // step * step + info.partition
+                unused = producer_id_base(image) + image.next_producer_id - PRODUCER_GAP
+                first_id = unused // step * step + info.partition
                 has_peer = bool(set(info.replicas) - {*lost, *info.elr})
                 for key, value in _with_new_producer_ids(log, first_id, step, has_peer=has_peer):
                     header, payload, *_ = append_request([key], [value], now_ms := wall_ms())

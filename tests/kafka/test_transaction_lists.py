@@ -72,6 +72,7 @@ def test_a_transaction_from_its_beginning_to_its_end(
         one for node in nodes for one in node.call("ListTransactions", producer_id_filters=[state.producer_id])[3]
     )
     assert summary.producer_id == state.producer_id
+    assert 2**40 <= state.producer_id < 2**53  # ADR 66
     (writing,) = producers(nodes, "invoices")
     assert writing[:3] == (state.producer_id, state.producer_epoch, 0)
     assert writing.last_timestamp > 0

@@ -103,6 +103,8 @@ class TransactionCoordinatorDependencies:
     """Of all coordinators together."""
     keep_ms: int = EXPIRY_MS
     """An id that was used within this time is not forgotten to make room."""
+    is_own_producer_id: Callable[[int], bool] = lambda _: True
+    """False: another cluster may have it too."""
 
 
 _FOR_GOOD = frozenset({Reason.PRODUCER_FENCED, Reason.UNKNOWN_TRANSACTIONAL_ID, Reason.TRANSACTION_ABORTED})
@@ -138,7 +140,9 @@ class TransactionCoordinator(BaseCoordinator):
 
     def _start_serving(self, table: TransactionStateTable) -> None:
         self._partitions = len(self._dependencies.image().topics[self.partition.key.topic_id].partitions)
-        self._transitions = TransactionStateTransitions(self._is_known, self._dependencies.last_epoch)
+        self._transitions = TransactionStateTransitions(
+            self._is_known, self._dependencies.last_epoch, is_own=self._dependencies.is_own_producer_id
+        )
         most_ids = -(-self._dependencies.most_ids // self._partitions)
         self._table = table
         self._core = TransactionCoordinatorCore(table, self._transitions, self._is_deleted, most_ids)

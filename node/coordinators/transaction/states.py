@@ -47,9 +47,9 @@ class TransactionMetadata(NamedTuple):
     """Wall time, for people; 0: no transaction is open."""
     updated_ms: int = 0
     next_producer_id: int | None = None
-    """Set with the decision in the last epoch of a producer id."""
+    """Set with the decision in the last epoch of a producer id, or with one that gives up an id of another base."""
     former_producer_id: int | None = None
-    """In epoch 0: the producer id whose epochs were used up before."""
+    """In epoch 0: the producer id that it had before."""
     kept: TransactionKey | None = None
     """What the present instance names in all its transactions, if it keeps its first epoch, as older clients of
     Kafka's do. None: it does not, or its last transaction was aborted without its doing."""

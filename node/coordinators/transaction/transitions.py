@@ -120,14 +120,19 @@ Step = TransactionStateChange | TransactionWaitReason | AnswerNeedingLeadershipP
 
 
 class TransactionStateTransitions:
-    """The table of what each request does in each state. `is_known`: whether the metadata shows a participant."""
+    """The table of what each request does in each state.
+
+    `is_known`: whether the metadata shows a participant. `is_own`: whether no other cluster has a producer id.
+    """
 
     def __init__(
         self,
         is_known: Callable[[Participant], bool],
         last_epoch: int = LAST_EPOCH,
         most_participants: int = MAX_TRANSACTION_PARTICIPANTS,
+        is_own: Callable[[int], bool] = lambda _: True,
     ) -> None:
+        self._is_own = is_own
         self._is_known = is_known
         self._last_epoch = last_epoch
         self._most_participants = most_participants
@@ -173,6 +178,10 @@ class TransactionStateTransitions:
             kept=None,
             unnoticed=None,
         )
+        if not self._is_own(state.producer_id):  # only at a takeover, after which nobody repeats an end (rule 15)
+            if new_id is None:
+                return TransactionWaitReason.PRODUCER_ID
+            successor = successor._replace(next_producer_id=new_id)
         if state.state is TransactionPhase.OPEN:
             taken_over = self._decided(
                 successor._replace(taken=True), TransactionPhase.ABORTING, "another instance took over", new_id

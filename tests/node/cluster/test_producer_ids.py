@@ -1,13 +1,16 @@
 """Rule 15: a producer id is returned only if no other producer can get it."""
 
 import asyncio
+from hashlib import sha256
 
 import pytest
 
 from penstock.node.cluster import producer_ids
-from penstock.node.cluster.producer_ids import BLOCK, ProducerIdManager
+from penstock.node.cluster.producer_ids import BLOCK, ProducerIdManager, producer_id_base
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.raft.cluster_uuid import UPGRADED, completed, successor_of
+from penstock.raft.metadata.image import MetadataImage
 
 
 class Allocator:
@@ -58,6 +61,47 @@ async def test_rule_15_ids_with_a_remainder_are_each_given_once_and_never_to_oth
             given.append(await ids.next(1))
     assert len(set(given)) == len(given)
     assert max(given) < controller.next_id
+
+
+def base_of(cluster_uuid: str, name: str = "c") -> int:
+    return producer_id_base(MetadataImage(cluster_id=name, cluster_uuid=cluster_uuid))
+
+
+async def test_rule_15_clusters_that_count_alike_give_out_different_ids() -> None:
+    draws = [bytes([number]) * 16 for number in range(20)]
+    uuids = [completed(beginning, draw) for beginning in ("", UPGRADED) for draw in draws]
+    uuids += [successor_of(uuids[0], draw) for draw in draws]
+    given = []
+    for base in [*map(base_of, uuids), base_of("", "old-a"), base_of("", "old-b")]:
+        ids = ProducerIdManager(Allocator(), lambda base=base: base)
+        own = [await ids.next_with(turn % 7, 7) for turn in range(20)]
+        assert [one % 7 for one in own] == [turn % 7 for turn in range(20)]
+        own += [await ids.next(1) for _ in range(20)]
+        assert all(map(ids.is_own, own))
+        assert not ids.is_own(0)
+        given += own
+    assert len(set(given)) == len(given)
+    assert 10**12 < min(given) < max(given) < 2**53  # above Kafka's, and exact in JavaScript
+
+
+async def test_the_mutant_whose_base_ignores_the_uuid_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(producer_ids, "sha256", lambda text: sha256(text.partition(b"/")[0]))
+    with pytest.raises(AssertionError):
+        await test_rule_15_clusters_that_count_alike_give_out_different_ids()
+
+
+def test_all_versions_find_the_same_base() -> None:
+    assert base_of("7d444840-9dc0-41d1-b245-5ffdce74fad2") == 2_606_538_282_582_598
+
+
+async def test_blocks_that_a_node_holds_follow_a_uuid_that_comes_late() -> None:
+    uuid = ""
+    ids = ProducerIdManager(Allocator(), lambda: base_of(uuid))
+    before = [await ids.next(1), await ids.next_with(3, 16)]
+    uuid = completed(UPGRADED, bytes(16))
+    after = [await ids.next(1), await ids.next_with(3, 16)]
+    assert [ids.is_own(one) for one in before + after] == [False, False, True, True]
+    assert after[1] % 16 == 3
 
 
 async def test_a_block_serves_all_remainders() -> None:

@@ -12,6 +12,7 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from penstock.internal.v1 import metadata_pb2 as pb
+from penstock.node.cluster.producer_ids import producer_id_base
 from penstock.node.coordinators.internal_log.log import Latest, append_request, collect_latest
 from penstock.node.coordinators.transaction.records import TransactionStateRecord, encode
 from penstock.node.coordinators.transaction.states import TransactionMetadata, TransactionPhase
@@ -160,7 +161,7 @@ def check_transactions(image: MetadataImage, store: Store) -> None:
     assert phases == {"idle": "aborting", "open": "aborting", "decided": "committing"}
     following = {state.following.producer_id for state in states.values()}
     assert len(following) == len(STATES)
-    assert all(10**8 <= one < image.next_producer_id and one % 2 == 1 for one in following)
+    assert all(10**8 <= one - producer_id_base(image) < image.next_producer_id and one % 2 == 1 for one in following)
 
 
 def test_without_confirmation_it_only_shows_what_may_be_missing(node: Node) -> None:
@@ -211,6 +212,7 @@ MUTANTS: dict[str, tuple[object, str, Any]] = {
     "the UUID stays": (forced_recovery, "successor_of", lambda former, _: former),
     "epochs go on without a gap": (forced_metadata, "NARROW_GAP", 1),
     "producer ids go on without a gap": (forced_metadata, "PRODUCER_GAP", 2),
+    "producer ids get no base": (forced_recovery, "producer_id_base", lambda _: 0),
     "only what is known as committed is applied": (forced_recovery, "read_metadata", only_committed),
     "the high watermarks stay": (forced_recovery, "_commit_logs", lambda *_: ()),
     "transactional ids keep their producer ids": (forced_recovery, "_with_new_producer_ids", lambda *_, **__: ()),

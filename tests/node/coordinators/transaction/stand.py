@@ -59,6 +59,8 @@ class Stand:
         self.told: list[SendTransactionMarker] = []
         self.answers: dict[object, Answer] = {}
         self.producer_ids = count(100)
+        self.shared_ids: set[int] = set()
+        """Producer ids that another cluster may have too."""
         self._tickets = count()
         self._limits = (LAST_EPOCH, most_participants)
         self._most_ids = most_ids
@@ -71,7 +73,9 @@ class Stand:
             loaded = decode(*encode(record))
             assert loaded == record
             self.table.apply(loaded)
-        transitions = TransactionStateTransitions(lambda one: not self.is_deleted(one), *self._limits)
+        transitions = TransactionStateTransitions(
+            lambda one: not self.is_deleted(one), *self._limits, is_own=lambda one: one not in self.shared_ids
+        )
         self.core = TransactionCoordinatorCore(self.table, transitions, self.is_deleted, self._most_ids)
         self.writing, self.drawing, self.told = [], [], []
         self.act(self.core.begin(self.now_ms))

@@ -9,7 +9,7 @@ from penstock.node.coordinators.transaction.core import END_WAIT_MS, EXPIRED_AT_
 from penstock.node.coordinators.transaction.records import encode
 from penstock.node.coordinators.transaction.states import TransactionPhase
 from penstock.node.coordinators.transaction.transactions_log import build_table
-from penstock.node.coordinators.transaction.transitions import EndTransactionResult
+from penstock.node.coordinators.transaction.transitions import EndTransactionResult, TransactionStateTransitions
 from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
@@ -44,6 +44,34 @@ def test_the_next_producer_id_is_known_with_the_decision() -> None:
     assert stand.answers[stand.ask(TransactionKey(101, 0), Q)] is TransactionRegistrationStatus.UNKNOWN
     stand.end()
     assert stand.answers[stand.ask(TransactionKey(101, 0), Q)] is TransactionRegistrationStatus.REGISTERED
+
+
+@pytest.mark.parametrize("keeps_epoch", [False, True])
+@pytest.mark.parametrize("participants", [(), (P,)])
+def test_rule_15_a_takeover_gives_up_a_producer_id_that_another_cluster_may_have(participants, keeps_epoch) -> None:
+    stand = Stand()
+    stand.shared_ids.add(stand.begun().producer_id)
+    stand.finish(stand.state.transaction)
+    former = stand.opened(*participants)
+    assert former == TransactionKey(100, 1)  # a program that runs keeps its id
+    stand.init("b", 1, keeps_epoch=keeps_epoch)
+    stand.start()
+    assert [(one.transaction, one.committed) for one in stand.told] == [(former, False)] * len(participants)
+    stand.end()
+    assert stand.begun("b", 1) == TransactionKey(101, 0)
+    assert stand.state.kept == (TransactionKey(101, 0) if keeps_epoch else None)
+    for epoch in range(LAST_EPOCH + 1):  # whichever the other cluster has reached
+        assert stand.answers[stand.ask(TransactionKey(100, epoch))] is TransactionRegistrationStatus.ABORTED
+        assert stand.refusal(stand.finish(TransactionKey(100, epoch), P))[0] is Reason.PRODUCER_FENCED
+    assert stand.begun("c", 2) == TransactionKey(101, 1)
+
+
+def test_the_mutant_that_keeps_such_a_producer_id_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        TransactionStateTransitions, "_is_own", property(lambda _: bool, lambda *_: None), raising=False
+    )
+    with pytest.raises(AssertionError):
+        test_rule_15_a_takeover_gives_up_a_producer_id_that_another_cluster_may_have((), keeps_epoch=False)
 
 
 def test_without_a_new_producer_id_an_end_is_refused_and_can_be_repeated() -> None:
