@@ -3,39 +3,34 @@
 They read and restore its metadata, and the batches of its logs as they are stored.
 """
 
-import asyncio
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import aclosing
-from typing import Any, Literal
-
-import grpc
+from typing import Literal
 
 from penstock.client.admin import Admin
 from penstock.client.backup.backup_plan import ResumePosition
 from penstock.client.backup.errors import BackupError
-from penstock.client.errors import RequestTimeoutError, UnavailableError, error_of, is_retriable, is_unknown
+from penstock.client.consumer.consume_stream import METHOD
+from penstock.client.consumer.cursor import NO_EPOCH
+from penstock.client.consumer.stored_stream import StoredBatchStream, StoredCursor
+from penstock.client.errors import RequestTimeoutError, UnavailableError, is_retriable, is_unknown
 from penstock.client.network.connection import BrokerConnection
-from penstock.client.network.failures import fault_of_stream
 from penstock.client.network.list_offsets import by_leader, list_offsets, refresh_leaders
 from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
 from penstock.client.records import Isolation, TopicPartition
 from penstock.internal.v1 import data_pb2
-from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.payload import check_payload
 from penstock.protocol.printable import command_line
 from penstock.protocol.reasons import Reason
-from penstock.v1 import access_service_pb2, common_pb2
+from penstock.v1 import access_service_pb2
 from penstock.v1 import backup_service_pb2 as pb
 from penstock.v1 import backup_service_pb2_grpc as services
-from penstock.v1 import consumer_service_pb2 as consume_pb
 from penstock.v1 import queue_service_pb2 as queue_pb
 from penstock.v1 import schema_service_pb2 as schema_pb
 
 # ---- Reading a log.
 
-CONSUME_METHOD = "/penstock.v1.ConsumerService/Consume"
 WINDOW_BYTES = 4 * 1024 * 1024
 """What the leader may send ahead."""
 _CHANGED = {Reason.DIVERGED, Reason.OFFSET_BELOW_START, Reason.OFFSET_ABOVE_END}
@@ -57,7 +52,6 @@ class BackupLogReader:
         self._partition = partition
         self._topic_id = topic_id
         self._timeout_ms = timeout_ms
-        self._progress_ms = 0.0
 
     async def read(self, position: ResumePosition, end: int) -> AsyncGenerator[data_pb2.StoredBatch]:
         """Yield the batches from a position to the one that reaches `end`, each after its check.
@@ -66,113 +60,50 @@ class BackupLogReader:
         RequestTimeoutError and errors of the leaders.
         """
         clock, backoff = self._session.clock, Backoff(self._session.rng)
-        self._progress_ms = clock.monotonic_ms()
-        last: PenstockError | None = None
+        progress_ms = clock.monotonic_ms()
         while position.offset < end:
             try:
-                async with aclosing(self._read_from_leader(position, end)) as batches:
-                    async for batch in batches:
+                async with aclosing(self._read_from_leader(position)) as batches:
+                    while position.offset < end:
+                        batch = await anext(batches)
                         if batch.base_offset != position.offset and position.leader_epoch is not None:
                             raise LogChangedError
                         yield batch
                         position = ResumePosition(batch.last_offset + 1, batch.leader_epoch)
-                        self._progress_ms = clock.monotonic_ms()
+                        progress_ms = clock.monotonic_ms()
                         backoff.reset()
             except PenstockError as error:
-                if not is_retriable(error):
-                    raise
-                last = error
-            if position.offset < end:
-                await self._wait(backoff, last)
+                await self._recover(error, backoff, progress_ms + self._timeout_ms - clock.monotonic_ms())
 
-    async def _wait(self, backoff: Backoff, last: PenstockError | None) -> None:
-        clock = self._session.clock
-        left_ms = self._progress_ms + self._timeout_ms - clock.monotonic_ms()
+    async def _recover(self, error: PenstockError, backoff: Backoff, left_ms: float) -> None:
+        """Wait for the next attempt, or raise why none is made."""
+        if error.reason in _CHANGED:
+            raise LogChangedError
+        if not is_retriable(error):
+            raise error
         if left_ms <= 0:
             name = f"partition {self._partition.partition} of {self._partition.topic!r}"
-            text = f"{name} cannot be read; last error: {last or 'the connection broke'}"
-            raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, text)
-        await clock.sleep_ms(backoff.next_ms())
+            raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, f"{name} cannot be read; last error: {error}")
+        self._session.metadata.catalog.learn_leader(self._topic_id, self._partition.partition, error.metadata)
+        await self._session.clock.sleep_ms(backoff.next_ms())
         await refresh_leaders(self._session, left_ms)
 
-    async def _read_from_leader(self, position: ResumePosition, end: int) -> AsyncGenerator[data_pb2.StoredBatch]:
-        """Read until the end, or until the connection breaks."""
+    async def _read_from_leader(self, position: ResumePosition) -> AsyncGenerator[data_pb2.StoredBatch]:
+        """Yield batches until an error is raised."""
         await self._session.metadata.topic(self._partition.topic, self._timeout_ms)
         address = next(iter(by_leader(self._session, [self._partition])), None)
         if address is None:
             raise UnavailableError(Reason.LEADER_NOT_AVAILABLE, "the partition has no leader now")
-        call = _consume(await self._session.connections.ready(address))
-        try:
-            await call.write(self._start())
-            await call.write(
-                consume_pb.ConsumeRequest(assign=consume_pb.ConsumeAssign(positions=[self._place(position)]))
-            )
-            credit = WINDOW_BYTES
-            while position.offset < end:
-                if credit:
-                    asked = consume_pb.ConsumeCredit(records=1 << 40, bytes=credit)
-                    await call.write(consume_pb.ConsumeRequest(credit=asked))
-                response = await call.read()
-                if response is grpc.aio.EOF:
-                    return
-                credit = 0
-                for batch in self._batches(response):
-                    credit += len(batch.kafka_batch or batch.batch)
-                    if position.offset >= end:
-                        return
+        last_epoch = NO_EPOCH if position.leader_epoch is None else position.leader_epoch
+        cursor = StoredCursor(self._topic_id, self._partition, position.offset, last_epoch)
+        async with aclosing(StoredBatchStream(self._session, address, WINDOW_BYTES)) as stream:
+            stream.assign(cursor)
+            while cursor.batches or cursor.error is None:
+                if not cursor.batches:
+                    await stream.wait()
+                for batch in stream.take(cursor, WINDOW_BYTES // 4)[0]:
                     yield batch
-                    position = ResumePosition(batch.last_offset + 1)
-        except grpc.aio.AioRpcError as failure:
-            fault = fault_of_stream(failure)
-            if fault is not None:
-                raise fault from None
-        except asyncio.InvalidStateError:  # a write to a call that has ended meanwhile
-            return
-        finally:
-            call.cancel()
-
-    @staticmethod
-    def _start() -> consume_pb.ConsumeRequest:
-        committed = common_pb2.ISOLATION_READ_COMMITTED
-        return consume_pb.ConsumeRequest(start=consume_pb.ConsumeStart(isolation=committed, takes_kafka_batches=True))
-
-    def _place(self, position: ResumePosition) -> consume_pb.ConsumePosition:
-        return consume_pb.ConsumePosition(
-            assignment_id=1,
-            topic_id=self._topic_id,
-            partition=self._partition.partition,
-            fetch_offset=position.offset,
-            last_fetched_epoch=position.leader_epoch,
-        )
-
-    def _batches(self, response: data_pb2.ConsumeResponse) -> list[data_pb2.StoredBatch]:
-        found: list[data_pb2.StoredBatch] = []
-        for consumed in response.partitions:
-            if consumed.HasField("error"):
-                error = error_of(consumed.error)
-                if error.reason in _CHANGED:
-                    raise LogChangedError
-                self._session.metadata.catalog.learn_leader(self._topic_id, self._partition.partition, error.metadata)
-                raise error
-            found += consumed.batches
-        for batch in found:
-            _check_batch(batch)
-        return found
-
-
-def _check_batch(batch: data_pb2.StoredBatch) -> None:
-    try:
-        check_payload(batch.kafka_batch or batch.batch)
-    except InvalidBatchError as error:
-        raise PenstockError(Reason.CORRUPT_BATCH, f"the batch at offset {batch.base_offset}: {error}") from error
-
-
-def _consume(connection: BrokerConnection) -> Any:
-    """Call Consume with messages that keep batches as bytes."""
-    method = connection.channel.stream_stream(
-        CONSUME_METHOD, consume_pb.ConsumeRequest.SerializeToString, data_pb2.ConsumeResponse.FromString
-    )
-    return method()
+            raise cursor.error
 
 
 # ---- Restoring a log.
@@ -378,3 +309,4 @@ def _portions(entries: Iterable[bytes]) -> Iterable[list[bytes]]:
 
 # Former names, which programs may still import.
 Cluster = BackupAdmin
+CONSUME_METHOD = METHOD

@@ -3,24 +3,26 @@
 Owns the stream's task. Requests (assign, unassign, credit) that arrive while a write is in progress are sent together
 after it. When the stream breaks, all cursors are assigned again, from their fetch offsets. The broker gets
 `window_bytes` of credit when the stream opens. Bytes that the application has taken go back as credit in steps of a
-quarter of that.
+quarter of that. This is the client's only caller of Consume: consumers, backups and mirrors read through it.
 """
 
 import asyncio
 import random
-from collections.abc import Sequence
-from typing import Any, Protocol
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Generic, Protocol, TypeVar
 
 import grpc
-from google.protobuf.message import DecodeError
+from google.protobuf.message import DecodeError, Message
 
 from penstock.client.clock import Clock
-from penstock.client.consumer.cursor import NO_EPOCH, PartitionCursor
+from penstock.client.consumer.cursor import NO_EPOCH
 from penstock.client.consumer.fetched import credit_of
 from penstock.client.errors import UnavailableError, error_of
 from penstock.client.network.connection import BrokerConnectionPool
-from penstock.client.network.failures import StreamEndStatus, fault_of_stream, hides_status
+from penstock.client.network.failures import StreamEndStatus, error_of_call, fault_of_stream, hides_status
 from penstock.client.network.retry import Backoff
+from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.protocol.wire_format import Nesting, read_message
@@ -35,16 +37,30 @@ _RESPONSE: Nesting = {1: {6: {5: {}}}}
 """Partitions, their stored batches, and the RecordBatch of each, which is encoded as its producer has done it."""
 
 
-class ConsumeStreamListener(Protocol):
-    """The receiver of a Consume stream's batches and errors: the fetcher."""
+class ConsumeCursor(Protocol):
+    """What is assigned: a partition, and the place in it from which on the broker sends. An epoch may be NO_EPOCH."""
 
-    def received(self, cursor: PartitionCursor, consumed: pb.ConsumedPartition, source: object) -> None:
+    topic_id: bytes
+    partition: TopicPartition
+    fetch_offset: int
+    last_epoch: int
+    leader_epoch: int
+
+
+C = TypeVar("C", bound=ConsumeCursor)
+C_contra = TypeVar("C_contra", contravariant=True)
+
+
+class ConsumeStreamListener(Protocol[C_contra]):
+    """The receiver of a Consume stream's batches and errors. `consumed` is a ConsumedPartition of the response."""
+
+    def received(self, cursor: C_contra, consumed: Any, source: object, /) -> None:
         """Batches have arrived. `source` identifies the call that brought them."""
 
-    def failed(self, cursor: PartitionCursor, error: PenstockError) -> None:
+    def failed(self, cursor: C_contra, error: PenstockError, consumed: Any, /) -> None:
         """The broker has ended the assignment."""
 
-    def broken(self, address: str, cursors: Sequence[PartitionCursor], fault: PenstockError | None) -> None:
+    def broken(self, address: str, cursors: Sequence[C_contra], fault: PenstockError | None, /) -> None:
         """The stream broke, or the broker cannot be reached.
 
         `fault`: the cause, unless it is a lost connection or retriable. `cursors`: those that were assigned, or that
@@ -62,21 +78,31 @@ class _ConsumeCall:
         self.fault: PenstockError | None = None
 
 
-class LeaderConsumeStream:
+class LeaderConsumeStream(Generic[C]):
     """The Consume stream to one broker, opened again after each break. Used from one event loop."""
 
     def __init__(
-        self, address: str, reader: ConsumeStreamListener, start: pb.ConsumeStart, window_bytes: int, clock: Clock
+        self,
+        address: str,
+        reader: ConsumeStreamListener[C],
+        start: pb.ConsumeStart,
+        window_bytes: int,
+        clock: Clock,
+        response_type: type[Message] = pb.ConsumeResponse,
     ) -> None:
+        """With the internal twin of ConsumeResponse as `response_type`, batches stay bytes."""
         self.address = address
+        self.last_break = ""
+        """Why the last call has ended, or could not begin. It also tells what is no fault."""
+        self._parse = partial(_response_of, kind=response_type)
         self._reader = reader
         self._start = start
         self._window_bytes = window_bytes
         self._clock = clock
         self._last_id = 0
-        self._ids: dict[PartitionCursor, int] = {}
-        self._cursors: dict[int, PartitionCursor] = {}
-        self._to_assign: dict[PartitionCursor, None] = {}
+        self._ids: dict[C, int] = {}
+        self._cursors: dict[int, C] = {}
+        self._to_assign: dict[C, None] = {}
         self._to_unassign: list[int] = []
         self._session: _ConsumeCall | None = None
         self._last_fault: PenstockError | None = None
@@ -84,13 +110,13 @@ class LeaderConsumeStream:
         """Set when there may be something to do. It is cleared before looking: what there is to do is in the fields
         above, and also waits there for the next call when a write has failed."""
 
-    def assign(self, cursor: PartitionCursor) -> None:
+    def assign(self, cursor: C) -> None:
         """Read this partition from its fetch offset on. Batches of an earlier assignment are dropped from now on."""
         self._forget(cursor)
         self._to_assign[cursor] = None
         self._wake.set()
 
-    def unassign(self, cursor: PartitionCursor) -> None:
+    def unassign(self, cursor: C) -> None:
         """Stop reading this partition."""
         self._to_assign.pop(cursor, None)
         number = self._forget(cursor)
@@ -107,6 +133,11 @@ class LeaderConsumeStream:
         if session.credit_bytes >= self._window_bytes // 4:
             self._wake.set()
 
+    def resize(self, window_bytes: int) -> None:
+        """Change the window. A smaller one holds back the credit that returns next."""
+        growth, self._window_bytes = window_bytes - self._window_bytes, window_bytes
+        self.give_back(self._session, growth)
+
     async def run(self, connections: BrokerConnectionPool, rng: random.Random) -> None:
         """Serve until cancelled."""
         backoff = Backoff(rng)
@@ -117,10 +148,10 @@ class LeaderConsumeStream:
             fault, hit = None, []
             try:
                 connection = await connections.ready(self.address)
-            except UnavailableError:
-                pass
+            except UnavailableError as error:
+                self.last_break = error.message
             else:
-                session = _ConsumeCall(_open_call(connection.channel))
+                session = _ConsumeCall(_open_call(connection.channel, self._parse))
                 hit = await self._serve(session)
                 fault = self._explained(session)
                 if session.received and fault is None:
@@ -134,9 +165,10 @@ class LeaderConsumeStream:
         self._last_fault = former if fault is not None and former is not None and hides_status(fault) else fault
         return self._last_fault
 
-    async def _serve(self, session: _ConsumeCall) -> list[PartitionCursor]:
+    async def _serve(self, session: _ConsumeCall) -> list[C]:
         """Write and read until one of the two ends. Return the cursors for `ConsumeStreamListener.broken`."""
-        self._session = session
+        self._session, session.credit_bytes = session, self._window_bytes
+        self.last_break = "the broker has closed it"
         for cursor in list(self._ids):
             self.assign(cursor)
         self._to_unassign.clear()
@@ -164,7 +196,8 @@ class LeaderConsumeStream:
         if self._last_fault is not None and hides_status(self._last_fault):
             await self._clock.sleep_ms(LISTEN_MS)
         await session.call.write(pb.ConsumeRequest(start=self._start))
-        credit = pb.ConsumeCredit(records=RECORDS_CREDIT, bytes=self._window_bytes)
+        credit = pb.ConsumeCredit(records=RECORDS_CREDIT, bytes=session.credit_bytes)
+        session.credit_bytes = 0
         await session.call.write(pb.ConsumeRequest(credit=credit))
         while True:
             self._wake.clear()
@@ -173,7 +206,7 @@ class LeaderConsumeStream:
                 await session.call.write(pb.ConsumeRequest(unassign=pb.ConsumeUnassign(assignment_ids=gone)))
             if self._to_assign:
                 await session.call.write(pb.ConsumeRequest(assign=self._assignments()))
-            if session.credit_bytes:
+            if session.credit_bytes > 0:
                 credit = pb.ConsumeCredit(bytes=session.credit_bytes)
                 session.credit_bytes = 0
                 await session.call.write(pb.ConsumeRequest(credit=credit))
@@ -207,7 +240,8 @@ class LeaderConsumeStream:
                 for consumed in response.partitions:
                     self._take(session, consumed)
         except grpc.aio.AioRpcError as failure:
-            session.fault = fault_of_stream(await status.of(failure))
+            said = await status.of(failure)
+            session.fault, self.last_break = fault_of_stream(said), error_of_call(said, write=False).message
 
     def _take(self, session: _ConsumeCall, consumed: pb.ConsumedPartition) -> None:
         cursor = self._cursors.get(consumed.assignment_id)
@@ -215,27 +249,26 @@ class LeaderConsumeStream:
             self.give_back(session, credit_of(consumed.batches))
         elif consumed.HasField("error"):
             self._forget(cursor)
-            self._reader.failed(cursor, error_of(consumed.error))
+            self._reader.failed(cursor, error_of(consumed.error), consumed)
         else:
             self._reader.received(cursor, consumed, session)
 
-    def _forget(self, cursor: PartitionCursor) -> int | None:
+    def _forget(self, cursor: C) -> int | None:
         number = self._ids.pop(cursor, None)
         if number is not None:
             del self._cursors[number]
         return number
 
 
-def _open_call(channel: grpc.aio.Channel) -> Any:
-    return channel.stream_stream(
-        METHOD, request_serializer=pb.ConsumeRequest.SerializeToString, response_deserializer=_response_of
-    )()
+def _open_call(channel: grpc.aio.Channel, parse: Callable[[bytes], Any]) -> Any:
+    serialize = pb.ConsumeRequest.SerializeToString
+    return channel.stream_stream(METHOD, request_serializer=serialize, response_deserializer=parse)()
 
 
-def _response_of(data: bytes) -> pb.ConsumeResponse | PenstockError:
+def _response_of(data: bytes, kind: type[Message] = pb.ConsumeResponse) -> Message | PenstockError:
     """Parse a response. The error is returned: gRPC would only log one that is raised, and give None."""
     try:
-        return read_message(pb.ConsumeResponse, data, _RESPONSE)
+        return read_message(kind, data, _RESPONSE)
     except DecodeError as error:
         return PenstockError(Reason.CORRUPT_BATCH, f"a response of the broker cannot be parsed: {error}")
 

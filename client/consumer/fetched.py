@@ -6,7 +6,7 @@ batches are read as columns: a list of all values and a list of all keys. The ot
 
 from collections.abc import Callable, Iterable, Sequence
 from itertools import repeat
-from typing import Literal
+from typing import Any, Literal
 
 from google.protobuf.message import DecodeError
 
@@ -181,9 +181,10 @@ def fetched(partition: TopicPartition, stored: pb.StoredBatch, start: int, sourc
     return kind(partition, stored, start, source)
 
 
-def credit_of(batches: Iterable[pb.StoredBatch]) -> int:
-    """Return how many bytes of credit these batches of a response have used."""
-    return sum(len(stored.kafka_batch) or stored.batch.ByteSize() for stored in batches)
+def credit_of(batches: Iterable[Any]) -> int:
+    """Return how many bytes of credit these StoredBatches of a response have used, whether parsed or not."""
+    payloads = (stored.kafka_batch or stored.batch for stored in batches)
+    return sum(len(payload) if isinstance(payload, bytes) else payload.ByteSize() for payload in payloads)
 
 
 class FetchedKafkaBatch(FetchedBatch):

@@ -74,8 +74,8 @@ class ConsumerFetcher:
         self._deletions_are_normal = deletions_are_normal
         self.is_closed = False
         self._news = asyncio.Event()
-        self._streams: dict[str, LeaderConsumeStream] = {}
-        self._places: dict[PartitionCursor, LeaderConsumeStream] = {}
+        self._streams: dict[str, LeaderConsumeStream[PartitionCursor]] = {}
+        self._places: dict[PartitionCursor, LeaderConsumeStream[PartitionCursor]] = {}
         self._backoffs: dict[PartitionCursor, Backoff] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self._ending: dict[asyncio.Task[None], None] = {}
@@ -211,7 +211,7 @@ class ConsumerFetcher:
             self.ready[cursor] = None
             self._news.set()
 
-    def failed(self, cursor: PartitionCursor, error: PenstockError) -> None:
+    def failed(self, cursor: PartitionCursor, error: PenstockError, _consumed: object = None) -> None:
         """See ConsumeStreamListener."""
         error = with_name(error, cursor.topic_id, cursor.partition.topic)
         self._places.pop(cursor, None)
@@ -307,7 +307,7 @@ class ConsumerFetcher:
         self.errors.append(error)
         self._news.set()
 
-    def _stream_to(self, address: str) -> LeaderConsumeStream:
+    def _stream_to(self, address: str) -> LeaderConsumeStream[PartitionCursor]:
         stream = self._streams.get(address)
         if stream is None:
             brokers = max(1, len(self._session.metadata.catalog.brokers))

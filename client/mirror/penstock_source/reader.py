@@ -1,29 +1,34 @@
-"""Reads the partitions of one leader, by one Consume stream that stays open between calls."""
+"""Reads the partitions of one leader, by one Consume stream that stays open between calls.
+
+Invariant: the batches of a cursor all came from one leadership, in which its position was checked (rule 61).
+"""
 
 import asyncio
-import contextlib
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
+from penstock.client.consumer.stored_stream import STREAM_ASSIGNMENTS, StoredBatchStream, StoredCursor
 from penstock.client.mirror.penstock_source.epochs import DivergenceChecker, LedPosition
-from penstock.client.mirror.penstock_source.faults import unavailable
+from penstock.client.mirror.penstock_source.faults import epoch_of, fault_of, unavailable
 from penstock.client.mirror.penstock_source.leaders import SourceLeaders
-from penstock.client.mirror.penstock_source.stream import STREAM_ASSIGNMENTS, SourceStream
-from penstock.client.mirror.penstock_source.window import HOLD_MS, FetchWindow
-from penstock.client.mirror.source import SourceFault, SourcePosition, SourceRead
+from penstock.client.mirror.source import SourceBounds, SourceFault, SourceFaultKind, SourcePosition, SourceRead
 from penstock.client.network.session import ClientSession
-from penstock.client.tasks import cancelled_afterwards
+from penstock.client.records import TopicPartition
+from penstock.protocol.reasons import Reason
 
 CHECK_TIMEOUT_MS = 5_000
+HOLD_MS = 300
+"""For so long a partition that calls leave out may keep others from being read. Then its batches are dropped."""
 LEAST_RESPONSE_BYTES = 1024 * 1024
 """A stream keeps its limit, but the window may grow. The credit limits a response too."""
 RESPONSES_IN_WINDOW = 4
 """So the node reads the next response while this one is checked."""
+_TOO_MANY = f"a mirror reads at most {STREAM_ASSIGNMENTS} partitions of one node: run another one for the rest"
 
 
 class LeaderReader:
     """The reader of one node's partitions. Calls of `fetch` take turns.
 
-    Batches leave the window only in the step in which `fetch` returns, so a cancelled call loses none.
+    Batches leave the stream only in the step in which `fetch` returns, so a cancelled call loses none.
     """
 
     def __init__(
@@ -33,88 +38,98 @@ class LeaderReader:
         self._node_id = node_id
         self._leaders = leaders
         self._checker = checker
-        self._window = FetchWindow()
-        self._stream: SourceStream | None = None
-        """The window is of this one."""
-        self._changed = asyncio.Event()
+        self._stream: StoredBatchStream | None = None
+        self._left_out: dict[TopicPartition, int] = {}
+        """The assigned partitions that calls do not ask for, and since when."""
         self._turn = asyncio.Lock()
 
     async def fetch(self, positions: Sequence[SourcePosition], max_bytes: int, wait_ms: int) -> list[SourceRead]:
         """See MirrorSource."""
         async with self._turn:
-            return await self._fetch(positions, max_bytes, wait_ms)
-
-    async def _fetch(self, positions: Sequence[SourcePosition], max_bytes: int, wait_ms: int) -> list[SourceRead]:
-        clock, max_bytes = self._session.clock, max(1, max_bytes)
-        deadline_ms = clock.monotonic_ms() + wait_ms
-        if self._stream is not None and self._is_lost(self._stream):
-            await self.close()
-        fresh = self._window.select(positions, clock.monotonic_ms())
-        self._send(max_bytes)
-        refused = await self._assign(fresh, max_bytes) if fresh else []
-        while True:
-            self._changed.clear()
-            if self._stream is not None and self._stream.failure is not None:
-                self._window.fail(unavailable(self._stream.failure))
-            reads = refused + self._window.take(max_bytes)
-            if not reads:
-                self._window.make_room(max_bytes, clock.monotonic_ms())
-            self._send(max_bytes)
-            left_ms = deadline_ms - clock.monotonic_ms()
-            if reads or left_ms <= 0:
-                return reads
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout((min(left_ms, HOLD_MS) if self._window.held_bytes else left_ms) / 1000):
-                    await self._changed.wait()
+            clock, max_bytes = self._session.clock, max(1, max_bytes)
+            now_ms, asked = clock.monotonic_ms(), {position.partition: position for position in positions}
+            stream = await self._open(asked, max_bytes)
+            self._left_out = {one: self._left_out.get(one, now_ms) for one in stream.cursors if one not in asked}
+            fresh = [one for one in asked.values() if not _continues(stream.cursors.get(one.partition), one)]
+            refused = await self._assign(stream, fresh) if fresh else []
+            while not (reads := refused + _take(stream, asked, max_bytes)):
+                self._drop_left_out(stream, HOLD_MS)
+                if (left_ms := now_ms + wait_ms - clock.monotonic_ms()) <= 0:
+                    break
+                await stream.wait(min(left_ms, HOLD_MS))
+            return reads
 
     async def close(self) -> None:
-        """End the stream, and drop what it has brought. A later `fetch` opens another one."""
-        stream, self._stream, self._window = self._stream, None, FetchWindow()
-        if stream is not None:
-            with cancelled_afterwards():
-                await stream.close()
+        """End the stream. A later `fetch` opens another one."""
+        if self._stream is not None:
+            await self._stream.aclose()
 
-    def _is_lost(self, stream: SourceStream) -> bool:
-        address = self._session.metadata.catalog.brokers.get(self._node_id)
-        return stream.failure is not None or stream.is_congested or stream.address != address
-
-    async def _assign(self, positions: Sequence[SourcePosition], max_bytes: int) -> list[SourceRead]:
-        """Check positions and assign them. Return the faults of the others."""
-        if not self._leaders.use(position.partition.topic for position in positions):
+    async def _open(self, asked: Iterable[TopicPartition], window_bytes: int) -> StoredBatchStream:
+        """Learn of new topics, and return the stream to the node's present address, with this window."""
+        topics = [one.topic for one in asked if self._stream is None or one not in self._stream.cursors]
+        if topics and not self._leaders.use(topics):
             await self._leaders.renew()
+        address = self._session.metadata.catalog.brokers.get(self._node_id, "")
+        if self._stream is None or self._stream.address != address or self._stream.task.done():
+            await self.close()
+            response_bytes = min(max(LEAST_RESPONSE_BYTES, window_bytes // RESPONSES_IN_WINDOW), 1 << 30)
+            self._stream = StoredBatchStream(self._session, address, window_bytes, response_bytes, strip=True)
+        self._stream.resize(window_bytes)
+        return self._stream
+
+    async def _assign(self, stream: StoredBatchStream, positions: Sequence[SourcePosition]) -> list[SourceRead]:
+        """Check positions and assign them. Return the faults of the others."""
         refused: list[SourceRead] = []
         led: list[LedPosition] = []
-        address = ""
         for position in positions:
+            stream.unassign(position.partition)
             leader = self._leaders.leader_for(position)
             if isinstance(leader, SourceFault):
                 refused.append(SourceRead(position, fault=leader))
-            elif leader.node_id != self._node_id:
+            elif leader.address != stream.address:
                 refused.append(SourceRead(position, fault=unavailable(f"node {leader.node_id} leads it now")))
             else:
                 led.append((position, leader.leader_epoch))
-                address = leader.address
-        faults = await self._checker.faults(address, led, CHECK_TIMEOUT_MS)
-        if len(self._window) + len(led) > STREAM_ASSIGNMENTS:
-            self._window.unassign_paused()
-        for (position, leader_epoch), fault in zip(led, faults, strict=True):
-            if fault is None and len(self._window) < STREAM_ASSIGNMENTS:
-                self._window.assign(position, leader_epoch)
+        faults = await self._checker.faults(stream.address, led, CHECK_TIMEOUT_MS)
+        if len(stream.cursors) + len(led) > STREAM_ASSIGNMENTS:
+            self._drop_left_out(stream, 0)
+        for (at, leader_epoch), fault in zip(led, faults, strict=True):
+            if fault is None and len(stream.cursors) < STREAM_ASSIGNMENTS:
+                stream.assign(StoredCursor(at.topic_id, at.partition, at.offset, epoch_of(at), leader_epoch))
             else:
-                text = (
-                    f"a mirror reads at most {STREAM_ASSIGNMENTS} partitions of one node: run another one for the rest"
-                )
-                refused.append(SourceRead(position, fault=fault or unavailable(text)))
-        if self._stream is None and len(self._window):
-            response_bytes = min(max(LEAST_RESPONSE_BYTES, max_bytes // RESPONSES_IN_WINDOW), 1 << 30)
-            connections, receive = self._session.connections, self._window.receive
-            self._stream = SourceStream(connections, address, response_bytes, receive, self._changed)
+                refused.append(SourceRead(at, fault=fault or unavailable(_TOO_MANY)))
         return refused
 
-    def _send(self, window_bytes: int) -> None:
-        if self._stream is None:
-            return
-        for request in self._window.requests():
-            self._stream.send(request)
-        if credit := self._window.credit(window_bytes):
-            self._stream.grant(credit)
+    def _drop_left_out(self, stream: StoredBatchStream, after_ms: int) -> None:
+        now_ms = self._session.clock.monotonic_ms()
+        for partition, since_ms in self._left_out.items():
+            if now_ms >= since_ms + after_ms:
+                stream.unassign(partition)
+
+
+def _continues(cursor: StoredCursor | None, position: SourcePosition) -> bool:
+    return (
+        cursor is not None
+        and (cursor.topic_id, cursor.fetch_offset) == (position.topic_id, position.offset)
+        and position.leader_epoch in {None, cursor.last_epoch}
+    )
+
+
+def _take(
+    stream: StoredBatchStream, asked: Mapping[TopicPartition, SourcePosition], max_bytes: int
+) -> list[SourceRead]:
+    """Return the batches and faults of these partitions. Those that had their turn come last next time."""
+    reads: list[SourceRead] = []
+    for cursor in [cursor for cursor in stream.ready if cursor.partition in asked]:
+        position, bounds, error = asked[cursor.partition], SourceBounds(*cursor.bounds), cursor.error
+        if error is not None and not cursor.batches:
+            stream.unassign(cursor.partition)
+            if error.reason is Reason.OFFSET_BELOW_START:
+                reads.append(SourceRead(position, (), bounds, SourceFault(SourceFaultKind.BELOW_START, error.message)))
+            else:
+                reads.append(SourceRead(position, fault=fault_of(error)))
+        elif max_bytes > 0:
+            batches, size = stream.take(cursor, max_bytes)
+            reads.append(SourceRead(position, batches, bounds))
+            max_bytes -= size
+    return reads

@@ -39,7 +39,7 @@ class PenstockSource:
         self._session = self._caller.open_session()
         self._session.connections.cluster.may_start_afresh = False
         self._leaders = SourceLeaders(self._session)
-        self._checker = DivergenceChecker(self._session.connections)
+        self._checker = DivergenceChecker(self._session)
         self._inspector = PositionInspector(self._session, self._leaders, self._checker)
         self._readers: dict[int, LeaderReader] = {}
         self._described: dict[str, SourceTopic] = {}
