@@ -164,8 +164,6 @@ async def sites(clusters, request, monkeypatch):
         monkeypatch.setattr(runners, name, time_ms)
     monkeypatch.setattr("penstock.client.mirror.copier.LEAST_INTERVAL_MS", 150)
     monkeypatch.setattr("penstock.client.mirror.copier.REFUSED_MS", 100)
-    # A source that answers later than this seems to have an open transaction with the group's offsets.
-    monkeypatch.setattr("penstock.client.mirror.penstock_source.groups.SETTLE_MS", 20_000)
     there, here = (cluster.bootstrap for cluster in clusters)
     async with BackupAdmin(there) as admin, MirrorTarget(here) as target, Producer(there) as producer:
         name = request.node.name[5:].replace("[", "-").rstrip("]")

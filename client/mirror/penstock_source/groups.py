@@ -5,20 +5,27 @@ groups are read every few seconds. So only those that are asked for by id are sh
 """
 
 from collections.abc import Collection
+from functools import partial
+
+import grpc
 
 from penstock.client.admin.calls import AdminCaller
 from penstock.client.admin.groups import list_groups
 from penstock.client.backup.concurrency import for_each
 from penstock.client.errors import UnknownGroupError
 from penstock.client.mirror.source import SourceGroup, SourceOffset
+from penstock.client.network.connection import BrokerConnection
+from penstock.client.network.failures import error_of_call
 from penstock.client.network.retry import CallRetryPolicy
 from penstock.client.records import TopicPartition
-from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb
 
 GROUPS_AT_ONCE = 64
 SETTLE_MS = 1_000
-"""How long a group's transactions are waited for."""
+"""The deadline of the first attempt. The coordinator waits for open transactions until shortly before a deadline."""
+_SLOWNESS_FACTOR = 3
+"""A later attempt also gets so many times what those before it took. So a slow source gets to say its answer."""
 
 
 async def read_groups(caller: AdminCaller, group_ids: Collection[str] | None) -> list[SourceGroup]:
@@ -45,18 +52,25 @@ async def _members(caller: AdminCaller, group_id: str) -> int:
 
 
 async def _with_offsets(caller: AdminCaller, group_id: str, members: int, *, settled: bool) -> SourceGroup:
+    """Only the coordinator's word shows a transaction. An attempt that times out is repeated, with more time."""
     request = pb.FetchOffsetsRequest(group_id=group_id, settled=settled)
-    policy = CallRetryPolicy(SETTLE_MS if settled else caller.timeout_ms)
-    try:
-        answer = await caller.call_any_cluster(
-            lambda c: c.groups.FetchOffsets, request, pb.FetchOffsetsResponse, policy
-        )
-    except PenstockError:
-        if not settled:
+    clock = caller.open_session().clock
+    began_ms = clock.monotonic_ms()
+
+    async def attempt(connection: BrokerConnection, _: object, timeout: float) -> object:  # noqa: ASYNC109 - gRPC's
+        if settled:
+            timeout = min(timeout, (SETTLE_MS + _SLOWNESS_FACTOR * (clock.monotonic_ms() - began_ms)) / 1000)
+        try:
+            return await connection.groups.FetchOffsets(request, timeout=timeout)
+        except grpc.aio.AioRpcError as failure:
+            if error_of_call(failure, write=False).reason is Reason.GROUP_IN_TRANSACTION:
+                request.settled = False  # the next attempt reads the offsets as they are
             raise
-        return await _with_offsets(caller, group_id, members, settled=False)  # if no transaction is the cause, it fails
+
+    policy = CallRetryPolicy(caller.timeout_ms, caller.timeout_ms) if settled else CallRetryPolicy(caller.timeout_ms)
+    answer = await caller.call_any_cluster(lambda c: partial(attempt, c), request, pb.FetchOffsetsResponse, policy)
     offsets = {
         TopicPartition(one.topic, one.partition): SourceOffset(one.committed.offset, one.committed.metadata)
         for one in answer.offsets
     }
-    return SourceGroup(group_id, members, offsets, settled)
+    return SourceGroup(group_id, members, offsets, request.settled)

@@ -173,6 +173,14 @@ async def test_groups_come_with_offsets_and_say_whether_a_transaction_is_open(cl
     assert await source.groups([]) == []
 
 
+async def test_a_source_that_is_slower_than_the_first_deadline_shows_no_transaction(world, monkeypatch):
+    monkeypatch.setattr("penstock.client.mirror.penstock_source.groups.SETTLE_MS", 1)
+    admin, source = world
+    await admin.create_topic("slow")
+    await admin.alter_offsets("slow", {TopicPartition("slow", 0): 0})
+    assert await source.groups(["slow"]) == [SourceGroup("slow", 0, {TopicPartition("slow", 0): SourceOffset(0)})]
+
+
 async def test_sizes_and_what_cannot_move(cluster, world):
     admin, source = world
     await admin.create_topic("sized", 2)
