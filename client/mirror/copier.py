@@ -14,7 +14,13 @@ from google.rpc import status_pb2
 from penstock.client.errors import error_of
 from penstock.client.mirror.batches import BATCH_OVERHEAD_BYTES
 from penstock.client.mirror.errors import FINAL_ERRORS, MirrorError, SourceUnavailableError
-from penstock.client.mirror.partition import AppendBatches, PartitionMirrorCore, PartitionStop, SaveState
+from penstock.client.mirror.partition import (
+    AppendBatches,
+    MirrorCoverage,
+    PartitionMirrorCore,
+    PartitionStop,
+    SaveState,
+)
 from penstock.client.mirror.schema_barrier import SchemaBarrier
 from penstock.client.mirror.source import MirrorSource, SourceFaultKind, SourcePosition, SourceRead, SourceTopic
 from penstock.client.mirror.target import REQUEST_ITEMS, MirrorTarget
@@ -97,6 +103,10 @@ class RecordCopier:
         self.copied_bytes = 0
         self.on_doubt: Callable[[], None] = lambda: None
         """Called when a topic is no longer held, or the source does not know one."""
+        self.coverage: MirrorCoverage | None = None
+        """It is set before the first topic is held."""
+        self.sampling = asyncio.Event()
+        """Set whenever the source's ends are asked for."""
         self.outlasts_refusals = False
         """Of the schemas' MirrorErrors, only the final ones end the tasks."""
         self._source = source
@@ -135,6 +145,7 @@ class RecordCopier:
             core = PartitionMirrorCore(
                 TopicPartition(origin.topic, index), origin.topic_id, accepts_gap=self._options.accepts_gap
             )
+            core.coverage = self.coverage
             topic.partitions.append(HeldPartition(topic, index, core))
             self._mark_due(topic.partitions[-1])
         for partition in topic.partitions:
@@ -353,7 +364,8 @@ class RecordCopier:
             await self._clock.sleep_ms(max(0, began_ms + self._interval_ms - self._clock.monotonic_ms()))
 
     async def _sample(self, asked_ms: int) -> None:
-        asked = {position: one for one in self.partitions() if (position := one.core.position) is not None}
+        self.sampling.set()
+        asked = {position: one for one in self.partitions() if (position := one.core.sampled_position) is not None}
         for read in await self._source.inspect(list(asked)) if asked else ():
             partition = asked[read.position]
             partition.core.on_inspected(read, asked_ms)

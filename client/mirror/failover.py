@@ -3,16 +3,20 @@
 Each partition is then a prefix of the source's. Groups may repeat records, but skip none that are here.
 """
 
+import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from penstock.client.admin.topic_config import config_of
 from penstock.client.backup.concurrency import for_each
 from penstock.client.errors import error_of
 from penstock.client.mirror.errors import MirrorError
-from penstock.client.mirror.groups import raise_to_starts
+from penstock.client.mirror.groups import TargetOffsets, raise_to_starts
+from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.promotion import TOPICS_AT_ONCE, close_topic, mirrored_topics
+from penstock.client.mirror.retention import expiring_offsets, retention_findings
 from penstock.client.mirror.target import REQUEST_ITEMS, MirrorTarget
-from penstock.client.mirror.topics import TargetTopic
+from penstock.client.mirror.topics import GroupSelection, TargetTopic
 from penstock.client.records import TopicPartition
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.errors import PenstockError
@@ -20,6 +24,7 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import mirror_service_pb2 as pb
 
 RETRY_MS = 250
+EXPIRY_MS = 10_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +42,10 @@ class ForcedPartition:
     """Why it was stopped or delayed."""
     may_lack_tombstones: bool = False
     skipped_below: int = 0
+    offsets_ms: int | None = None
+    """The offsets that groups had so long ago are here. None: they were not copied, or that was not reported."""
+    left_out: str = ""
+    """See MirrorProgress.left_out."""
 
     @property
     def missing_records(self) -> int:
@@ -80,6 +89,7 @@ class ForcedPromotionJob:
             await for_each(topics, self._take, TOPICS_AT_ONCE)
             await self._ask_ends()
         await self._describe()
+        await self._note_expiry()
         if not validate_only:
             if errors := await raise_to_starts(self._target, self._topics, self._starts):
                 self.result.notes.append(f"groups may have offsets below the starts of logs: {errors[0].message}")
@@ -130,6 +140,28 @@ class ForcedPromotionJob:
                 elif error_of(result.error).reason is Reason.MIRROR_FENCED:
                     raise MirrorError(f"another promotion has taken topic {partition.topic}")
 
+    async def _note_expiry(self) -> None:
+        """Say what retention is going to delete. Nothing may hold up a forced promotion."""
+        copies, topics = PenstockSource(self._target), self._topics.values()
+        try:
+            async with asyncio.timeout(EXPIRY_MS / 1000):
+                cluster = await copies.describe(self._topics.__contains__)
+                configs = {one.name: config_of(one.config) for one in topics if one.name in cluster.topics}
+                expiring = await expiring_offsets(copies, cluster, configs, self._target.clock.wall_ms())
+                here = await TargetOffsets(self._target, GroupSelection()).read(topics) if expiring else {}
+        except (MirrorError, PenstockError, TimeoutError) as error:
+            self.result.notes.append(f"what retention is going to delete is not known: {str(error) or 'no answer'}")
+            return
+        finally:
+            await copies.close()
+        names = {one.setting.origin.topic: one.name for one in topics}
+        readers = {
+            group_id: {TopicPartition(names[at.topic], at.partition): one.offset for at, one in offsets.items()}
+            for group_id, offsets in here.items()
+        }
+        found = retention_findings(expiring, readers, {})
+        self.result.notes += [*found.unread, *found.deleted]
+
     async def _describe(self) -> None:
         try:
             mirrors = await self._target.list_mirrors(self._topics, include_partitions=True)
@@ -155,4 +187,6 @@ def _forced(partition: TopicPartition, end: int | None, state: pb.MirrorPartitio
         progress.problem,
         state.may_lack_tombstones,
         state.skipped_below,
+        progress.age_ms + progress.offsets_behind_ms if progress.HasField("offsets_behind_ms") else None,
+        progress.left_out,
     )

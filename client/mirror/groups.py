@@ -1,84 +1,159 @@
-"""Copies the committed offsets of consumer groups: regularly while they run at the source, and exactly to move one.
+"""Copies the committed offsets of consumer groups, for the running mirror, a move and a promotion.
 
 An offset is copied only if its partition still has one history with the source after the offset was read (rule 61), and
-at most as the copy's end (rule 65). The target keeps what was committed there (rule 66).
+at most as the copy's end (rule 65). The target keeps what was committed there (rule 66). An offset falls or goes at
+once, and rises only after the outputs of its program (rule 78).
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import NamedTuple
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import TypeAlias
 
 from penstock.client.backup.concurrency import for_each
 from penstock.client.errors import error_of, is_retriable, is_unknown
-from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
-from penstock.client.mirror.source import (
-    MirrorSource,
-    SourceBounds,
-    SourceFault,
-    SourceFaultKind,
-    SourceGroup,
-    SourceOffset,
-    SourcePosition,
-)
+from penstock.client.mirror.ends import PartitionCopy
+from penstock.client.mirror.source import NO_OFFSET, MirrorSource, SourceGroup, SourceOffset
 from penstock.client.mirror.target import MirrorTarget
-from penstock.client.mirror.topics import TargetTopic
+from penstock.client.mirror.topics import GroupSelection, TargetTopic
 from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.limits import MAX_GROUPS
 from penstock.protocol.reasons import Reason
 from penstock.v1 import mirror_service_pb2 as pb
+from penstock.v1.group_service_pb2 import (
+    OFFSET_ORIGIN_COPIED,
+    OFFSET_ORIGIN_FINAL,
+    OFFSET_ORIGIN_HERE,
+    CommittedOffset,
+    GroupOffset,
+)
 
 GROUPS_AT_ONCE = 16
-RENEW_MS = 600_000
-"""An offset that has not changed is copied again after so long, or it would expire here."""
-TOLERATED_ROUNDS = 3
-MOVE_POLL_MS = 500
+COPIED_GROUPS = MAX_GROUPS * 9 // 10
+"""With so many groups here, the others get room only from `move-group`, and from their own consumers."""
+KEPT_ORIGINS = frozenset({OFFSET_ORIGIN_HERE, OFFSET_ORIGIN_FINAL})
+
+Offsets: TypeAlias = Mapping[TopicPartition, CommittedOffset]
+"""The offsets that a group has here, by the names of their topics at the source."""
 
 
-class PartitionCopy(NamedTuple):
-    """A mirrored partition as both sides have it now."""
+class TargetOffsets:
+    """The offsets that groups have here. Those of a group are read again after `forget`."""
 
-    topic: TargetTopic
-    token: str
-    end: int
-    """The high watermark here."""
-    bounds: SourceBounds | None
-    """The source's. None: it could not show that it continues the copy, and `fault` says why."""
-    fault: SourceFault | None
-    position: SourcePosition
-    """What the source was asked."""
-    has_caught_up: bool
+    def __init__(self, target: MirrorTarget, selection: GroupSelection) -> None:
+        self.room = 0
+        """How many more groups a copy may create, by the last read."""
+        self._target = target
+        self._selection = selection
+        self._known: dict[str, Sequence[GroupOffset]] = {}
+
+    async def read(self, topics: Collection[TargetTopic]) -> dict[str, Offsets]:
+        """Return each chosen group that exists here, with its offsets in these topics. Raises PenstockError."""
+        listed = [one.group_id for one in await self._target.list_groups()]
+        self.room, chosen = COPIED_GROUPS - len(listed), list(filter(self._selection.wants, listed))
+        self._known = {group_id: self._known[group_id] for group_id in chosen if group_id in self._known}
+
+        async def read(group_id: str) -> None:
+            self._known[group_id] = await self._target.committed_offsets(group_id)
+
+        await for_each([group_id for group_id in chosen if group_id not in self._known], read, GROUPS_AT_ONCE)
+        origins = origins_of(topics)
+        return {group_id: by_origin(self._known[group_id], origins) for group_id in chosen}
+
+    def forget(self, group_id: str) -> None:
+        """The group's offsets may change."""
+        self._known.pop(group_id, None)
 
 
-async def compare_partitions(
-    source: MirrorSource, target: MirrorTarget, topics: Collection[TargetTopic]
-) -> dict[TopicPartition, PartitionCopy]:
-    """Ask both sides about the partitions, by their names at the source. Those without a leader here are left out.
+def origins_of(topics: Iterable[TargetTopic]) -> dict[bytes, str]:
+    """Return the topics' names at the source, by their ids here."""
+    return {topic.topic_id: topic.setting.origin.topic for topic in topics}
 
-    No two topics may be copies of the same one.
+
+def by_origin(offsets: Iterable[GroupOffset], origins: Mapping[bytes, str]) -> Offsets:
+    """Return those of the offsets that belong to these topics."""
+    known = (one for one in offsets if one.topic_id in origins)
+    return {TopicPartition(origins[one.topic_id], one.partition): one.committed for one in known}
+
+
+def with_deletions(group: SourceGroup, here: Offsets, *, final: bool = False) -> SourceGroup:
+    """Give the group NO_OFFSET where only a copy of an offset is left. `final`: also where that is from a move."""
+    origins = {OFFSET_ORIGIN_COPIED, OFFSET_ORIGIN_FINAL} if final else {OFFSET_ORIGIN_COPIED}
+    gone = {at: NO_OFFSET for at, one in here.items() if one.origin in origins and group.is_settled}
+    return replace(group, offsets={**gone, **group.offsets})
+
+
+async def read_groups(
+    source: MirrorSource,
+    selection: GroupSelection,
+    topics: Collection[TargetTopic],
+    here: Mapping[str, Offsets],
+    *,
+    exact: bool = False,
+) -> list[SourceGroup]:
+    """Return the chosen groups with their offsets in these topics, deletions included. `here` was read before.
+
+    The list of all groups lacks those that the user may not see, so a deletion counts only for a group that was asked
+    for by its id. `exact`: all are asked for so, which shows whether they are settled.
     """
-    if not topics:
-        return {}
-    ends = await target.log_ends(topics)
-    mirrors = await target.list_mirrors([topic.name for topic in topics], include_partitions=True)  # after the ends
-    states = {one.topic_id: one.partitions for one in mirrors}
-    asked: dict[SourcePosition, tuple[TargetTopic, str, bool]] = {}
-    for topic in topics:
-        setting = topic.setting
-        for index, state in enumerate(states.get(topic.topic_id, ())):
-            if (end := ends.get(TopicPartition(topic.name, index))) is not None:
-                is_after_gap = 0 < end == state.skipped_below  # the epoch may have ended inside it
-                epoch = state.source_epoch if state.HasField("source_epoch") and not is_after_gap else None
-                partition = TopicPartition(setting.origin.topic, index)
-                position = SourcePosition(partition, setting.origin.topic_id, end, epoch)
-                asked[position] = topic, setting.token, state.progress.has_caught_up
-    found = {}
-    for position, _, bounds, fault in await source.inspect(list(asked)) if asked else ():
-        continues = fault is None or fault.kind is SourceFaultKind.BELOW_START
-        topic, token, has_caught_up = asked[position]
-        found[position.partition] = PartitionCopy(
-            topic, token, position.offset, bounds if continues else None, fault, position, has_caught_up
-        )
-    return found
+    names = set(origins_of(topics).values())
+
+    def in_topics(groups: Iterable[SourceGroup]) -> dict[str, SourceGroup]:
+        return {
+            one.group_id: replace(one, offsets=offsets)
+            for one in groups
+            if selection.wants(one.group_id)
+            and (offsets := {at: offset for at, offset in one.offsets.items() if at.topic in names})
+        }
+
+    found = in_topics(await source.groups(None))
+    left = {one.group_id: one.offsets for one in found.values()}
+    asked = set(found if exact else ()) | {
+        group_id
+        for group_id, offsets in here.items()
+        if any(one.origin == OFFSET_ORIGIN_COPIED and at not in left.get(group_id, ()) for at, one in offsets.items())
+    }
+    answers = {one.group_id: one for one in await source.groups(asked)} if asked else {}
+    again = (with_deletions(answers.get(one) or SourceGroup(one, 0, {}), here.get(one, {})) for one in asked)
+    found = {group_id: one for group_id, one in found.items() if group_id not in asked} | in_topics(again)
+    return [found[group_id] for group_id in sorted(found)]
+
+
+def fitting(groups: Sequence[SourceGroup], here: Collection[str], room: int) -> tuple[list[SourceGroup], str]:
+    """Return the groups that are here or have room, running ones first, and a sentence about the others."""
+    new = sorted((one for one in groups if one.group_id not in here), key=lambda one: not one.members)
+    left = {one.group_id for one in new[max(0, room) :]}
+    text = (
+        f"{len(left):,} groups do not fit here, such as {min(left, default='')!r}: a mirror leaves a tenth of the "
+        f"{MAX_GROUPS:,} free. Choose groups with --group or --exclude-group, or delete some on both sides"
+    )
+    return [one for one in groups if one.group_id not in left], text if left else ""
+
+
+def rises(group: SourceGroup, here: Offsets) -> bool:
+    """Return whether a copy would raise one of the group's offsets."""
+    return any(
+        at not in here or (here[at].origin not in KEPT_ORIGINS and one.offset > here[at].offset)
+        for at, one in group.offsets.items()
+    )
+
+
+def set_back(
+    groups: Iterable[SourceGroup], here: Mapping[str, Offsets], copies: Mapping[TopicPartition, PartitionCopy]
+) -> Iterator[str]:
+    """Yield a sentence for each group that would get records at the source which are below the offsets of its move."""
+    skipped = Counter[str]()
+    for group in groups:
+        topics = {at.topic for at, one in group.offsets.items() if one != NO_OFFSET}
+        for at, moved in here.get(group.group_id, {}).items():
+            copy = copies.get(at)
+            if moved.origin == OFFSET_ORIGIN_FINAL and at.topic in topics and copy and copy.bounds:
+                there = max(group.offsets.get(at, NO_OFFSET).offset, copy.bounds.start)
+                skipped[group.group_id] += max(0, moved.offset - there)
+    for group_id, count in sorted((+skipped).items()):
+        text = f"group {group_id!r} was set back at the source after its move, and would skip {count} offsets here"
+        yield f"{text}. Stop it here and run `penstock mirror move-group` again, or delete it at the source"
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,8 +169,6 @@ class GroupOffsetCopy:
     is_kept: bool = False
     """The offset here stays, because the group has moved already."""
     error: PenstockError | None = None
-    moved_offset: int | None = None
-    """What is kept, if that is still the offset with which the group has moved."""
 
 
 async def copy_group(
@@ -108,23 +181,18 @@ async def copy_group(
         if (copy := copies.get(partition)) is not None and copy.bounds is not None
     ]
     offsets = [_clamped(partition, committed, copy) for partition, committed, copy in chosen]
-    outcomes: list[tuple[bool, PenstockError | None, int | None]]
+    outcomes: list[tuple[bool, PenstockError | None]]
     try:
         results = await target.copy_offsets(group.group_id, offsets, final=final)
-        outcomes = [_outcome(one) for one in results]
+        outcomes = [(one.kept, error_of(one.error) if one.HasField("error") else None) for one in results]
     except PenstockError as error:
-        outcomes = [(False, error, None)] * len(offsets)
+        outcomes = [(False, error)] * len(offsets)
     return [
         GroupOffsetCopy(
             group.group_id, TopicPartition(copy.topic.name, sent.partition), committed, sent.offset, *outcome
         )
         for (_, committed, copy), sent, outcome in zip(chosen, offsets, outcomes, strict=True)
     ]
-
-
-def _outcome(result: pb.CopiedOffsetResult) -> tuple[bool, PenstockError | None, int | None]:
-    error = error_of(result.error) if result.HasField("error") else None
-    return result.kept, error, result.final_offset if result.HasField("final_offset") else None
 
 
 def _clamped(partition: TopicPartition, committed: SourceOffset, copy: PartitionCopy) -> pb.CopiedOffset:
@@ -193,158 +261,3 @@ def may_pass(error: PenstockError) -> bool:
     """Return whether the refusal of an offset may be gone at the next attempt."""
     passing = {Reason.MIRROR_FENCED, Reason.OFFSET_ABOVE_END, Reason.UNKNOWN_GROUP}
     return is_retriable(error) or is_unknown(error) or error.reason in passing
-
-
-class GroupOffsetFollower:
-    """The copier of all groups' offsets, which remembers what it has copied."""
-
-    def __init__(self, source: MirrorSource, target: MirrorTarget) -> None:
-        self._source = source
-        self._target = target
-        self._copied: dict[tuple[str, str, int], SourceOffset] = {}
-        """By group, the topic's token, and partition. Under another token, a promotion may have copied others."""
-        self._renew_ms = 0
-        self._failed_rounds = 0
-
-    async def follow(self, topics: Collection[TargetTopic]) -> dict[str, str]:
-        """Copy the offsets that have changed. Return the groups that are not followed, and why.
-
-        Raises the errors of both clusters, and a refusal that may pass if it has not for some calls.
-        """
-        if (now_ms := self._target.clock.monotonic_ms()) >= self._renew_ms:
-            self._copied, self._renew_ms = {}, now_ms + RENEW_MS
-        by_origin = {topic.setting.origin.topic: topic for topic in topics}
-        tokens = {topic.name: topic.setting.token for topic in topics}
-        by_source = {name: tokens[topic.name] for name, topic in by_origin.items()}
-        groups = [self._changed(group, by_source) for group in await self._source.groups(None)] if topics else []
-        names = sorted({partition.topic for group in groups for partition in group.offsets})
-        copies = await compare_partitions(self._source, self._target, [by_origin[name] for name in names])
-        for group in groups:  # whatever fails, they may be replaced here now, and the group may come back to them
-            for at in group.offsets:
-                self._copied.pop((group.group_id, by_source[at.topic], at.partition), None)
-        results = await copy_groups(self._target, groups, copies, final=False)
-        for one in results:
-            if one.error is None and one.offset == one.source.offset:
-                self._copied[one.group_id, tokens[one.partition.topic], one.partition.partition] = one.source
-        passing = next((one.error for one in results if one.error is not None and may_pass(one.error)), None)
-        self._failed_rounds = 0 if passing is None else self._failed_rounds + 1
-        if passing is not None and self._failed_rounds >= TOLERATED_ROUNDS:
-            raise passing
-        running = {group.group_id for group in groups if group.members}
-        why = "it has moved, but has members or other offsets at the source. Move it again, or delete it here"
-        kept = [one for one in results if one.is_kept]
-        return {
-            one.group_id: why for one in kept if one.group_id in running or one.moved_offset not in {None, one.offset}
-        } | {one.group_id: one.error.message for one in results if one.error is not None and not may_pass(one.error)}
-
-    def _changed(self, group: SourceGroup, tokens: dict[str, str]) -> SourceGroup:
-        offsets = {
-            partition: committed
-            for partition, committed in group.offsets.items()
-            if (token := tokens.get(partition.topic)) is not None
-            and self._copied.get((group.group_id, token, partition.partition)) != committed
-        }
-        return SourceGroup(group.group_id, group.members, offsets)
-
-
-# ---- Moving one group
-
-
-@dataclass(frozen=True, slots=True)
-class MovedGroup:
-    """The offsets with which a group goes on here."""
-
-    group_id: str
-    offsets: Sequence[GroupOffsetCopy]
-    other_topics: Sequence[str]
-    """It also has offsets in these topics of the source, which are not mirrored, or no longer."""
-
-
-class _NotYetError(Exception):
-    """The group cannot move now. The message says why."""
-
-
-async def move_group(
-    source: MirrorSource, target: MirrorTarget, group_id: str, timeout_ms: int, tell: Callable[[str], None]
-) -> MovedGroup:
-    """Wait until the group has stopped at the source and the copy has reached its offsets. Then copy them exactly.
-
-    `tell` gets each new reason to wait. Raises MirrorError and PenstockError. It may be repeated.
-    """
-    deadline_ms, told = target.clock.monotonic_ms() + timeout_ms, ""
-    cluster = await source.describe(lambda _: False)
-    while True:
-        try:
-            return await _move(source, target, group_id, cluster.cluster_id)
-        except (_NotYetError, SourceUnavailableError) as error:
-            if target.clock.monotonic_ms() >= deadline_ms:
-                raise MirrorError(f"group {group_id!r} has not moved: {error}") from None
-            if str(error) != told:
-                tell(f"waiting: {(told := str(error))}")
-        await target.clock.sleep_ms(MOVE_POLL_MS)
-
-
-async def _move(source: MirrorSource, target: MirrorTarget, group_id: str, cluster_id: str) -> MovedGroup:
-    group = await _stopped_group(source, group_id)
-    names, present = {partition.topic for partition in group.offsets}, await target.topics()
-    mirrored = [
-        topic
-        for topic in present.values()
-        if topic.mirror and topic.setting.origin.cluster_id == cluster_id and topic.setting.origin.topic in names
-    ]
-    others = sorted(names - {topic.setting.origin.topic for topic in mirrored})
-    if not mirrored and present.keys().isdisjoint(names):
-        raise MirrorError(f"group {group_id!r} has no offsets in a mirrored topic")
-    offsets: list[GroupOffsetCopy] = []
-    for topics in with_distinct_origins(mirrored):
-        copies = await compare_partitions(source, target, topics)
-        origins = {topic.setting.origin.topic for topic in topics}
-        for partition, committed in sorted(group.offsets.items()):
-            if partition.topic in origins:
-                _check_reached(partition, committed, copies.get(partition))
-        offsets += await copy_group(target, group, copies, final=True)
-    for error in (one.error for one in offsets if one.error is not None):
-        raise _NotYetError(error.message) if may_pass(error) else MirrorError(f"in this cluster, {error.message}")
-    if await _stopped_group(source, group_id) != group:
-        raise _NotYetError("the group has committed at the source again")
-    return MovedGroup(group_id, offsets, others)
-
-
-def with_distinct_origins(topics: Iterable[TargetTopic]) -> list[list[TargetTopic]]:
-    """Split topics into as few lists as it takes for none to have two copies of the same topic."""
-    lists: list[dict[str, TargetTopic]] = []
-    for topic in topics:
-        origin = topic.setting.origin.topic
-        if all(origin in one for one in lists):
-            lists.append({})
-        next(one for one in lists if origin not in one)[origin] = topic
-    return [list(one.values()) for one in lists]
-
-
-async def _stopped_group(source: MirrorSource, group_id: str) -> SourceGroup:
-    found = await source.groups([group_id])
-    if not found:
-        raise MirrorError(f"the source has no consumer group {group_id!r}")
-    group = found[0]
-    if group.members:
-        raise _NotYetError(f"it has {group.members} member{'s' * (group.members > 1)} at the source; stop them")
-    if not group.is_settled:
-        raise _NotYetError("an open transaction at the source has offsets for it")
-    return group
-
-
-def _check_reached(partition: TopicPartition, committed: SourceOffset, copy: PartitionCopy | None) -> None:
-    name = f"partition {partition.partition} of {partition.topic}"
-    if copy is None:
-        raise _NotYetError(f"{name} is not here yet, or has no leader here")
-    if copy.bounds is None:
-        why = "" if copy.fault is None else copy.fault.message
-        if copy.fault is not None and copy.fault.kind is SourceFaultKind.DIVERGED:
-            raise MirrorError(f"{name} differs from its copy, so its offsets do not hold here ({why})")
-        raise _NotYetError(f"{name} cannot be read at the source: {why}")
-    if copy.end < min(committed.offset, copy.bounds.high_watermark):  # Kafka takes offsets beyond the end
-        raise _NotYetError(
-            f"the copy of {name} has not reached offset {committed.offset}; see `penstock mirror status`"
-        )
-    if not copy.has_caught_up:  # until then it goes on after a gap, unasked (rule 60)
-        raise _NotYetError(f"the first copy of {name} is not complete; see `penstock mirror status`")

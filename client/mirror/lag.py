@@ -28,7 +28,7 @@ class MirrorLagTracker:
         self._samples: deque[_EndSample] = deque()
 
     def on_source_end(self, asked_ms: int, end: int) -> None:
-        """The source's committed records ended here, at `asked_ms` or later."""
+        """The source had this high watermark, at `asked_ms` or later."""
         if self._samples and self._samples[-1].end >= end:
             self._samples.pop()
         if len(self._samples) >= SAMPLES:

@@ -8,6 +8,7 @@ has done.
 
 from collections import deque
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
 from penstock.client.mirror.batches import RUN_BATCHES, EpochRun, lacks_records, run_of_nothing, runs_of
@@ -23,6 +24,7 @@ APPEND_BYTES = 4 * 1024 * 1024
 STATE_TIMEOUT_MS = 10_000
 """For so long a state is sent again. Its report may be as old when it arrives, and its age counts only from then."""
 PROBLEM_CHARACTERS = 1_000
+NEVER_MS = -(2**62)
 CAUSE_CHARACTERS = 500
 """Of what the source has said, so that the next step is not cut off."""
 _START_OVER = "Delete the topic here to copy it anew, or keep what is here with `penstock mirror promote --force`"
@@ -47,9 +49,27 @@ class PartitionStop(NamedTuple):
     problem: str
 
 
+def open_transaction(bounds: SourceBounds) -> str:
+    """Say what an open transaction of the source holds up."""
+    waiting = bounds.high_watermark - bounds.stable_end
+    return f"a transaction is open at the source from offset {bounds.stable_end} on, and holds up {waiting:,} offsets"
+
+
 def stop_of(cause: "pb.MirrorStopCause.ValueType", what_happened: str) -> PartitionStop:
     """Add the next step to a cause."""
     return PartitionStop(cause, f"{what_happened[:CAUSE_CHARACTERS]}. {_NEXT_STEPS[cause]}")
+
+
+@dataclass(slots=True)
+class MirrorCoverage:
+    """What a running mirror knows beyond single partitions. Each partition reports it. Times are monotonic."""
+
+    left_out: str = ""
+    """See MirrorProgress.left_out."""
+    topics_ms: int = NEVER_MS
+    """Each wanted partition that the source had then is here, or is named in `left_out`."""
+    offsets_ms: int | None = None
+    """The offsets that groups had then are here. None: they are not copied."""
 
 
 class AppendBatches(NamedTuple):
@@ -72,8 +92,13 @@ TargetRequest: TypeAlias = AppendBatches | SaveState
 class PartitionMirrorCore:
     """The state of one partition's copy, under one token. All times are monotonic."""
 
-    def __init__(self, source: TopicPartition, source_topic_id: bytes, *, accepts_gap: bool = False) -> None:
+    def __init__(  # noqa: PLR0915  one for each attribute
+        self, source: TopicPartition, source_topic_id: bytes, *, accepts_gap: bool = False
+    ) -> None:
         self.source = source
+        self.coverage: MirrorCoverage | None = None
+        """None: this process is no running mirror, and reports on what the last one has reported."""
+        self._former = MirrorCoverage()
         self.tombstone_retention_ms: int | None = None
         """The source's delete.retention.ms. None: it does not compact."""
         self.topic_stop: PartitionStop | None = None
@@ -81,7 +106,9 @@ class PartitionMirrorCore:
         self.start = self.end = 0
         """Of the target's log, as last answered. The end is committed (rule 64)."""
         self.source_start = self.source_end = 0
-        """The start of the source's log and its last stable offset, at the last answer."""
+        """The start of the source's log and its high watermark, at the last answer."""
+        self._undecided: tuple[int, str] | None = None
+        """Where the first open transaction began at the last sample, and what it holds up if it did so before too."""
         self.queued_bytes = 0
         self.skipped_below = 0
         self.may_lack_tombstones = False
@@ -123,7 +150,8 @@ class PartitionMirrorCore:
     @property
     def trouble(self) -> str:
         """What delays the copy now. Empty: nothing."""
-        return self._target_trouble or self._source_trouble or self.schema_trouble
+        transaction = "" if self._undecided is None else self._undecided[1]
+        return self._target_trouble or self._source_trouble or self.schema_trouble or transaction
 
     @property
     def has_caught_up(self) -> bool:
@@ -144,18 +172,23 @@ class PartitionMirrorCore:
         if self._lag is None:
             return None
         stop = self.stop or self._former_stop
-        trouble = self.trouble or self.offsets_trouble or self.settings_trouble
+        trouble = self.trouble or (self.offsets_trouble if self.has_caught_up else "") or self.settings_trouble
+        coverage, former = self.coverage or self._former, self._former
         problem = trouble or (TOMBSTONES_PROBLEM if self.may_lack_tombstones else "")
         progress = pb.MirrorProgress(
             end_offset=self.end,
             source_start_offset=self.source_start,
             source_end_offset=self.source_end,
-            behind_ms=self._lag.behind_ms(now_ms),
+            behind_ms=max(self._lag.behind_ms(now_ms), now_ms - max(coverage.topics_ms, former.topics_ms)),
             has_caught_up=self._lag.has_caught_up,
             interval_ms=interval_ms,
             stop_cause=pb.MIRROR_STOP_CAUSE_UNSPECIFIED if stop is None else stop.cause,
             problem=(problem if stop is None else stop.problem)[:PROBLEM_CHARACTERS],
+            left_out=coverage.left_out[:PROBLEM_CHARACTERS],
         )
+        if coverage.offsets_ms is not None:
+            since_ms = former.topics_ms if former.offsets_ms is None else former.offsets_ms
+            progress.offsets_behind_ms = max(0, now_ms - max(coverage.offsets_ms, since_ms))
         return pb.MirrorPartitionState(
             may_lack_tombstones=self.may_lack_tombstones, skipped_below=self.skipped_below, progress=progress
         )
@@ -170,6 +203,11 @@ class PartitionMirrorCore:
         is_after_gap = self.skipped_below > 0 and max(self._offset, self._read_end) <= self.skipped_below
         epoch = None if self._epoch == NO_EPOCH or is_after_gap else self._epoch  # it may have ended inside the gap
         return SourcePosition(self.source, self._source_topic_id, self._offset, epoch)
+
+    @property
+    def sampled_position(self) -> SourcePosition | None:
+        """What to inspect. A stopped partition asks only for the source's end, which shows how much it lacks."""
+        return SourcePosition(self.source, self._source_topic_id, 0, None) if self._stop else self.position
 
     def needs_schemas(self, read: SourceRead) -> bool:
         """Return whether schemas must be copied before `on_fetched` gets this answer (rule 67)."""
@@ -209,10 +247,16 @@ class PartitionMirrorCore:
 
     def on_inspected(self, read: SourceRead, asked_ms: int) -> None:
         """Take an answer of `MirrorSource.inspect`, which was called at `asked_ms`."""
-        if self._lag is None or self.stop or not self._is_readable(read) or read.bounds is None:
+        bounds = read.bounds
+        if self.stop and bounds is not None:
+            self.source_end = bounds.high_watermark
+        if self._lag is None or self.stop or not self._is_readable(read) or bounds is None:
             return
-        self._lag.on_source_end(asked_ms, read.bounds.stable_end)
+        self._lag.on_source_end(asked_ms, bounds.high_watermark)
         self._lag.on_copied(self.end)
+        has_lasted = self._undecided is not None and self._undecided[0] == bounds.stable_end
+        is_open = bounds.stable_end < bounds.high_watermark
+        self._undecided = (bounds.stable_end, open_transaction(bounds) if has_lasted else "") if is_open else None
 
     def refuse_batch(self, what_happened: str) -> None:
         """Stop at a batch that cannot be copied."""
@@ -222,7 +266,7 @@ class PartitionMirrorCore:
         """Act on the answer's bounds and fault. Return whether it has no fault."""
         fault, bounds = read.fault, read.bounds
         if bounds is not None:
-            self.source_start, self.source_end = bounds.start, bounds.stable_end
+            self.source_start, self.source_end = bounds.start, bounds.high_watermark
         if fault is None:
             self._former_stop = None
             if bounds is not None:
@@ -358,6 +402,9 @@ class PartitionMirrorCore:
         self._epoch = state.source_epoch if state.HasField("source_epoch") else NO_EPOCH
         self.may_lack_tombstones, self.skipped_below = state.may_lack_tombstones, state.skipped_below
         self.source_start, self.source_end = progress.source_start_offset, progress.source_end_offset
+        self._former = MirrorCoverage(progress.left_out, self._lag.since_ms)
+        if progress.HasField("offsets_behind_ms"):
+            self._former.offsets_ms = self._sent_ms - progress.age_ms - progress.offsets_behind_ms
         if progress.stop_cause:
             self._former_stop = PartitionStop(progress.stop_cause, progress.problem)
 

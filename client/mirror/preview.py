@@ -5,9 +5,13 @@ from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
 
 from penstock.client.admin.descriptions import BrokerDescription, BrokerUsage
+from penstock.client.admin.topic_config import config_of as settings_of
 from penstock.client.backup.concurrency import for_each
 from penstock.client.mirror.acls import copy_acls
 from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.groups import COPIED_GROUPS, fitting
+from penstock.client.mirror.partition import open_transaction
+from penstock.client.mirror.retention import expiring_offsets, retention_findings
 from penstock.client.mirror.runner import TOPICS_AT_ONCE, MirrorOptions
 from penstock.client.mirror.schemas import SchemaPlan
 from penstock.client.mirror.source import (
@@ -15,6 +19,7 @@ from penstock.client.mirror.source import (
     SourceBounds,
     SourceCluster,
     SourceFaultKind,
+    SourceGroup,
     SourcePosition,
     SourceRead,
     SourceTopic,
@@ -104,8 +109,7 @@ async def preview_mirror(
     job = _PreviewJob(source, target, options, cluster)
     await job.add_topics(plans)
     await job.add_space()
-    if options.with_groups:
-        await job.add_groups()
+    await job.add_retention(await job.add_groups() if options.with_groups else [])
     if schemas is not None:
         await job.add_schemas(schemas)
     if with_acls:
@@ -131,7 +135,7 @@ class _PreviewJob:
         for plan in plans:
             if plan.action is TopicAction.SKIP:
                 self.result.notes.append(plan.note)
-            elif plan.action is TopicAction.WAIT:
+            elif plan.action in {TopicAction.WAIT, TopicAction.TAKEN}:
                 self.result.obstacles.append(plan.note)
             elif plan.action is TopicAction.PROMOTING:
                 self.result.notes.append(f"topic {plan.name} is left out: it is being promoted")
@@ -184,6 +188,12 @@ class _PreviewJob:
         if is_new and factor < topic.replication_factor and selection.replication_factor is None:
             text = f"{factor} of the source's {topic.replication_factor} replicas fit here"
             result.notes.append(f"topic {plan.name}: {text}")
+        logs = {one.position.partition: one.bounds for one in reads if one.bounds}
+        result.notes += [
+            f"topic {plan.name}, partition {at.partition}: {open_transaction(bounds)}"
+            for at, bounds in logs.items()
+            if bounds.stable_end < bounds.high_watermark
+        ][:1]
         problems = [(one.position.partition.partition, text) for one in reads if (text := self._problem(one))]
         if problems:
             more = f" and {len(problems) - 1} more" if len(problems) > 1 else ""
@@ -227,11 +237,32 @@ class _PreviewJob:
         if result.free_bytes is not None and result.stored_bytes > result.free_bytes:
             result.obstacles.append("the copies do not fit here: add space, or choose fewer topics with --topics")
 
-    async def add_groups(self) -> None:
-        names = {one.source_name for one in self.result.topics}
-        groups = await _or_say(self._source.groups(None), self.result.obstacles, "groups cannot be copied")
-        if groups is not None:
-            self.result.groups = sorted(one.group_id for one in groups if any(at.topic in names for at in one.offsets))
+    async def add_groups(self) -> list[SourceGroup]:
+        names, result = {one.source_name for one in self.result.topics}, self.result
+        found = await _or_say(self._source.groups(None), result.obstacles, "groups cannot be copied")
+        if found is None:
+            return []
+        chosen = (one for one in found if self._options.groups.wants(one.group_id))
+        groups = [one for one in chosen if any(at.topic in names for at in one.offsets)]
+        here = {one.group_id for one in await self._target.list_groups()}
+        result.groups = sorted(one.group_id for one in groups)
+        result.obstacles += filter(None, [fitting(groups, here, COPIED_GROUPS - len(here))[1]])
+        return groups
+
+    async def add_retention(self, groups: Sequence[SourceGroup]) -> None:
+        result, topics = self.result, self._cluster.topics
+        configs = {
+            one.source_name: settings_of(
+                config_of(topics[one.source_name], self._options.topics, one.replication_factor)
+            )
+            for one in result.topics
+        }
+        call = expiring_offsets(self._source, self._cluster, configs, self._target.clock.wall_ms())
+        expiring = await _or_say(call, result.notes, "what retention deletes is not known")
+        readers = {group.group_id: {at: one.offset for at, one in group.offsets.items()} for group in groups}
+        found = retention_findings(expiring or {}, readers, {one.source_name: one.name for one in result.topics})
+        result.notes += found.deleted
+        result.obstacles += [f"{text}, as with --config; else use --exclude-group" for text in found.unread]
 
     async def add_schemas(self, schemas: SchemaPlanner) -> None:
         plan = self.result.schemas = await _or_say(schemas.plan(), self.result.obstacles, "schemas cannot be copied")
@@ -267,7 +298,7 @@ def left_of(bounds: SourceBounds | None, end: int, size_bytes: int | None) -> tu
     """Return the offsets of a source's log that a copy with this end lacks, and their share of its bytes."""
     if bounds is None:
         return 0, None
-    records = max(0, bounds.stable_end - max(end, bounds.start))
+    records = max(0, bounds.high_watermark - max(end, bounds.start))
     if not records:
         return 0, 0
     return records, None if size_bytes is None else size_bytes * records // (bounds.high_watermark - bounds.start)

@@ -5,7 +5,6 @@ the source a last time, and removes the setting. If it refuses, it gives the top
 """
 
 import contextlib
-from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
@@ -13,17 +12,28 @@ from penstock.client.admin.topic_config import config_of
 from penstock.client.backup.concurrency import for_each
 from penstock.client.mirror.check import PartitionCheck, PartitionPair, check_partitions
 from penstock.client.mirror.copier import CopyOptions, HeldPartition, RecordCopier
-from penstock.client.mirror.errors import MirrorError, PromotionRefusedError, SourceUnavailableError
-from penstock.client.mirror.groups import (
-    GroupOffsetCopy,
+from penstock.client.mirror.ends import (
+    OutputBarrier,
     PartitionCopy,
     compare_partitions,
-    copy_groups,
-    may_pass,
-    raise_to_starts,
+    partition_name,
     with_distinct_origins,
 )
+from penstock.client.mirror.errors import MirrorError, PromotionRefusedError, SourceUnavailableError
+from penstock.client.mirror.groups import (
+    KEPT_ORIGINS,
+    Offsets,
+    TargetOffsets,
+    copy_groups,
+    fitting,
+    may_pass,
+    raise_to_starts,
+    read_groups,
+    rises,
+    set_back,
+)
 from penstock.client.mirror.penstock_source import PenstockSource
+from penstock.client.mirror.retention import expiring_offsets, retention_findings
 from penstock.client.mirror.schema_barrier import SchemaBarrier
 from penstock.client.mirror.source import (
     MirrorSource,
@@ -35,7 +45,7 @@ from penstock.client.mirror.source import (
     SourcePosition,
 )
 from penstock.client.mirror.target import MirrorTarget
-from penstock.client.mirror.topics import TargetTopic, deletes_sooner, stop_of_topic
+from penstock.client.mirror.topics import GroupSelection, TargetTopic, deletes_sooner, stop_of_topic
 from penstock.client.mirror.waiting import BackgroundTasks, background_tasks
 from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
@@ -62,6 +72,7 @@ class PromotionOptions:
     with_groups: bool = True
     validate_only: bool = False
     """Only look for obstacles."""
+    groups: GroupSelection = field(default_factory=GroupSelection)
 
 
 @dataclass(slots=True)
@@ -151,13 +162,19 @@ class PromotionJob:
         await self._check_stops()
         ends = await self._source_ends(topics)
         await self._note_retention(topics)
+        await self._persist(self._check_expiry, "what retention deletes is not known", "Try again")
         ends = await self._wait_for_quiet(topics, ends)
         if self._options.validate_only:
             copies = await compare_partitions(self._source, self._target, topics)
             faults = {at: one.fault for at, one in copies.items() if one.fault is not None}
             _refuse(
-                [f"{_name(at)}: {one.message}" for at, one in faults.items() if one.kind is SourceFaultKind.DIVERGED]
+                [
+                    f"{partition_name(at)}: {one.message}"
+                    for at, one in faults.items()
+                    if one.kind is SourceFaultKind.DIVERGED
+                ]
             )
+            await self._follow_groups(ends)
             return
         cluster = await self._describe(topics)
         await for_each(topics, lambda topic: self._take(topic, cluster), TOPICS_AT_ONCE)
@@ -167,10 +184,7 @@ class PromotionJob:
                 copier.hold(topic, cluster.topics[topic.setting.origin.topic])
             await self._copy_rest(copier, tasks, ends)
         await self._check_tombstones([one for one in copier.partitions() if one.core.may_lack_tombstones])
-        if self._options.with_groups:
-            await self._persist(
-                lambda: self._copy_groups(ends), "the offsets of groups cannot be copied", "--no-groups leaves them"
-            )
+        await self._follow_groups(ends)
         await self._persist(lambda: self._look_last(ends), "the copies cannot be compared", "Try again")
         self.result.notes += _skipped(copier.partitions())
         await for_each(list(self._topics.values()), lambda topic: self._open(topic, ends), TOPICS_AT_ONCE)
@@ -195,6 +209,29 @@ class PromotionJob:
             elif note := deletes_sooner(present[topic.name], config_of(there.config)):
                 self.result.notes.append(f"topic {topic.name} will delete records sooner than the source: {note}")
                 self._tell(self.result.notes[-1])
+
+    async def _check_expiry(self) -> str:
+        """Refuse if retention would delete what a group has not read. Return what has failed for now."""
+        topics, selection = self._topics.values(), self._options.groups
+        names = {one.setting.origin.topic: one.name for one in topics}
+        configs = {one.setting.origin.topic: config_of(one.config) for one in topics}
+        readers: dict[str, dict[TopicPartition, int]] = {}
+        try:
+            cluster = await self._describe(topics)
+            expiring = await expiring_offsets(self._source, cluster, configs, self._clock.wall_ms())
+            if expiring and self._options.with_groups:
+                here = await TargetOffsets(self._target, selection).read(topics)
+                for group in await read_groups(self._source, selection, topics, {}):
+                    readers[group.group_id] = {at: one.offset for at, one in group.offsets.items()}
+                for group_id, offsets in here.items():
+                    kept = {at: one.offset for at, one in offsets.items() if one.origin in KEPT_ORIGINS}
+                    readers.setdefault(group_id, {}).update(kept)
+        except SourceUnavailableError as error:
+            return str(error)
+        found = retention_findings(expiring, readers, names)
+        _refuse([f"{text}; else leave the groups out with --exclude-group" for text in found.unread])
+        self.result.notes += found.deleted
+        return ""
 
     async def _wait_for_quiet(self, topics: Sequence[TargetTopic], first: Ends) -> Ends:
         """Return the source's ends once they have not moved for a time. Refuses as soon as one does."""
@@ -234,7 +271,7 @@ class PromotionJob:
                 reads = await self._source.inspect(positions)
                 why = next(
                     (
-                        f"{_name(one.position.partition)}: {one.fault.message}"
+                        f"{partition_name(one.position.partition)}: {one.fault.message}"
                         for one in reads
                         if one.bounds is None and one.fault
                     ),
@@ -302,31 +339,56 @@ class PromotionJob:
                 _refuse([f"{failure} ({why}). {next_step}"])
             await self._clock.sleep_ms(LOOK_MS)
 
+    async def _follow_groups(self, ends: Ends) -> None:
+        """A dry run only looks for obstacles. Without groups, offsets that were copied earlier are still raised."""
+        if self._options.with_groups:
+            await self._persist(
+                lambda: self._copy_groups(ends), "the offsets of groups cannot be copied", "--no-groups leaves them"
+            )
+        elif not self._options.validate_only and (why := await self._raise_offsets()):
+            self.result.notes.append(f"groups may have offsets below the starts of logs: {why}")
+
     async def _copy_groups(self, ends: Ends) -> str:
         """Return what has failed for now. The offsets are not final: the mirror goes on with them after a refusal."""
         source, target, topics = self._source, self._target, self._topics.values()
         try:
-            readers = [one.group_id for one in await source.groups(None) if not ends.keys().isdisjoint(one.offsets)]
-            groups = await source.groups(readers)
+            groups, here = await self._read_groups()
+            if any(rises(one, here.get(one.group_id, {})) for one in groups):
+                await self._persist(
+                    OutputBarrier(source, target, ignored=self._topics).look,
+                    "the outputs of groups that read these topics may not be here",
+                    "Promote that topic too, or move the groups first",
+                )
             copies = await compare_partitions(source, target, topics)
-            if why := _not_compared(copies, ends):
-                return why
         except SourceUnavailableError as error:
             return str(error)
+        _refuse(list(set_back(groups, here, copies)))
+        if self._options.validate_only:
+            return ""
+        if why := _not_compared(copies, ends):
+            return why
         results = await copy_groups(target, groups, copies, final=False)
-        _refuse(list(_set_back(results, copies)))
         errors = {one.group_id: one.error for one in results if one.error is not None}
         if passing := [f"group {group_id!r}: {error}" for group_id, error in errors.items() if may_pass(error)]:
             return passing[0]
+        _refuse(
+            [f"group {name!r}: {one.message}. --exclude-group leaves it out" for name, one in sorted(errors.items())]
+        )
         if why := await self._raise_offsets():
             return why
-        self.result.groups = sorted({one.group_id for one in results if not one.is_kept} - errors.keys())
-        self.result.notes += [
-            f"group {group_id!r} keeps its offsets here: {error.message}" for group_id, error in sorted(errors.items())
-        ]
+        self.result.groups = sorted({one.group_id for one in results if not one.is_kept and one.offset >= 0})
         self.result.notes += _still_at_source([one for one in groups if one.group_id in self.result.groups], ends)
-        await self._note_kept([one for one in results if one.is_kept])
+        self.result.notes += _gone_on(groups, await TargetOffsets(target, self._options.groups).read(topics))
         return ""
+
+    async def _read_groups(self) -> tuple[list[SourceGroup], dict[str, Offsets]]:
+        """Return the groups at the source, and the offsets here."""
+        offsets, topics = TargetOffsets(self._target, self._options.groups), self._topics.values()
+        here = await offsets.read(topics)
+        found = await read_groups(self._source, self._options.groups, topics, here, exact=True)
+        groups, crowded = fitting(found, here, offsets.room)
+        _refuse([crowded] if crowded else [])
+        return groups, here
 
     async def _raise_offsets(self) -> str:
         """Return what has failed for now."""
@@ -338,19 +400,6 @@ class PromotionJob:
             return passing[0]
         self.result.notes += [f"groups may have offsets below the starts of logs: {one.message}" for one in errors[:1]]
         return ""
-
-    async def _note_kept(self, kept: Sequence[GroupOffsetCopy]) -> None:
-        """A group may have gone on at the source after it has moved. To take those offsets could make it skip."""
-        by_group: dict[str, list[GroupOffsetCopy]] = {}
-        for one in kept:
-            by_group.setdefault(one.group_id, []).append(one)
-        for group_id, offsets in sorted(by_group.items()):
-            here = await self._target.group_offsets(group_id)
-            if again := sum(
-                max(0, one.offset - here[one.partition].offset) for one in offsets if one.partition in here
-            ):
-                text = f"group {group_id!r} has moved, and then gone on at the source"
-                self.result.notes.append(f"{text}: it keeps its offsets here, and will get {again} offsets again")
 
     async def _look_last(self, ends: Ends) -> str:
         """Make sure that the source still ends where the copies do, with their history. Return what has failed."""
@@ -364,7 +413,7 @@ class PromotionJob:
         for partition, copy in copies.items():
             if copy.bounds is not None and copy.bounds.high_watermark != copy.end:
                 end = copy.bounds.high_watermark
-                _refuse([f"{_name(partition)} ends at {end} at the source, and at {copy.end} here. Try again"])
+                _refuse([f"{partition_name(partition)} ends at {end} at the source, and at {copy.end} here. Try again"])
         self._positions = [copy.position for copy in copies.values()]
         return ""
 
@@ -402,7 +451,7 @@ class PromotionJob:
         """A log may have been cut, and have grown to the same end (rule 61). Return what has failed for now."""
         late: dict[str, str] = {}
         for position, _, bounds, fault in await self._source.inspect(self._positions):
-            name = _name(position.partition)
+            name = partition_name(position.partition)
             if fault is not None and fault.kind is SourceFaultKind.DIVERGED:
                 text = f"{name} has got other records at the source during the promotion: those records are not here"
                 late.setdefault(position.partition.topic, f"{text} ({fault.message})")
@@ -417,12 +466,8 @@ def _refuse(reasons: Sequence[str]) -> None:
         raise PromotionRefusedError(reasons)
 
 
-def _name(partition: TopicPartition) -> str:
-    return f"partition {partition.partition} of {partition.topic}"
-
-
 def _name_here(partition: HeldPartition) -> str:
-    return _name(TopicPartition(partition.topic.present.name, partition.index))
+    return partition_name(TopicPartition(partition.topic.present.name, partition.index))
 
 
 def _has_reached(partition: HeldPartition, ends: Ends) -> bool:
@@ -433,7 +478,7 @@ def _has_reached(partition: HeldPartition, ends: Ends) -> bool:
 
 
 def _stale_keys(check: PartitionCheck) -> str:
-    name = _name(check.pair.copy)
+    name = partition_name(check.pair.copy)
     if not check.difference_count:
         return f"{name} may lack tombstones, and cannot be compared: {check.problem}"
     text = f"{name} has missed tombstones, or differs otherwise ({check.differences[0].text})"
@@ -445,9 +490,9 @@ def _not_compared(copies: Mapping[TopicPartition, PartitionCopy], ends: Ends) ->
     for partition in ends:
         copy = copies.get(partition)
         if copy is None:
-            return f"{_name(partition)} has no leader here"
+            return f"{partition_name(partition)} has no leader here"
         if copy.bounds is None:
-            return f"{_name(partition)}: {copy.fault and copy.fault.message}"
+            return f"{partition_name(partition)}: {copy.fault and copy.fault.message}"
     return ""
 
 
@@ -460,7 +505,8 @@ def _skipped(partitions: Iterable[HeldPartition]) -> Iterator[str]:
 def _open_transactions(ends: Ends) -> Iterator[str]:
     undecided = {one.topic: one for one, bounds in reversed(ends.items()) if bounds.stable_end < bounds.high_watermark}
     for _, partition in sorted(undecided.items()):
-        text = f"{_name(partition)} has an open transaction at the source, from offset {ends[partition].stable_end} on"
+        first = ends[partition].stable_end
+        text = f"{partition_name(partition)} has an open transaction at the source, from offset {first} on"
         yield f"{text}: stop its producers there, and wait until it has ended"
 
 
@@ -472,22 +518,20 @@ def _growth(before: Mapping[TopicPartition, SourceBounds], after: Ends) -> Itera
         if former is None:
             changed.setdefault(partition.topic, f"topic {partition.topic} has got new partitions at the source")
         elif former.high_watermark != bounds.high_watermark:
-            text = f"{_name(partition)} has gone from offset {former.high_watermark} to {bounds.high_watermark}"
+            text = (
+                f"{partition_name(partition)} has gone from offset {former.high_watermark} to {bounds.high_watermark}"
+            )
             changed.setdefault(partition.topic, f"{text} at the source")
     yield from changed.values()
 
 
-def _set_back(results: Iterable[GroupOffsetCopy], copies: Mapping[TopicPartition, PartitionCopy]) -> Iterator[str]:
-    """Yield a sentence for each group that would get records at the source which are below the offsets of its move."""
-    starts = {
-        TopicPartition(copy.topic.name, at.partition): copy.bounds.start for at, copy in copies.items() if copy.bounds
-    }
-    skipped = Counter[str]()
-    for one in results:
-        skipped[one.group_id] += max(0, (one.moved_offset or 0) - max(one.offset, starts[one.partition]))
-    for group_id, count in sorted((+skipped).items()):
-        text = f"group {group_id!r} was set back at the source after its move, and would skip {count} offsets here"
-        yield f"{text}. Stop it here and run `penstock mirror move-group` again, or delete it at the source"
+def _gone_on(groups: Sequence[SourceGroup], here: Mapping[str, Offsets]) -> Iterator[str]:
+    """A group may have gone on at the source after it has moved. To take those offsets could make it skip."""
+    for group in groups:
+        kept = {at: one.offset for at, one in here.get(group.group_id, {}).items() if one.origin in KEPT_ORIGINS}
+        if again := sum(max(0, one.offset - kept[at]) for at, one in group.offsets.items() if at in kept):
+            text = f"group {group.group_id!r} has moved, and then gone on at the source"
+            yield f"{text}: it keeps its offsets here, and will get {again} offsets again"
 
 
 def _still_at_source(groups: Sequence[SourceGroup], ends: Ends) -> Iterator[str]:

@@ -13,12 +13,13 @@ from penstock.client.backup.concurrency import for_each
 from penstock.client.errors import is_retriable, is_unknown
 from penstock.client.mirror.copier import CopyOptions, HeldTopic, RecordCopier
 from penstock.client.mirror.errors import FINAL_ERRORS, MirrorError, MirrorReplacedError, SourceUnavailableError
-from penstock.client.mirror.groups import GroupOffsetFollower
-from penstock.client.mirror.partition import PartitionStop
+from penstock.client.mirror.group_follower import GroupOffsetFollower
+from penstock.client.mirror.partition import NEVER_MS, MirrorCoverage, PartitionStop
 from penstock.client.mirror.schema_barrier import SchemaBarrier
 from penstock.client.mirror.source import MirrorSource, SchemaCopier, SourceTopic
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import (
+    GroupSelection,
     TargetTopic,
     TopicAction,
     TopicPlan,
@@ -43,7 +44,10 @@ WATCH_MS = 1_000
 TOLD_TROUBLE_MS = 10_000
 """What delays a topic is told when it has lasted for so long."""
 TOPICS_AT_ONCE = 8
-_NOT_COPIED = frozenset({TopicAction.SKIP, TopicAction.WAIT})
+OUTLINE_PAUSES = 10
+"""Between two questions for new topics, the pause is so many times the duration of the quickest one."""
+_NOT_COPIED = frozenset({TopicAction.SKIP, TopicAction.TAKEN, TopicAction.WAIT})
+_LEFT_OUT = frozenset({TopicAction.TAKEN, TopicAction.WAIT})
 _OVERTAKEN = frozenset({Reason.MIRROR_FENCED, Reason.TOPIC_EXISTS, Reason.UNKNOWN_TOPIC})
 
 
@@ -54,6 +58,7 @@ class MirrorOptions:
     topics: TopicSelection = field(default_factory=TopicSelection)
     records: CopyOptions = field(default_factory=CopyOptions)
     with_groups: bool = True
+    groups: GroupSelection = field(default_factory=GroupSelection)
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +138,11 @@ class MirrorRunner:
         """Why the last look at topics and schemas has failed."""
         self._problems: dict[str, str] = {}
         """By the names here: why a topic's settings do not follow."""
+        self._coverage = MirrorCoverage(offsets_ms=NEVER_MS if options.with_groups else None)
+        self._partitions: dict[str, int] = {}
+        """By the names at the source: how many partitions the wanted topics had at the last complete look."""
+        self._left_out: dict[str, Sequence[str]] = {}
+        """Sentences, by the kind of thing."""
 
     def progress(self) -> list[TopicProgress]:
         """Return how far the topics are that this process copies."""
@@ -153,11 +163,13 @@ class MirrorRunner:
         async with background_tasks() as tasks:
             copier = RecordCopier(self._source, self._target, self._schemas, self._options.records, tasks)
             self._copier, copier.on_doubt, copier.outlasts_refusals = copier, tasks.wake, True
+            copier.coverage = self._coverage
             if self._schemas is not None:
                 await self._schemas.wait()
             is_settled = await self._follow_topics(copier)
             self.has_started = True
             tasks.spawn(self._watch(copier))
+            tasks.spawn(self._notice_topics(copier, tasks))
             if self._options.with_groups:
                 tasks.spawn(self._follow_groups(copier))
             while True:
@@ -187,7 +199,7 @@ class MirrorRunner:
 
     async def _follow_topics(self, copier: RecordCopier) -> bool:
         """Make the target's topics follow those of the source. Return False if that must be done again soon."""
-        selection = self._options.topics
+        selection, began_ms = self._options.topics, self._target.clock.monotonic_ms()
         present = await self._target.topics()  # first: a copy that is newer than the source's list would seem gone
         cluster = await self._source.describe(selection.wants)
         plans = plan_topics(cluster, present, selection)
@@ -202,25 +214,52 @@ class MirrorRunner:
             raise MirrorReplacedError("another `penstock mirror run` has taken over all topics of this one")
         is_creating = any(plan.action is TopicAction.CREATE for plan in own)
         machines = await self._target.machine_count() if is_creating else 0
-        failures: list[PenstockError] = []
+        failures: dict[str, PenstockError] = {}
 
         async def follow(plan: TopicPlan) -> None:
             try:
                 await self._follow(copier, plan, cluster.cluster_id, machines)
             except PenstockError as error:
-                failures.append(error)
+                failures[plan.name] = error
                 if error.reason not in _OVERTAKEN:
                     self._messages.say("failed", plan.name, f"topic {plan.name}: {error.message}; trying again")
             else:
                 self._messages.say("failed", plan.name, "")
 
         await for_each(own, follow, TOPICS_AT_ONCE)
-        passing = [
-            error for error in failures if is_retriable(error) or is_unknown(error) or error.reason in _OVERTAKEN
-        ]
-        if not self.has_started and failures and not passing and not copier.topics:
-            raise failures[0]
+        passing = any(is_retriable(one) or is_unknown(one) or one.reason in _OVERTAKEN for one in failures.values())
+        taken = [plan.note for plan in plans if plan.action is TopicAction.TAKEN]
+        if not self.has_started and (failures or taken) and not passing and not copier.topics:
+            raise next(iter(failures.values())) if failures else MirrorError(taken[0])
+        if not passing:
+            refused = [f"topic {name}: {error.message}" for name, error in sorted(failures.items())]
+            self._leave_out("topics", [*(plan.note for plan in plans if plan.action in _LEFT_OUT), *refused])
+            self._partitions = {name: one.partitions for name, one in cluster.topics.items()}
+            self._coverage.topics_ms = max(self._coverage.topics_ms, began_ms)
         return not passing and all(plan.action is not TopicAction.PROMOTING for plan in plans)
+
+    async def _notice_topics(self, copier: RecordCopier, tasks: BackgroundTasks) -> None:
+        """Ask for new topics and partitions along with each sample: the lag counts their records too."""
+        clock, quickest_ms = self._target.clock, TOPICS_MS // OUTLINE_PAUSES
+        while True:
+            copier.sampling.clear()
+            await copier.sampling.wait()
+            began_ms = clock.monotonic_ms()
+            try:
+                cluster = await self._source.outline(self._options.topics.wants)
+            except MirrorError:  # the next look at the topics tells why
+                continue
+            if all(one.partitions <= self._partitions.get(name, 0) for name, one in cluster.topics.items()):
+                self._coverage.topics_ms = max(self._coverage.topics_ms, began_ms)
+            else:
+                tasks.wake()
+            quickest_ms = min(quickest_ms, clock.monotonic_ms() - began_ms)
+            await clock.sleep_ms(OUTLINE_PAUSES * quickest_ms)
+
+    def _leave_out(self, kind: str, sentences: Sequence[str]) -> None:
+        self._left_out[kind] = sentences
+        found = [sentence for some in self._left_out.values() for sentence in some]
+        self._coverage.left_out = "".join(found[:1]) + (f" (and {len(found) - 1:,} more)" if found[1:] else "")
 
     def _is_own(self, plan: TopicPlan) -> bool:
         if plan.action is not TopicAction.CONTINUE or plan.present is None:
@@ -301,18 +340,23 @@ class MirrorRunner:
     # ---- groups
 
     async def _follow_groups(self, copier: RecordCopier) -> None:
-        follower = GroupOffsetFollower(self._source, self._target)
+        follower = GroupOffsetFollower(self._source, self._target, self._options.topics, self._options.groups)
         await self._target.clock.sleep_ms(WATCH_MS)
         while True:
             try:
-                refused = await follower.follow([topic.present for topic in copier.topics.values()])
+                topics = [topic.present for topic in copier.topics.values()]
+                why = await follower.follow(topics) if topics else ""
+                trouble = why and f"the offsets of groups wait for their programs' outputs: {why}"
+                self._messages.say("groups", "", "")
             except (MirrorError, PenstockError) as error:
                 trouble = f"cannot copy the offsets of groups; trying again: {error}"
-            else:
-                trouble = ""
-                for group_id, why in refused.items():
-                    self._messages.say("group", group_id, f"offsets of group {group_id!r} are not copied: {why}")
-            self._messages.say("groups", "", trouble)
+                self._messages.say("groups", "", trouble)
+            self._coverage.offsets_ms = follower.complete_ms
+            self._leave_out("groups", follower.left_out)
+            self._messages.say("left out", "", "\n".join(follower.left_out))
+            for group_id in follower.moved:
+                why = "it has moved, but has members or other offsets at the source. Move it again, or delete it here"
+                self._messages.say("group", group_id, f"offsets of group {group_id!r} are not copied: {why}")
             for partition in copier.partitions():
                 partition.core.offsets_trouble = trouble
             await self._target.clock.sleep_ms(OFFSETS_MS)

@@ -107,6 +107,10 @@ class SourceOffset(NamedTuple):
     metadata: str = ""
 
 
+NO_OFFSET = SourceOffset(-1)
+"""Copying it deletes the offset here."""
+
+
 @dataclass(frozen=True, slots=True)
 class SourceGroup:
     """A consumer group of the source."""
@@ -131,6 +135,10 @@ class MirrorSource(Protocol):
 
     async def describe(self, is_wanted: Callable[[str], bool]) -> SourceCluster:
         """Return the wanted topics, from fresh metadata. Internal topics are left out."""
+        ...
+
+    async def outline(self, is_wanted: Callable[[str], bool]) -> SourceCluster:
+        """Do the same more cheaply: the topics' settings may be left out."""
         ...
 
     def leader_of(self, partition: TopicPartition) -> int | None:
@@ -161,6 +169,10 @@ class MirrorSource(Protocol):
 
     async def sizes(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
         """Return the bytes of the leaders' logs, as far as the source tells them."""
+        ...
+
+    async def offsets_at(self, partitions: Collection[TopicPartition], time_ms: int) -> dict[TopicPartition, int]:
+        """Return the offsets of the first records with this timestamp or a later one, where there is such a record."""
         ...
 
     async def acls(self) -> tuple[list[Acl], list[str]]:

@@ -6,9 +6,9 @@ from typing import Any, Literal
 from penstock.client.admin.calls import PAGE_SIZE
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.clock import Clock
-from penstock.client.errors import is_unknown
+from penstock.client.errors import UnknownGroupError, is_unknown
 from penstock.client.mirror.partition import STATE_TIMEOUT_MS
-from penstock.client.mirror.topics import TargetTopic, resets_for
+from penstock.client.mirror.topics import TargetTopic, promoted_from, resets_for
 from penstock.client.network.connection import BrokerConnection
 from penstock.client.network.failures import UnknownCallError
 from penstock.client.network.list_offsets import ask_leaders
@@ -19,6 +19,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import MirrorSetting
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topology import ClusterTopology
+from penstock.v1 import group_service_pb2 as group_pb
 from penstock.v1 import mirror_service_pb2 as pb
 from penstock.v1 import topic_service_pb2 as topic_pb
 from penstock.v1.mirror_service_pb2_grpc import MirrorServiceStub
@@ -85,13 +86,14 @@ class MirrorTarget(BackupAdmin):
         return TargetTopic.of(answer.topic)
 
     async def set_mirror(self, topic: TargetTopic, setting: MirrorSetting | None) -> TargetTopic:
-        """Replace the setting if it is still that of `topic`; else raise MIRROR_FENCED. None: remove it."""
+        """Replace the setting if it is still that of `topic`; else raise MIRROR_FENCED. None: promote it."""
         wanted = "" if setting is None else str(setting)
         request = topic_pb.AlterTopicRequest(name=topic.name, expected_mirror=topic.mirror)
         if wanted:
             request.config.mirror = wanted
         else:
             request.reset.append("mirror")
+            request.config.explicit.append(promoted_from(topic.setting.origin))
         try:
             return await self._alter(request)
         except PenstockError as error:
@@ -191,6 +193,15 @@ class MirrorTarget(BackupAdmin):
             CallRetryPolicy(STATE_TIMEOUT_MS, attempt_timeout_ms=STATE_TIMEOUT_MS // 2, write=True),
         )
         return answer.results
+
+    async def committed_offsets(self, group_id: str) -> Sequence[group_pb.GroupOffset]:
+        """Return the offsets of a group with their origins. A group that does not exist has none."""
+        request = group_pb.FetchOffsetsRequest(group_id=group_id)
+        try:
+            answer = await self._caller.read(lambda c: c.groups.FetchOffsets, request, group_pb.FetchOffsetsResponse)
+        except UnknownGroupError:
+            return ()
+        return answer.offsets
 
     async def copy_offsets(
         self, group_id: str, offsets: Sequence[pb.CopiedOffset], *, final: bool

@@ -12,7 +12,7 @@ from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.partition import PartitionStop, stop_of
 from penstock.client.mirror.source import SourceCluster, SourceTopic
 from penstock.protocol.limits import DEFAULT_DELETE_RETENTION_MS, topic_name_problem
-from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
+from penstock.protocol.mirror_setting import PROMOTED_FROM, MirrorOrigin, MirrorSetting
 from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.v1 import common_pb2, mirror_service_pb2
 from penstock.v1 import topic_service_pb2 as pb
@@ -20,6 +20,26 @@ from penstock.v1 import topic_service_pb2 as pb
 _OWN_SETTINGS = ("mirror", "restoring")
 _COMPACTING = frozenset({common_pb2.CLEANUP_POLICY_COMPACT, common_pb2.CLEANUP_POLICY_COMPACT_AND_DELETE})
 _WILDCARDS = frozenset("*?[")
+ORIGIN_CHARACTERS = 450
+"""A promoted topic keeps so much of the text that names its origin."""
+
+
+@dataclass(frozen=True, slots=True)
+class GroupSelection:
+    """The operator's choice of groups and queues, by patterns as a shell's."""
+
+    patterns: Sequence[str] = ()
+    """Empty: all."""
+    excluded: Sequence[str] = ()
+
+    def wants(self, name: str) -> bool:
+        """Return whether a group or queue of the source is to be copied."""
+        return _is_chosen(name, self.patterns, self.excluded)
+
+
+def _is_chosen(name: str, patterns: Sequence[str], excluded: Sequence[str]) -> bool:
+    is_named = not patterns or any(fnmatchcase(name, pattern) for pattern in patterns)
+    return is_named and not any(fnmatchcase(name, pattern) for pattern in excluded)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,10 +67,7 @@ class TopicSelection:
 
     def wants(self, name: str) -> bool:
         """Return whether a topic of the source is to be copied."""
-        if name in self.renames:
-            return True
-        is_named = not self.patterns or any(fnmatchcase(name, pattern) for pattern in self.patterns)
-        return is_named and not any(fnmatchcase(name, pattern) for pattern in self.excluded)
+        return name in self.renames or _is_chosen(name, self.patterns, self.excluded)
 
     def asks_for(self, name: str) -> bool:
         """Return whether a topic is wanted by more than a pattern for all: by one that begins as its name does."""
@@ -94,6 +111,15 @@ class TargetTopic:
         """Raises ValueError if the topic is not mirrored."""
         return MirrorSetting.parse(self.mirror)
 
+    def is_promoted_from(self, cluster_id: str, source: SourceTopic) -> bool:
+        """Return whether it was a copy of that topic until its promotion."""
+        return promoted_from(MirrorOrigin(cluster_id, source.name, source.topic_id)) in self.explicit
+
+
+def promoted_from(origin: MirrorOrigin) -> str:
+    """Return the entry of TopicConfig.explicit by which a promoted topic remembers its origin."""
+    return PROMOTED_FROM + f"{origin.topic_id.hex()} {origin.topic} {origin.cluster_id}"[:ORIGIN_CHARACTERS]
+
 
 class TopicAction(Enum):
     """What a mirror does with a topic."""
@@ -103,7 +129,9 @@ class TopicAction(Enum):
     PROMOTING = auto()
     """A promotion has it."""
     SKIP = auto()
-    """Another topic has its name here, or it is a service's."""
+    """It was promoted, or it is a service's."""
+    TAKEN = auto()
+    """Another topic has its name here."""
     WAIT = auto()
     """It is created when the source tells its settings."""
 
@@ -145,18 +173,38 @@ def plan_topics(
             problem = source.problem if source is not None and stop is None else ""
             note = problem and f"topic {name} keeps the settings that it has here: {problem}"
             plans.append(TopicPlan(action, name, None if stop else source, here, stop, note))
-        elif here is not None:
-            plans.append(TopicPlan(TopicAction.SKIP, name, source, here, note=_name_taken(name, origins.get(name))))
+        elif here is not None and source is not None and here.is_promoted_from(cluster.cluster_id, source):
+            plans.append(
+                TopicPlan(TopicAction.SKIP, name, source, here, note=f"topic {name} is promoted, and left out")
+            )
+        elif here is not None and not _is_unasked(cluster.topics[source_name], selection):
+            plans.append(TopicPlan(TopicAction.TAKEN, name, source, here, note=_name_taken(name, origins.get(name))))
         elif renamed_to.get(name, source_name) != source_name:
             note = f"topic {source_name} is left out: topic {renamed_to[name]} gets the name {name} here"
-            plans.append(TopicPlan(TopicAction.SKIP, name, source, note=note))
+            plans.append(TopicPlan(TopicAction.TAKEN, name, source, note=note))
         else:
             plans.append(_plan_new(name, cluster.topics[source_name], selection))
     return sorted(plans, key=lambda plan: plan.name)
 
 
+def uncopied_topics(cluster: SourceCluster, present: Mapping[str, TargetTopic]) -> list[str]:
+    """Return the topics of the source of which there is neither a mirrored nor a promoted copy, under any name."""
+    marks = {mark for one in present.values() for mark in one.explicit}
+    origins = {(one.setting.origin.cluster_id, one.setting.origin.topic) for one in present.values() if one.mirror}
+    return sorted(
+        name
+        for name, source in cluster.topics.items()
+        if (cluster.cluster_id, name) not in origins
+        and promoted_from(MirrorOrigin(cluster.cluster_id, name, source.topic_id)) not in marks
+    )
+
+
+def _is_unasked(source: SourceTopic, selection: TopicSelection) -> bool:
+    return source.is_of_service and not selection.asks_for(source.name)
+
+
 def _plan_new(name: str, source: SourceTopic, selection: TopicSelection) -> TopicPlan:
-    if source.is_of_service and not selection.asks_for(source.name):
+    if _is_unasked(source, selection):
         note = f"topic {name} is left out: it belongs to a service of the source. To copy it, name it with --topics"
         return TopicPlan(TopicAction.SKIP, name, source, note=note)
     if source.problem:
@@ -165,9 +213,8 @@ def _plan_new(name: str, source: SourceTopic, selection: TopicSelection) -> Topi
 
 
 def _name_taken(name: str, origin: MirrorOrigin | None) -> str:
-    if origin is None:
-        return f"topic {name} is left out: it exists here and is not mirrored. If it was not promoted, use --rename"
-    return f"topic {name} is left out: here it is a copy of topic {origin.topic} of cluster {origin.cluster_id}"
+    other = "another topic" if origin is None else f"a copy of topic {origin.topic} of cluster {origin.cluster_id}"
+    return f"topic {name} is left out: {other} has its name here. Delete that, or use --rename or --exclude"
 
 
 def stop_of_topic(cluster: SourceCluster, origin: MirrorOrigin) -> PartitionStop | None:
@@ -200,6 +247,7 @@ def config_of(source: SourceTopic, selection: TopicSelection, replication_factor
     """Return the settings of a copy, without `mirror`."""
     config, changes = pb.TopicConfig(), config_message(selection.config)
     config.CopyFrom(source.config)
+    config.explicit[:] = [one for one in config.explicit if not one.startswith(PROMOTED_FROM)]
     if config.HasField("min_insync_replicas"):
         config.min_insync_replicas = min(config.min_insync_replicas, replication_factor)
     for name in (*(changed.name for changed, _ in changes.ListFields()), *names_of_none(selection.config)):

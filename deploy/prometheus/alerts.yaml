@@ -161,7 +161,7 @@ groups:
           summary: "Jobs of a queue of {{ $labels.instance }} were deleted before they were settled"
           description: "Run more workers, or keep the records longer. `penstock cluster health` names the queue."
       - alert: PenstockMirrorBehind
-        expr: max by (job, topic) (penstock_mirror_lag_seconds > 300 and ignoring (status) penstock_mirror_status{status="following"})
+        expr: max by (job, topic) (penstock_mirror_lag_seconds > 300 and ignoring (status) penstock_mirror_status{status=~"following|incomplete"})
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -174,6 +174,13 @@ groups:
         annotations:
           summary: "No mirror runs for mirrored topics of {{ $labels.job }}"
           description: "Start `penstock mirror run` as before. `penstock mirror status` names the topics."
+      - alert: PenstockMirrorIncomplete
+        expr: max by (job) (penstock_health_problems{reason="MIRROR_INCOMPLETE"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A mirror in {{ $labels.job }} lacks what its source has"
+          description: "It leaves out a topic, group or queue, or is far behind. `penstock mirror status` shows which."
       - alert: PenstockMirrorStopped
         expr: max by (job) (penstock_health_problems{reason="MIRROR_STOPPED"}) > 0
         labels: {severity: critical}

@@ -13,7 +13,7 @@ from typing import Any
 from penstock.protocol.limits import (
     MAX_DURATION_MS,
 )
-from penstock.protocol.mirror_setting import MirrorSetting
+from penstock.protocol.mirror_setting import PROMOTED_FROM, MirrorSetting
 from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting
 from penstock.raft.metadata.topic_config_fields import TopicConfigFields
 from penstock.v1 import common_pb2 as common
@@ -44,7 +44,8 @@ class TopicConfig(TopicConfigFields):
     @property
     def foreign(self) -> dict[str, str]:
         """What programs for Kafka have set that has no effect here."""
-        return dict(sorted(one.split("=", 1) for one in self.explicit if "=" in one))
+        kept = (one for one in self.explicit if "=" in one and not one.startswith(PROMOTED_FROM))
+        return dict(sorted(one.split("=", 1) for one in kept))
 
     @property
     def compacts(self) -> bool:
@@ -152,7 +153,7 @@ def _check_foreign(config: TopicConfig) -> None:
     if len(config.foreign) > MAX_FOREIGN:
         text = f"the topic would have {len(config.foreign)} settings without effect, the limit is {MAX_FOREIGN}"
         raise InvalidConfigError(_EXPLICIT, text)
-    for name, value in config.foreign.items():
+    for name, _, value in (one.partition("=") for one in sorted(config.explicit)):
         if len(name) + len(value) > MAX_FOREIGN_CHARACTERS:
             text = f"{name[:100]} and its value have more than {MAX_FOREIGN_CHARACTERS} characters"
             raise InvalidConfigError(_EXPLICIT, text)

@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import random
+import re
 from dataclasses import dataclass, field, replace
 
 import pytest
@@ -10,6 +12,7 @@ from penstock.client import Consumer, NewRecord, PenstockError, Producer, TopicP
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.errors import is_retriable
 from penstock.client.mirror import runner as runners
+from penstock.client.mirror.check import check_partitions, pairs_of
 from penstock.client.mirror.copier import CopyOptions, RecordCopier
 from penstock.client.mirror.errors import (
     MirrorError,
@@ -19,13 +22,13 @@ from penstock.client.mirror.errors import (
     SchemaConflictError,
 )
 from penstock.client.mirror.failover import ForcedPromotionJob
-from penstock.client.mirror.groups import move_group
+from penstock.client.mirror.move import move_group
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.preview import preview_mirror
 from penstock.client.mirror.promotion import PromotionJob, PromotionOptions, close_topic
 from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
 from penstock.client.mirror.target import MirrorTarget
-from penstock.client.mirror.topics import TopicSelection
+from penstock.client.mirror.topics import GroupSelection, TopicSelection
 from penstock.client.mirror.waiting import background_tasks
 from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.v1 import mirror_service_pb2 as pb
@@ -74,8 +77,9 @@ class Sites:
             await source.close()
 
     @contextlib.asynccontextmanager
-    async def mirror(self, *, accepts_gap=False, schemas=None, **selection):
-        options = MirrorOptions(TopicSelection([self.name], **selection), CopyOptions(accepts_gap=accepts_gap))
+    async def mirror(self, *, accepts_gap=False, schemas=None, groups=(), **selection):
+        topics, records = TopicSelection([self.name], **selection), CopyOptions(accepts_gap=accepts_gap)
+        options = MirrorOptions(topics, records, groups=GroupSelection(groups))
         async with self.source() as source:
             runner = MirrorRunner(source, self.target, options, self.told.append, schemas)
             task = asyncio.create_task(runner.run())
@@ -131,22 +135,44 @@ class Sites:
 
         await until(holds)
 
-    async def has_offset(self, group, offset):
+    async def has_offset(self, group, *offsets):
         async def holds():
             groups = [one.group_id for one in await self.target.list_groups()]
             found = await self.target.group_offsets(group) if group in groups else {}
-            return [one.offset for one in found.values()] == [offset]
+            return [one.offset for one in found.values()] == list(offsets)
 
         await until(holds)
 
-    async def promote(self):
+    async def promote(self, *others, **options):
         async with self.source() as source:
-            job = PromotionJob(source, self.target, PromotionOptions(quiet_ms=0), self.told.append)
-            return await job.run([self.name])
+            job = PromotionJob(source, self.target, PromotionOptions(quiet_ms=0, **options), self.told.append)
+            return await job.run([self.name, *others])
 
-    async def move(self, group, timeout_ms=30_000):
+    async def move(self, group, timeout_ms=30_000, **options):
         async with self.source() as source:
-            return await move_group(source, self.target, group, timeout_ms, self.told.append)
+            return await move_group(source, self.target, group, timeout_ms, self.told.append, **options)
+
+    async def force(self, *, validate_only=True):
+        job = ForcedPromotionJob(self.target, 30_000, self.told.append)
+        return await job.run([self.name], validate_only=validate_only)
+
+    async def preview(self, *groups, **selection):
+        options = MirrorOptions(TopicSelection([self.name], **selection), groups=GroupSelection(groups))
+        async with self.source() as source:
+            return await preview_mirror(source, self.target, options)
+
+    async def leaves_out(self, words):
+        """Empty: nothing."""
+
+        async def holds():
+            status = await self.status()
+            left_out, is_incomplete = (
+                status.partitions[0].progress.left_out,
+                status.status == pb.MIRROR_STATUS_INCOMPLETE,
+            )
+            return is_incomplete and words in left_out if words else status.status == pb.MIRROR_STATUS_FOLLOWING
+
+        await until(holds)
 
     async def records(self, bootstrap):
         found = []
@@ -169,6 +195,8 @@ async def sites(clusters, request, monkeypatch):
         name = request.node.name[5:].replace("[", "-").rstrip("]")
         await admin.create_topic(name, 1)
         yield Sites(there, here, admin, target, producer, name)
+        for mirrored in await target.list_mirrors():  # the offsets of groups would wait for it
+            await target.delete_topic(mirrored.name)
 
 
 async def test_a_topic_moves_with_its_committed_records_settings_and_partitions(sites):
@@ -444,14 +472,15 @@ async def test_a_promotion_raises_the_offset_of_a_move_that_the_start_has_passed
         await sites.has_offset(group, 5)
 
 
-async def test_a_promotion_raises_offsets_to_a_start_that_only_the_copy_has(sites):
+@pytest.mark.parametrize("with_groups", [True, False])
+async def test_a_promotion_raises_offsets_to_a_start_that_only_the_copy_has(sites, with_groups):
     await sites.write(9)
-    await sites.admin.alter_offsets("below", {TopicPartition(sites.name, 0): 1})
+    await sites.admin.alter_offsets(sites.name, {TopicPartition(sites.name, 0): 1})
     async with sites.mirror():
-        await sites.reaches(9)
+        await sites.has_offset(sites.name, 1)
     await sites.target.trim_topic(sites.name, 5)
-    await sites.promote()
-    assert [one.offset for one in (await sites.target.group_offsets("below")).values()] == [5]
+    await sites.promote(with_groups=with_groups)
+    assert [one.offset for one in (await sites.target.group_offsets(sites.name)).values()] == [5]
 
 
 async def test_a_group_whose_offset_a_failed_promotion_has_raised_is_still_followed(sites, monkeypatch):
@@ -485,9 +514,12 @@ async def test_a_group_that_is_set_back_at_the_source_after_its_move_must_move_a
             return any("'replay' are not copied" in one for one in sites.told)
 
         await until(is_named)
-        with pytest.raises(PromotionRefusedError, match=r"'replay' .* would skip 5 offsets") as refused:
-            await sites.promote()
-        assert "arrived" not in str(refused.value)
+        for validate_only in (True, False):
+            with pytest.raises(PromotionRefusedError, match=r"'replay' .* would skip 5 offsets") as refused:
+                await sites.promote(validate_only=validate_only)
+            assert "arrived" not in str(refused.value)
+        await sites.leaves_out("'replay' was set back")
+        assert "would skip 5 offsets" in (await sites.force()).partitions[0].left_out
         await sites.move("replay")
         await sites.promote()
     await sites.has_offset("replay", 3)
@@ -587,3 +619,155 @@ async def test_rule_68_holds_for_a_topic_whose_settings_cannot_be_read(sites):
         copier = RecordCopier(source, sites.target, None, CopyOptions(), tasks)
         copier.hold(present, replace(topic, config=TopicConfig(), problem="no permission"))
         assert [one.core.tombstone_retention_ms for one in copier.partitions()] == [123_000]
+
+
+# ---- What a lost site would cost
+
+
+async def test_rule_79_what_waits_behind_an_open_transaction_counts_as_missing(sites):
+    async with Producer(sites.there, transactional_id=sites.name) as producer, sites.mirror():
+        await sites.reaches(0)
+        async with producer.transaction() as transaction:
+            await (await transaction.send(sites.name, b"undecided"))
+            await sites.write(9)
+            await sites.has_problem("a transaction is open at the source from offset 0 on, and holds up 10 offsets")
+            status, (forced,) = await sites.status(), (await sites.force()).partitions
+            assert (status.behind_records, forced.missing_records) == (10, 10)
+            async with sites.source() as source:
+                copy, pairs = PenstockSource(sites.target), await pairs_of(source, sites.target, [sites.name])
+                (checked,) = await check_partitions(source, copy, pairs, memory_bytes=2**20)
+                await copy.close()
+            assert (checked.verdict.value, checked.behind_offsets) == ("behind", 10)
+            preview = await sites.preview()
+            assert (preview.topics[0].records, "a transaction is open" in preview.notes[0]) == (10, True)
+        await sites.reaches(11)
+        await sites.has_problem("")
+
+
+async def test_rule_79_a_new_partition_is_found_with_the_next_sample(sites, monkeypatch):
+    monkeypatch.setattr(runners, "TOPICS_MS", 3_600_000)
+    async with sites.mirror():
+        await sites.reaches(0)
+        await sites.admin.add_partitions(sites.name, 2)
+        await sites.write(2, partition=1)
+        await sites.reaches(0, 2)
+
+
+async def test_rule_78_an_offset_waits_for_the_outputs_of_its_program(sites):
+    group, partition, output = sites.name, TopicPartition(sites.name, 0), f"{sites.name}-out"
+    await sites.admin.create_topic(output, 1)
+    await sites.write(9)
+    await sites.admin.alter_offsets(group, {partition: 3})
+    async with Producer(sites.there, transactional_id=group) as other, sites.mirror(renames={output: output}):
+        await sites.has_offset(group, 3)
+        async with other.transaction() as transaction:
+            await (await transaction.send(output, b"of another instance"))
+            await sites.producer.send_and_wait(output, b"result")
+            await sites.admin.alter_offsets(group, {partition: 9})
+            await sites.admin.alter_offsets(f"{group}-new", {partition: 9})
+            await sites.has_offset(f"{group}-new", 0)  # without an offset it might begin at the end
+            await sites.has_problem(f"wait for their programs' outputs: in partition 0 of {output}, a transaction")
+            with pytest.raises(MirrorError, match="its outputs may not be here"):
+                await sites.move(group, 0)
+            with pytest.raises(PromotionRefusedError, match="outputs of groups"):
+                await sites.promote(validate_only=True, patience_ms=0)
+            assert (await sites.target.group_offsets(group))[partition].offset == 3
+            await sites.admin.alter_offsets(group, {partition: 2})
+            await sites.has_offset(group, 2)
+            await sites.admin.alter_offsets(group, {partition: 8})
+            assert [one.offset for one in (await sites.move(group, has_outputs=False)).offsets] == [8]
+        await sites.has_offset(f"{group}-new", 9)
+
+
+@pytest.mark.parametrize("step", ["follow", "move", "promote"])
+async def test_rule_78_an_offset_that_the_source_has_deleted_goes(sites, step):
+    group, first, second = sites.name, TopicPartition(sites.name, 0), TopicPartition(sites.name, 1)
+    await sites.admin.add_partitions(sites.name, 2)
+    for index in (0, 1):
+        await sites.write(5, partition=index)
+    await sites.admin.alter_offsets(group, {first: 5, second: 5})
+    await sites.admin.alter_offsets(f"{group}-gone", {first: 5})
+    async with sites.mirror():
+        await sites.has_offset(f"{group}-gone", 5)
+        await sites.target.alter_offsets(f"{group}-own", {first: 4})
+        if step == "move":
+            await sites.move(group)
+    for name in (group, f"{group}-gone"):
+        await sites.admin.delete_group(name)
+    await sites.admin.alter_offsets(group, {first: 1})
+    async with sites.mirror() if step == "follow" else contextlib.nullcontext():
+        if step != "follow":
+            await (sites.move(group) if step == "move" else sites.promote())
+        await sites.has_offset(group, 1)
+        await sites.has_offset(f"{group}-gone", *([5] if step == "move" else []))
+    await sites.has_offset(f"{group}-own", 4)
+
+
+async def test_a_group_that_is_deleted_here_is_copied_again(sites):
+    await sites.write(2)
+    await sites.admin.alter_offsets(sites.name, {TopicPartition(sites.name, 0): 1})
+    async with sites.mirror():
+        await sites.has_offset(sites.name, 1)
+        await sites.target.delete_group(sites.name)
+        await sites.has_offset(sites.name, 1)
+
+
+async def test_a_taken_name_is_in_the_way_and_a_promoted_topic_is_not(sites):
+    taken = f"{sites.name}-taken"
+    for admin in (sites.admin, sites.target):
+        await admin.create_topic(taken, 1)
+    await sites.admin.alter_offsets(sites.name, {TopicPartition(name, 0): 0 for name in (sites.name, taken)})
+    (obstacle,) = (await sites.preview(renames={taken: taken})).obstacles
+    assert obstacle.startswith(f"topic {taken} is left out: another topic has its name here")
+    async with sites.mirror(renames={taken: taken}):
+        await sites.leaves_out(obstacle)
+        assert (await sites.force()).partitions[0].left_out == obstacle
+        assert (await sites.move(sites.name)).uncopied_topics == [taken]
+        await sites.target.delete_topic(taken)
+        await sites.leaves_out("")
+        await sites.promote(taken)
+    assert not (await sites.preview(renames={taken: taken})).obstacles
+    assert (await sites.move(sites.name)).uncopied_topics == []
+    await sites.admin.delete_topic(sites.name)
+    await sites.admin.create_topic(sites.name, 1)
+    with pytest.raises(MirrorError, match="another topic has its name here"):
+        async with sites.mirror():
+            pass
+
+
+async def test_groups_that_do_not_fit_are_in_the_way_and_patterns_choose(sites, monkeypatch):
+    names = [f"{sites.name}-{suffix}" for suffix in ("left-1", "left-2", "real")]
+    for name in names:
+        await sites.admin.alter_offsets(name, {TopicPartition(sites.name, 0): 0})
+    for module in ("groups", "preview"):
+        monkeypatch.setattr(f"penstock.client.mirror.{module}.COPIED_GROUPS", len(await sites.target.list_groups()) + 1)
+    assert (await sites.preview()).obstacles[0].startswith("2 groups do not fit here")
+    chosen = await sites.preview("*-real")
+    assert (chosen.groups, chosen.obstacles) == (names[2:], [])
+    async with sites.mirror(groups=["*-real"]):
+        await sites.has_offset(names[2], 0)
+    async with sites.mirror():
+        await sites.leaves_out("2 groups do not fit here")
+        with pytest.raises(PromotionRefusedError, match="2 groups do not fit here"):
+            await sites.promote()
+        assert [one.offset for one in (await sites.move(names[0])).offsets] == [0]
+        assert (await sites.promote(groups=GroupSelection(excluded=["*-left-*"]))).groups == names[2:]
+
+
+@pytest.mark.parametrize("config", [{"retention_ms": 3_600_000}, {"retention_bytes": 50_000}])
+async def test_retention_that_would_delete_unread_records_is_in_the_way(sites, config):
+    group, now_ms = sites.name, sites.target.clock.wall_ms()
+    for number in range(10):
+        record = NewRecord(random.Random(number).randbytes(10_000), timestamp_ms=now_ms - 7_200_000 * (number < 4))
+        await sites.producer.append(sites.name, 0, [record])
+    await sites.admin.alter_offsets(group, {TopicPartition(sites.name, 0): 1})
+    missed = 3 if "retention_ms" in config else 4
+    unread = f"about {missed + 1} of its records, and these groups have not read them: '{group}' ({missed})"
+    assert unread in (await sites.preview(config=config)).obstacles[0]
+    async with sites.mirror(config=config):
+        await sites.has_offset(group, 1)
+        assert unread in (await sites.force()).notes[0]
+        with pytest.raises(PromotionRefusedError, match=re.escape(unread)):
+            await sites.promote()
+        await sites.target.alter_offsets(group, {TopicPartition(sites.name, 0): 5})
+        assert any(note.endswith(f"about {missed + 1} of its records") for note in (await sites.promote()).notes)

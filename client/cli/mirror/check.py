@@ -14,6 +14,7 @@ from penstock.client.cli.common.terminal import ProgressBar
 from penstock.client.cli.mirror.clusters import open_source, with_target
 from penstock.client.cli.mirror.mirror import Memory, memory_bytes, renames_option
 from penstock.client.cli.mirror.source_options import GivenSource, with_source
+from penstock.client.cli.mirror.status import left_out_of
 from penstock.client.cli.settings import Format, Settings, command
 from penstock.client.cli.tools.backup import count_text
 from penstock.client.mirror.check import CheckVerdict, PartitionCheck, check_partitions, pairs_of
@@ -40,7 +41,7 @@ def check(
     """Compare topics with their source, record by record. Default: all that are mirrored from it.
 
     Both sides stay in use. A promoted topic can be named too. Exit code 1: a record differs, the source has records
-    that a promoted topic lacks, or a partition could not be read.
+    that a promoted topic lacks, a partition could not be read, or the mirror leaves something out.
 
     \b
     Example: penstock mirror check orders --from-kafka kafka-1:9092
@@ -67,13 +68,15 @@ def check(
 
             with bar:
                 found = await check_partitions(source.records, copy, pairs, memory_bytes=limit, on_progress=on_progress)
-        _show(settings, found)
-        return EXIT_OK if all(one.is_ok for one in found) else EXIT_FAILED
+        copied = {one.copy.topic for one in pairs}
+        left_out = [] if names else left_out_of(await target.list_mirrors(copied, include_partitions=True))
+        _show(settings, found, left_out)
+        return EXIT_OK if all(one.is_ok for one in found) and not left_out else EXIT_FAILED
 
     return with_target(settings, work)
 
 
-def _show(settings: Settings, found: Sequence[PartitionCheck]) -> None:
+def _show(settings: Settings, found: Sequence[PartitionCheck], left_out: Sequence[str]) -> None:
     by_topic: dict[str, list[PartitionCheck]] = {}
     for one in found:
         by_topic.setdefault(one.pair.copy.topic, []).append(one)
@@ -83,9 +86,10 @@ def _show(settings: Settings, found: Sequence[PartitionCheck]) -> None:
             dict(zip(COLUMNS, row, strict=True)) | {"by_partition": [_document(one) for one in checks]}
             for row, checks in zip(rows, by_topic.values(), strict=True)
         ],
-        "ok": all(one.is_ok for one in found),
+        "left_out": list(left_out),
+        "ok": all(one.is_ok for one in found) and not left_out,
     }
-    problems = list(_problem_lines(found))
+    problems = [*_problem_lines(found), *map(printable, left_out)]
     show(settings, document, OutputTable(COLUMNS, rows), "", *problems, _summary(found))
     for line in problems if settings.format is Format.TSV else ():
         say(line)

@@ -8,7 +8,6 @@ from penstock.client.cli.common.times import duration_text
 from penstock.client.cli.mirror.preview_text import listed
 from penstock.client.cli.tools.backup import count_text
 from penstock.client.mirror.failover import ForcedPartition, ForcedPromotion
-from penstock.client.mirror.runner import OFFSETS_MS
 
 COLUMNS = ("topic", "partition", "end", "source_end", "missing")
 ALIVE_MS = 3_000
@@ -39,6 +38,8 @@ def loss_document(result: ForcedPromotion) -> list[dict[str, Any]]:
             "problem": one.problem or None,
             "may_lack_tombstones": one.may_lack_tombstones,
             "skipped_below": one.skipped_below,
+            "offsets_complete_ms": one.offsets_ms,
+            "left_out": one.left_out or None,
         }
         for one in result.partitions
     ]
@@ -46,10 +47,16 @@ def loss_document(result: ForcedPromotion) -> list[dict[str, Any]]:
 
 def loss_statement(result: ForcedPromotion) -> list[str]:
     """Return the lines below the table."""
+    ages = [one.offsets_ms for one in result.partitions if one.offsets_ms is not None]
+    since = duration_text(max(ages, default=0))
+    offsets = [
+        f"Groups and queues are where they were {since} ago, or further. They repeat what they have done since.",
+        "One that began or was set back since then may skip records: it starts as its reset policy says, or as before.",
+    ]
     general = [
         "A transaction may be here in part: in some of its partitions, and not in others.",
-        f"Groups may get records a second time: their offsets were copied every {OFFSETS_MS // 1000} s.",
-        "A group that first committed in the last seconds is unknown here, and starts as its reset policy says.",
+        *(offsets if ages else ["The mirror has not reported that it copied the offsets of groups, or queues."]),
+        *(f"Not here: {text}." for text in dict.fromkeys(one.left_out for one in result.partitions) if text),
         "The old site must not take writes for these topics again: its next offsets will be given to other records.",
     ]
     return listed("What may be missing", [*_records(result), *general, *result.notes])

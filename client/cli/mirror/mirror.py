@@ -20,7 +20,7 @@ from penstock.client.mirror.errors import MirrorError, MirrorReplacedError
 from penstock.client.mirror.preview import preview_mirror
 from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
 from penstock.client.mirror.target import MirrorTarget
-from penstock.client.mirror.topics import TopicAction, TopicSelection, check_names, plan_topics
+from penstock.client.mirror.topics import GroupSelection, TopicAction, TopicSelection, check_names, plan_topics
 from penstock.client.mirror.waiting import background_tasks
 
 EXIT_REPLACED = 11
@@ -29,6 +29,15 @@ LEAST_MEMORY_BYTES = 1024 * 1024
 
 Memory = Annotated[
     str | None, typer.Option("--memory", metavar="BYTES", help="For records on their way, as 1G. Default: 256Mi.")
+]
+
+Groups = Annotated[
+    list[str] | None,
+    typer.Option("--group", metavar="PATTERN", help="Only these groups and queues. Repeatable. Default: all."),
+]
+ExcludedGroups = Annotated[
+    list[str] | None,
+    typer.Option("--exclude-group", metavar="PATTERN", help="Leave out these groups and queues. Repeatable."),
 ]
 
 app = typer.Typer(
@@ -64,6 +73,8 @@ def run(  # noqa: PLR0913  the options of the command
         typer.Option("--accept-gap", help="Go on where the source has deleted records before they were copied."),
     ] = False,
     groups: Annotated[bool, typer.Option("--groups/--no-groups", help="Copy the offsets of consumer groups.")] = True,
+    group: Groups = None,
+    exclude_group: ExcludedGroups = None,
     schemas: Annotated[
         bool, typer.Option("--schemas/--no-schemas", help="Copy schemas. From Kafka, that needs --schema-registry.")
     ] = True,
@@ -85,7 +96,8 @@ def run(  # noqa: PLR0913  the options of the command
         selection = TopicSelection(topics or (), exclude or (), renames, changes, replication_factor)
     except (MirrorError, InvalidRequestError) as error:
         raise typer.BadParameter(getattr(error, "message", str(error))) from None
-    options = MirrorOptions(selection, CopyOptions(memory_bytes(memory), accept_gap), with_groups=groups)
+    chosen_groups = groups_option(group, exclude_group, with_groups=groups)
+    options = MirrorOptions(selection, CopyOptions(memory_bytes(memory), accept_gap), groups, chosen_groups)
     source_options = given.resolve()
 
     async def work(target: MirrorTarget) -> int:
@@ -102,6 +114,13 @@ def run(  # noqa: PLR0913  the options of the command
             return await _follow(settings, source, target, chosen)
 
     return with_target(settings, work, code_at_signal=EXIT_INTERRUPTED if settings.dry_run else EXIT_OK)
+
+
+def groups_option(patterns: list[str] | None, excluded: list[str] | None, *, with_groups: bool) -> GroupSelection:
+    """Read --group and --exclude-group."""
+    if (patterns or excluded) and not with_groups:
+        raise typer.BadParameter("--group and --exclude-group do not go with --no-groups")
+    return GroupSelection(patterns or (), excluded or ())
 
 
 def renames_option(texts: list[str] | None) -> dict[str, str]:
@@ -136,7 +155,8 @@ async def _copy_acls(source: OpenSource, target: MirrorTarget, selection: TopicS
     cluster = await source.records.describe(selection.wants)
     plans = plan_topics(cluster, present, selection)
     check_names(selection, plans, cluster)
-    names = {one.source.name: one.name for one in plans if one.source and one.action is not TopicAction.SKIP}
+    left_out = {TopicAction.SKIP, TopicAction.TAKEN}
+    names = {one.source.name: one.name for one in plans if one.source and one.action not in left_out}
     copied = await copy_acls(source.records, target, names, validate_only=False)
     say(f"ACLs: {copied.added:,} added, {copied.present:,} here already, {copied.left_out:,} left out")
     for note in copied.notes:

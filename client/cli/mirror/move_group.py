@@ -5,12 +5,13 @@ from typing import Annotated, Any
 
 import typer
 
-from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, OutputTable, printable, say, show
+from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALTHY, OutputTable, printable, say, show
 from penstock.client.cli.mirror.clusters import open_source, with_target
 from penstock.client.cli.mirror.source_options import GivenSource, with_source
 from penstock.client.cli.settings import Settings, command
 from penstock.client.mirror.errors import MirrorError
-from penstock.client.mirror.groups import GroupOffsetCopy, MovedGroup, move_group
+from penstock.client.mirror.groups import GroupOffsetCopy
+from penstock.client.mirror.move import MovedGroup, move_group
 from penstock.client.mirror.target import MirrorTarget
 from penstock.protocol.address import address_text
 from penstock.protocol.printable import command_line
@@ -26,10 +27,16 @@ def move(
     settings: Settings,
     given: GivenSource,
     groups: Annotated[list[str], typer.Argument(metavar="GROUP", help="Consumer groups.", show_default=False)],
+    *,
+    outputs: Annotated[
+        bool,
+        typer.Option("--outputs/--no-outputs", help="Wait for all mirrored topics: their programs may write to any."),
+    ] = True,
 ) -> int:
     """Wait until groups have stopped at the source, and copy their offsets exactly. Then start their consumers here.
 
-    It waits 60 s for each group, or as long as --timeout says. It may be repeated.
+    It waits 60 s for each group, or as long as --timeout says. It may be repeated. Exit code 10: a group also reads
+    a topic that was never copied.
 
     \b
     Example: penstock mirror move-group billing --from-kafka kafka-1:9092
@@ -47,13 +54,13 @@ def move(
                     say(printable(f"group {name!r}: {text}"))
 
                 try:
-                    moved.append(await move_group(source.records, target, name, wait_ms, tell))
+                    moved.append(await move_group(source.records, target, name, wait_ms, tell, has_outputs=outputs))
                 except MirrorError as error:
                     if len(names) == 1:
                         raise
                     errors[name] = str(error)
         _show(settings, moved, errors, await ClientAddresses.of(target))
-        return EXIT_FAILED if errors else EXIT_OK
+        return EXIT_FAILED if errors else EXIT_UNHEALTHY if any(one.uncopied_topics for one in moved) else EXIT_OK
 
     return with_target(settings, work)
 
@@ -103,18 +110,21 @@ def _offset(copy: GroupOffsetCopy) -> dict[str, Any]:
     note = "kept: the group has committed here" if copy.is_kept else None
     if not copy.is_kept and copy.offset != copy.source.offset:
         note = "the end of the log"
+    elif not copy.is_kept and copy.offset < 0:
+        note = "deleted, as at the source"
     return {
         "topic": copy.partition.topic,
         "partition": copy.partition.partition,
-        "offset": None if copy.is_kept else copy.offset,
-        "source_offset": copy.source.offset,
+        "offset": None if copy.is_kept or copy.offset < 0 else copy.offset,
+        "source_offset": None if copy.source.offset < 0 else copy.source.offset,
         "note": note,
     }
 
 
 def _document(group: MovedGroup) -> dict[str, Any]:
     offsets = [_offset(one) | {"kept": one.is_kept} for one in group.offsets]
-    return {"group": group.group_id, "offsets": offsets, "other_topics": list(group.other_topics)}
+    topics = {"other_topics": list(group.other_topics), "uncopied_topics": list(group.uncopied_topics)}
+    return {"group": group.group_id, "offsets": offsets, **topics}
 
 
 def _lines(group: MovedGroup) -> Iterator[str]:
@@ -123,8 +133,9 @@ def _lines(group: MovedGroup) -> Iterator[str]:
     if any(one.is_kept for one in group.offsets):
         delete = command_line("penstock group delete", group.group_id)
         yield f"It keeps what it has committed here. If it has run at the source since, run `{delete}` and repeat this."
-    if group.other_topics:
-        others = ", ".join(group.other_topics)
+    if group.uncopied_topics:
+        yield f"Group {group.group_id!r} also reads topics that were never copied: {', '.join(group.uncopied_topics)}."
+    if others := ", ".join(one for one in group.other_topics if one not in group.uncopied_topics):
         yield f"Group {group.group_id!r} keeps the offsets that it has here in topics that are not mirrored: {others}."
 
 

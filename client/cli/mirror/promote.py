@@ -1,7 +1,7 @@
 """`penstock mirror promote`: makes mirrored topics writable, with their source or without it."""
 
 import contextlib
-from collections.abc import Collection, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, Any
 
@@ -22,6 +22,7 @@ from penstock.client.cli.common.output import (
 from penstock.client.cli.mirror.clusters import OpenSource, open_source, with_target
 from penstock.client.cli.mirror.lock_schemas import NO_REGISTRY, lacks_registry
 from penstock.client.cli.mirror.loss_text import loss_document, loss_statement, loss_table
+from penstock.client.cli.mirror.mirror import ExcludedGroups, Groups, groups_option
 from penstock.client.cli.mirror.move_group import ClientAddresses
 from penstock.client.cli.mirror.preview_text import listed
 from penstock.client.cli.mirror.source_options import GivenSource, SourceOptions, with_source
@@ -33,6 +34,7 @@ from penstock.client.mirror.promotion import QUIET_MS, Promotion, PromotionJob, 
 from penstock.client.mirror.schemas import release_schemas
 from penstock.client.mirror.source import MirrorSource
 from penstock.client.mirror.target import MirrorTarget
+from penstock.client.mirror.topics import TargetTopic, uncopied_topics
 from penstock.protocol.errors import PenstockError
 
 LONGEST_QUIET_S = 3_600
@@ -71,6 +73,8 @@ def promote(  # noqa: PLR0913  the options of the command
     groups: Annotated[
         bool, typer.Option("--groups/--no-groups", help="Copy the offsets of consumer groups a last time.")
     ] = True,
+    group: Groups = None,
+    exclude_group: ExcludedGroups = None,
     quiet_time: Annotated[
         float | None, typer.Option(metavar="SECONDS", help="For so long the source must not grow. Default: 10.")
     ] = None,
@@ -78,8 +82,8 @@ def promote(  # noqa: PLR0913  the options of the command
     """Copy the rest of mirrored topics, and make them writable. Stop their producers at the source first.
 
     It promotes all the named topics, or says why not yet. It cannot be undone. If it is interrupted, run it again. Exit
-    code 10: they are promoted, but the source has got records meanwhile. --force is for a source that is lost: it says
-    what may be missing, and asks.
+    code 10: they are promoted, but the source has records that are not here. --force is for a source that is lost: it
+    says what may be missing, and asks.
 
     \b
     Examples:
@@ -93,14 +97,15 @@ def promote(  # noqa: PLR0913  the options of the command
         raise typer.BadParameter(f"must be from 0 to {LONGEST_QUIET_S}", param_hint="--quiet-time")
     choice = _Choice(list(dict.fromkeys(topics or ())), every, schemas)
     if force:
-        if quiet_time is not None or not groups:
-            raise typer.BadParameter("--quiet-time and --no-groups do not apply to --force, which asks no source")
+        if quiet_time is not None or not groups or group or exclude_group:
+            raise typer.BadParameter("--quiet-time and the options for groups do not apply to --force")
         return _force(settings, choice)
     options = PromotionOptions(
         quiet_ms=QUIET_MS if quiet_time is None else int(quiet_time * 1000),
         patience_ms=int(settings.timeout_s * 1000),
         with_groups=groups,
         validate_only=settings.dry_run,
+        groups=groups_option(group, exclude_group, with_groups=groups),
     )
     source = given.resolve()
     return with_target(settings, lambda target: _promote(settings, source, target, choice, options))
@@ -113,7 +118,6 @@ async def _promote(
     settings: Settings, given: SourceOptions, target: MirrorTarget, choice: _Choice, options: PromotionOptions
 ) -> int:
     names, present = await choice.names(target), await target.topics()
-    known = present.keys() | {topic.setting.origin.topic for topic in present.values() if topic.mirror}
     here = await ClientAddresses.of(target)  # first: a later failure would hide the ends for good
     async with open_source(settings, given, target, with_schemas=choice.schemas is not False) as source:
         job = PromotionJob(source.records, target, options, say, source.schemas)
@@ -129,9 +133,9 @@ async def _promote(
         except BaseException:
             _tell_of_part(list(job.result.ends))
             raise
-        if choice.every:
-            with contextlib.suppress(MirrorError):  # it is only a note, and the topics are promoted
-                job.result.notes += await _not_copied(source.records, known)
+        if choice.every and not source.is_target:
+            with contextlib.suppress(MirrorError):  # the topics are promoted, whatever it says
+                await _note_uncopied(source.records, present, job.result)
     result = job.result
     promoted = sorted(set(names) - set(result.not_mirrored))
     try:
@@ -150,10 +154,15 @@ async def _check_registry(source: OpenSource, target: MirrorTarget) -> None:
         raise PromotionRefusedError([f"{NO_REGISTRY}. {gone}"])
 
 
-async def _not_copied(source: MirrorSource, known: Collection[str]) -> list[str]:
-    """Name what --all leaves behind: a topic may be younger than the mirror's last look."""
-    names = sorted((await source.describe(lambda name: name not in known)).topics)
-    return [f"the source also has {_some(names, 'topic')}, of which there is no copy here"] if names else []
+async def _note_uncopied(source: MirrorSource, present: Mapping[str, TargetTopic], result: Promotion) -> None:
+    """Name what --all leaves behind. Where the name is taken, programs would not notice that records are missing."""
+    cluster = await source.outline(lambda _: True)
+    names = uncopied_topics(cluster, present)
+    taken = [name for name in names if name in present and not cluster.topics[name].is_of_service]
+    if absent := [name for name in names if name not in present]:
+        result.notes.append(f"the source also has {_some(absent, 'topic')}, of which there is no copy here")
+    if taken:
+        result.late.append(f"the source also has {_some(taken, 'topic')}: what has that name here is no copy of it")
 
 
 def _tell_of_part(promoted: Sequence[str], late: Sequence[str] = ()) -> None:
@@ -288,8 +297,7 @@ def _show_forced(settings: Settings, result: ForcedPromotion, registry: bool | N
     }
     parts: list[OutputTable | str] = []
     if result.partitions:
-        table = loss_table(result, exact=settings.format is Format.TSV)
-        parts = [table, *(loss_statement(result) if settings.dry_run else listed("To know", result.notes)), ""]
+        parts = [loss_table(result, exact=settings.format is Format.TSV), *loss_statement(result), ""]
     show(settings, document, *parts, *_outcome_lines(settings, promoted, result.not_mirrored, registry, here))
 
 

@@ -33,6 +33,7 @@ PARTITION_COLUMNS = ("topic", "partition", "end", "source_end", "behind_records"
 _UUID = re.compile(r"/[0-9a-f-]{36}$")
 """Of a Penstock cluster, after its name."""
 _IN_ORDER = frozenset({pb.MIRROR_STATUS_FOLLOWING, pb.MIRROR_STATUS_FIRST_COPY})
+_RUNNING = _IN_ORDER | {pb.MIRROR_STATUS_INCOMPLETE}
 
 
 def status(
@@ -47,7 +48,7 @@ def status(
 ) -> int:
     """Show how far mirrored topics are behind their source, and each problem with its next step.
 
-    It needs no source. Exit code 10: a topic is stopped, no mirror copies it, or --wait has timed out.
+    It needs no source. Exit code 10: a topic is stopped or incomplete, no mirror copies it, or --wait has timed out.
 
     \b
     Examples:
@@ -61,14 +62,15 @@ def status(
 
     async def once(target: MirrorTarget) -> int:
         has_caught_up = await _wait(target, names, settings.timeout) if wait else True
-        mirrors = await target.list_mirrors(names, include_partitions=partitions)
+        mirrors = await target.list_mirrors(names, include_partitions=partitions or wait)
         for name in sorted(set(names) - {one.name for one in mirrors}):
             await target.describe_topic(name)  # it may not exist
             raise MirrorError(f"topic {name} is not mirrored: it was promoted, or is no copy")
         _show(settings, mirrors, with_partitions=partitions)
         if not has_caught_up:
             say("penstock: the mirror has not caught up")
-        return EXIT_OK if has_caught_up and all(one.status in _IN_ORDER for one in mirrors) else EXIT_UNHEALTHY
+        is_in_order = all(one.status in (_RUNNING if wait else _IN_ORDER) for one in mirrors)
+        return EXIT_OK if has_caught_up and is_in_order and not left_out_of(mirrors) else EXIT_UNHEALTHY
 
     if settings.watch:
         return with_target(settings, lambda target: repeat(settings, target, once), code_at_signal=EXIT_OK)
@@ -85,7 +87,7 @@ async def _wait(target: MirrorTarget, names: Sequence[str], timeout_s: float | N
             return True
         if any(one.stopped_partitions for one in mirrors) or (timeout_s and waited_ms >= timeout_s * 1000):
             return False
-        is_idle = len(mirrors) < max(1, len(names)) or any(one.status not in _IN_ORDER for one in mirrors)
+        is_idle = len(mirrors) < max(1, len(names)) or any(one.status not in _RUNNING for one in mirrors)
         if is_idle and waited_ms and not told:
             say("waiting for `penstock mirror run`")
             told = True
@@ -95,8 +97,13 @@ async def _wait(target: MirrorTarget, names: Sequence[str], timeout_s: float | N
 def has_all_of(topic: pb.MirroredTopic, ago_ms: int) -> bool:
     """Return whether the topic has all that its source had committed so long ago."""
     reports = [one.progress for one in topic.partitions]
-    is_following = topic.status == pb.MIRROR_STATUS_FOLLOWING
-    return is_following and all(one.has_caught_up and one.age_ms + one.behind_ms <= ago_ms for one in reports)
+    is_here = all(one.has_caught_up and one.age_ms + one.behind_ms <= ago_ms for one in reports)
+    return topic.status in _RUNNING and is_here
+
+
+def left_out_of(mirrors: Sequence[pb.MirroredTopic]) -> list[str]:
+    """Return what the mirrors of these topics should copy and cannot. The topics come with their partitions."""
+    return list(filter(None, dict.fromkeys(one.progress.left_out for topic in mirrors for one in topic.partitions)))
 
 
 def _show(settings: Settings, mirrors: Sequence[pb.MirroredTopic], *, with_partitions: bool) -> None:
@@ -149,7 +156,7 @@ def _partition_row(topic: pb.MirroredTopic, index: int) -> dict[str, Any]:
         "end": report.end_offset,
         "source_end": report.source_end_offset,
         "behind_records": max(0, report.source_end_offset - max(report.end_offset, report.source_start_offset)),
-        "behind_ms": report.behind_ms + max(0, report.age_ms - report.interval_ms),
+        "behind_ms": report.behind_ms + report.age_ms,
     }
     return {
         "topic": topic.name,
@@ -157,6 +164,7 @@ def _partition_row(topic: pb.MirroredTopic, index: int) -> dict[str, Any]:
         **(figures if state.HasField("progress") else dict.fromkeys(figures)),
         "stopped": _word(pb.MirrorStopCause, report.stop_cause, "MIRROR_STOP_CAUSE_") if report.stop_cause else None,
         "problem": report.problem or None,
+        "offsets_behind_ms": report.offsets_behind_ms + report.age_ms if report.HasField("offsets_behind_ms") else None,
         "may_lack_tombstones": state.may_lack_tombstones,
         "skipped_below": state.skipped_below,
     }
@@ -181,6 +189,7 @@ def problem_lines(mirrors: Sequence[pb.MirroredTopic]) -> Iterator[str]:
     if idle:
         which = f"topic {idle[0].name}" + (f" and {len(idle) - 1:,} more" if len(idle) > 1 else "")
         yield f"no mirror reports on {which}: start `penstock mirror run`, or see its output"
+    yield from (left_out := left_out_of(mirrors))
     for topic in mirrors:
         if topic.status == pb.MIRROR_STATUS_PROMOTING:
             again = command_line("penstock mirror promote", topic.name)
@@ -192,7 +201,7 @@ def problem_lines(mirrors: Sequence[pb.MirroredTopic]) -> Iterator[str]:
         for problem, indexes in by_problem.items():
             more = f" and {len(indexes) - 1:,} more" if len(indexes) > 1 else ""
             yield f"topic {topic.name}, partition {indexes[0]}{more}: {problem}"
-        if topic.problem and not by_problem:
+        if topic.problem and not by_problem and topic.problem not in left_out:
             count = topic.stopped_partitions
             stopped = f", {count:,} of {topic.partition_count:,} partitions stopped" if count else ""
             yield f"topic {topic.name}{stopped}: {topic.problem}"

@@ -80,7 +80,7 @@ class PartitionComparison:
         result, (source, copy) = self.result, self._bounds
         if result.pair.is_promoted:
             return
-        result.behind_offsets = max(0, source.stable_end - max(copy.stable_end, source.start))
+        result.behind_offsets = max(0, source.high_watermark - max(copy.stable_end, source.start))
         if copy.start > source.start:
             result.add(source.start, f"the source's log begins here, but the copy only at offset {copy.start}")
         if copy.stable_end > source.high_watermark:
@@ -190,6 +190,7 @@ class PartitionComparison:
         cursor = LogCursor(self._logs[SOURCE], max(source.start, copy.high_watermark), source.stable_end)
         while records := await cursor.take():
             result.late_records += len(records)
+        result.late_records += max(0, source.high_watermark - max(source.stable_end, copy.high_watermark))
 
 
 async def _fill_both(one: LogCursor, other: LogCursor) -> None:

@@ -47,7 +47,7 @@ class PartitionCheck:
     behind_offsets: int = 0
     """What a mirrored copy lacked when the check began. Aborted and compacted records count too."""
     late_records: int = 0
-    """Of the source, beyond the end of a promoted copy."""
+    """Of the source, beyond the end of a promoted copy. Behind an open transaction, each offset counts."""
     diverged_at: int | None = None
     """In a promoted copy: all below this offset is equal, and no record from here on."""
     problem: str = ""

@@ -14,6 +14,7 @@ from penstock.client.mirror.kafka.messages import (
     DESCRIBE_CLUSTER,
     DESCRIBE_LOG_DIRS,
     DESCRIBE_USER_SCRAM_CREDENTIALS,
+    LIST_OFFSETS,
     LIST_TRANSACTIONS,
     ErrorCode,
     Fields,
@@ -64,6 +65,35 @@ async def log_sizes(cluster: Cluster, partitions: Collection[TopicPartition]) ->
             led.setdefault(cluster.addresses[leader.node_id], set()).add(partition)
     found = await together(_if_told(_sizes_at(cluster, address, some)) for address, some in led.items())
     return {partition: size for some in found for partition, size in some}
+
+
+async def offsets_at(
+    cluster: Cluster, partitions: Collection[TopicPartition], time_ms: int
+) -> dict[TopicPartition, int]:
+    """See `MirrorSource.offsets_at`."""
+    led: dict[int, dict[str, list[dict[str, int]]]] = {}
+    for partition in partitions:
+        if (leader := cluster.leader(partition)) is None:
+            raise SourceUnavailableError(f"a partition of {shown(partition.topic)} has no leader")
+        query = {"partition_index": partition.partition, "current_leader_epoch": leader.epoch, "timestamp": time_ms}
+        led.setdefault(leader.node_id, {}).setdefault(partition.topic, []).append(query)
+    calls = (
+        cluster.brokers.call(
+            cluster.addresses[node_id],
+            LIST_OFFSETS,
+            {"replica_id": -1, "topics": [{"name": name, "partitions": some} for name, some in topics.items()]},
+        )
+        for node_id, topics in led.items()
+    )
+    found = {
+        TopicPartition(topic.name, one.partition_index): one
+        for response in await together(calls)
+        for topic in response.topics
+        for one in topic.partitions
+    }
+    if code := next((one.error_code for one in found.values() if one.error_code), None):
+        raise SourceUnavailableError(f"the source does not tell the offsets of a time: {error_text(code)}")
+    return {partition: one.offset for partition, one in found.items() if one.offset >= 0}
 
 
 async def _sizes_at(cluster: Cluster, address: Address, led: set[TopicPartition]) -> list[tuple[TopicPartition, int]]:

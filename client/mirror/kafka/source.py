@@ -7,7 +7,7 @@ from penstock.client.admin.access import Acl
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.kafka.cluster import Cluster, time_limit
 from penstock.client.mirror.kafka.groups import read_groups
-from penstock.client.mirror.kafka.inventory import find_unmovable, log_sizes, read_acls
+from penstock.client.mirror.kafka.inventory import find_unmovable, log_sizes, offsets_at, read_acls
 from penstock.client.mirror.kafka.messages import FETCH
 from penstock.client.mirror.kafka.reader import PartitionReader
 from penstock.client.mirror.kafka.settings import ConnectionSettings
@@ -49,6 +49,12 @@ class KafkaSource:
             topics = await describe_topics(self._cluster, is_wanted, verifies=self._verifies)
         return SourceCluster(self._cluster.brokers.login.cluster_id, topics)
 
+    async def outline(self, is_wanted: Callable[[str], bool]) -> SourceCluster:
+        """Return the same from the metadata alone."""
+        async with time_limit():
+            topics = await describe_topics(self._cluster, is_wanted, verifies=self._verifies, with_settings=False)
+        return SourceCluster(self._cluster.brokers.login.cluster_id, topics)
+
     def leader_of(self, partition: TopicPartition) -> int | None:
         """Return the node id of the leader. If there is none, ask again in the background."""
         leader = self._cluster.leader(partition)
@@ -75,6 +81,11 @@ class KafkaSource:
         """Return the bytes on the leaders' disks."""
         async with time_limit():
             return await log_sizes(self._cluster, partitions)
+
+    async def offsets_at(self, partitions: Collection[TopicPartition], time_ms: int) -> dict[TopicPartition, int]:
+        """Ask the leaders for the offsets of a time."""
+        async with time_limit():
+            return await offsets_at(self._cluster, partitions, time_ms)
 
     async def acls(self) -> tuple[list[Acl], list[str]]:
         """Return the ACLs, and a sentence for each that has no equal here."""

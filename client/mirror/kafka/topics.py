@@ -40,22 +40,24 @@ def is_of_service(name: str) -> bool:
 
 
 async def describe_topics(
-    cluster: Cluster, is_wanted: Callable[[str], bool], *, verifies: bool
+    cluster: Cluster, is_wanted: Callable[[str], bool], *, verifies: bool, with_settings: bool = True
 ) -> dict[str, SourceTopic]:
     """Return the wanted topics, and let the cluster keep their leaders."""
     for _ in range(ATTEMPTS - 1):
         try:
-            return await _describe(cluster, is_wanted, verifies=verifies)
+            return await _describe(cluster, is_wanted, verifies=verifies, with_settings=with_settings)
         except _ChangedError:
             await asyncio.sleep(PAUSE_S)
-    return await _describe(cluster, is_wanted, verifies=verifies)
+    return await _describe(cluster, is_wanted, verifies=verifies, with_settings=with_settings)
 
 
 class _ChangedError(SourceUnavailableError):
     """A topic is being created or deleted."""
 
 
-async def _describe(cluster: Cluster, is_wanted: Callable[[str], bool], *, verifies: bool) -> dict[str, SourceTopic]:
+async def _describe(
+    cluster: Cluster, is_wanted: Callable[[str], bool], *, verifies: bool, with_settings: bool
+) -> dict[str, SourceTopic]:
     everything = (await cluster.metadata(None)).topics
     topics = {
         name: topic
@@ -67,7 +69,8 @@ async def _describe(cluster: Cluster, is_wanted: Callable[[str], bool], *, verif
     cluster.topics = {name: everything[name] for name in (*cluster.topics, *topics) if name in everything}
     found = {}
     for names in chunks(list(topics), TOPICS_PER_REQUEST):
-        for name, settings in (await _settings(cluster, names)).items():
+        told = await _settings(cluster, names) if with_settings else dict.fromkeys(names, "they were not asked for")
+        for name, settings in told.items():
             topic, replicas = topics[name], max(1, topics[name].replication_factor)
             topic_id, partitions = topic.topic_id if verifies else b"", max(topic.leaders) + 1
             problem, values = (settings, {}) if isinstance(settings, str) else ("", settings)

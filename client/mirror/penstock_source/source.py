@@ -15,7 +15,8 @@ from penstock.client.mirror.penstock_source.leaders import SourceLeaders
 from penstock.client.mirror.penstock_source.reader import LeaderReader
 from penstock.client.mirror.source import SourceCluster, SourceGroup, SourcePosition, SourceRead, SourceTopic
 from penstock.client.network.failures import UnknownCallError
-from penstock.client.records import TopicPartition
+from penstock.client.network.list_offsets import list_offsets
+from penstock.client.records import Timestamp, TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import INTERNAL_TOPICS
 from penstock.v1.topic_service_pb2 import Topic, TopicConfig
@@ -68,6 +69,8 @@ class PenstockSource:
         self._leaders.use(topics)
         return SourceCluster(f"{metadata.cluster_id}/{metadata.cluster_uuid}", dict(sorted(topics.items())))
 
+    outline = describe
+
     async def _internal(self, names: set[str]) -> set[str]:
         """Not every such name is reserved, and only the list of topics tells which are the users'."""
         possible = {name for name in names if name.startswith(_INTERNAL_PREFIX)}
@@ -107,6 +110,13 @@ class PenstockSource:
         logs = (log for node in nodes for log in node.logs if log.leader)
         sizes = {TopicPartition(log.topic or "", log.partition): log.size_bytes for log in logs}
         return {partition: size for partition, size in sizes.items() if partition in wanted}
+
+    async def offsets_at(self, partitions: Collection[TopicPartition], time_ms: int) -> dict[TopicPartition, int]:
+        """See MirrorSource."""
+        async with _reading("the offsets of a time"):
+            wanted = dict.fromkeys(partitions, Timestamp(time_ms))
+            found = await list_offsets(self._session, wanted, "read_uncommitted", self._caller.timeout_ms)
+        return {partition: one.offset for partition, one in found.items() if one.timestamp_ms is not None}
 
     async def acls(self) -> tuple[list[Acl], list[str]]:
         """See MirrorSource."""

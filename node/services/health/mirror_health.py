@@ -16,7 +16,12 @@ from penstock.v1 import mirror_service_pb2 as pb
 
 ROUND_MS = 2_000
 """Shortest time from the begin of one round to the next."""
-PATIENCE_MS = {pb.MIRROR_STATUS_STOPPED: 0, pb.MIRROR_STATUS_NOT_RUNNING: 20_000, pb.MIRROR_STATUS_PROMOTING: 60_000}
+PATIENCE_MS = {
+    pb.MIRROR_STATUS_STOPPED: 0,
+    pb.MIRROR_STATUS_NOT_RUNNING: 20_000,
+    pb.MIRROR_STATUS_INCOMPLETE: 10_000,
+    pb.MIRROR_STATUS_PROMOTING: 60_000,
+}
 """How long a status must last before it is reported. A new partition has no report at first, reports fail while their
 coordinator moves, and a promotion waits until the source is quiet."""
 NAMED_TOPICS = 3
@@ -69,6 +74,9 @@ def _condition(status: int, topics: Sequence[pb.MirroredTopic]) -> HealthConditi
         return HealthCondition("MIRROR_NOT_RUNNING", f"no running mirror reports on {named}")
     if status == pb.MIRROR_STATUS_PROMOTING:
         return HealthCondition("PROMOTION_UNFINISHED", f"the promotion of {named} has begun, and is not complete")
+    if status == pb.MIRROR_STATUS_INCOMPLETE:
+        why = printable(topics[0].problem) or "it is more than a minute behind"
+        return HealthCondition("MIRROR_INCOMPLETE", f"the mirror of {named} lacks what its source has: {why}")
     count, first = sum(one.stopped_partitions for one in topics), topics[0]
     text = f"the mirror has stopped {count} partition{'s' * (count != 1)} of {named}"
     if first.problem:

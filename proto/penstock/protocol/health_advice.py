@@ -185,6 +185,10 @@ ADVICE: Mapping[str, Advice] = {
         "start `penstock mirror run` as before: it goes on where it was. If it runs, its log says what it waits for. "
         "If the source is lost for good: `penstock mirror promote` with --force",
     ),
+    "MIRROR_INCOMPLETE": Advice(
+        "if the source were lost now, more than its last seconds would be missing here",
+        "`penstock mirror status` shows what is missing, and the next step",
+    ),
     "MIRROR_STOPPED": Advice(
         "consumers get nothing new of these partitions; the others go on",
         "`penstock mirror status` shows the cause and the next step for each",

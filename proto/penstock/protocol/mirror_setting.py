@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from urllib.parse import parse_qsl, urlencode
 
 COPYING, CLOSING = "copying", "closing"
+PROMOTED_FROM = "mirror.promoted.from="
+"""How the entry of TopicConfig.explicit begins by which a promoted topic remembers its origin."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -76,6 +76,32 @@ GROUP_STATE_REBALANCING: GroupState.ValueType  # 2
 GROUP_STATE_STABLE: GroupState.ValueType  # 3
 Global___GroupState: _TypeAlias = GroupState  # noqa: Y015
 
+class _OffsetOrigin:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _OffsetOriginEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_OffsetOrigin.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    OFFSET_ORIGIN_UNSPECIFIED: _OffsetOrigin.ValueType  # 0
+    OFFSET_ORIGIN_HERE: _OffsetOrigin.ValueType  # 1
+    """a consumer or an operator, in this cluster"""
+    OFFSET_ORIGIN_COPIED: _OffsetOrigin.ValueType  # 2
+    """a mirror"""
+    OFFSET_ORIGIN_FINAL: _OffsetOrigin.ValueType  # 3
+    """a mirror, when the group moved"""
+
+class OffsetOrigin(_OffsetOrigin, metaclass=_OffsetOriginEnumTypeWrapper):
+    """Who has committed an offset. Nodes before version 0.14 do not tell."""
+
+OFFSET_ORIGIN_UNSPECIFIED: OffsetOrigin.ValueType  # 0
+OFFSET_ORIGIN_HERE: OffsetOrigin.ValueType  # 1
+"""a consumer or an operator, in this cluster"""
+OFFSET_ORIGIN_COPIED: OffsetOrigin.ValueType  # 2
+"""a mirror"""
+OFFSET_ORIGIN_FINAL: OffsetOrigin.ValueType  # 3
+"""a mirror, when the group moved"""
+Global___OffsetOrigin: _TypeAlias = OffsetOrigin  # noqa: Y015
+
 @_typing.final
 class JoinRequest(_message.Message):
     """---- membership"""
@@ -687,6 +713,7 @@ class CommittedOffset(_message.Message):
     COMMIT_TIME_MS_FIELD_NUMBER: _builtins.int
     MEMBER_ID_FIELD_NUMBER: _builtins.int
     GENERATION_FIELD_NUMBER: _builtins.int
+    ORIGIN_FIELD_NUMBER: _builtins.int
     offset: _builtins.int
     leader_epoch: _builtins.int
     metadata: _builtins.str
@@ -694,6 +721,7 @@ class CommittedOffset(_message.Message):
     member_id: _builtins.str
     """empty: by no member"""
     generation: _builtins.int
+    origin: Global___OffsetOrigin.ValueType
     def __init__(
         self,
         *,
@@ -703,10 +731,11 @@ class CommittedOffset(_message.Message):
         commit_time_ms: _builtins.int = ...,
         member_id: _builtins.str = ...,
         generation: _builtins.int = ...,
+        origin: Global___OffsetOrigin.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "leader_epoch", b"leader_epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "commit_time_ms", b"commit_time_ms", "generation", b"generation", "leader_epoch", b"leader_epoch", "member_id", b"member_id", "metadata", b"metadata", "offset", b"offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "commit_time_ms", b"commit_time_ms", "generation", b"generation", "leader_epoch", b"leader_epoch", "member_id", b"member_id", "metadata", b"metadata", "offset", b"offset", "origin", b"origin"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__leader_epoch: _TypeAlias = _typing.Literal["leader_epoch"]  # noqa: Y015
     _WhichOneofArgType__leader_epoch: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch"]  # noqa: Y015

@@ -64,6 +64,8 @@ class _MirrorStatusEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MirrorSt
     MIRROR_STATUS_FOLLOWING: _MirrorStatus.ValueType  # 1
     MIRROR_STATUS_FIRST_COPY: _MirrorStatus.ValueType  # 2
     """a partition has never caught up"""
+    MIRROR_STATUS_INCOMPLETE: _MirrorStatus.ValueType  # 6
+    """something is left out, or records or offsets are more than a minute behind"""
     MIRROR_STATUS_NOT_RUNNING: _MirrorStatus.ValueType  # 3
     """a report is missing, or older than 15 s and than three intervals"""
     MIRROR_STATUS_STOPPED: _MirrorStatus.ValueType  # 4
@@ -72,12 +74,14 @@ class _MirrorStatusEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MirrorSt
     """a promotion runs, or was interrupted"""
 
 class MirrorStatus(_MirrorStatus, metaclass=_MirrorStatusEnumTypeWrapper):
-    """Of several, the last one counts."""
+    """Of several, the last one in this list counts."""
 
 MIRROR_STATUS_UNSPECIFIED: MirrorStatus.ValueType  # 0
 MIRROR_STATUS_FOLLOWING: MirrorStatus.ValueType  # 1
 MIRROR_STATUS_FIRST_COPY: MirrorStatus.ValueType  # 2
 """a partition has never caught up"""
+MIRROR_STATUS_INCOMPLETE: MirrorStatus.ValueType  # 6
+"""something is left out, or records or offsets are more than a minute behind"""
 MIRROR_STATUS_NOT_RUNNING: MirrorStatus.ValueType  # 3
 """a report is missing, or older than 15 s and than three intervals"""
 MIRROR_STATUS_STOPPED: MirrorStatus.ValueType  # 4
@@ -254,7 +258,7 @@ class CopiedOffset(_message.Message):
     partition: _builtins.int
     token: _builtins.str
     offset: _builtins.int
-    """at most the high watermark"""
+    """at most the high watermark; -1 deletes the present one"""
     metadata: _builtins.str
     def __init__(
         self,
@@ -486,10 +490,12 @@ class MirrorProgress(_message.Message):
     STOP_CAUSE_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
+    LEFT_OUT_FIELD_NUMBER: _builtins.int
+    OFFSETS_BEHIND_MS_FIELD_NUMBER: _builtins.int
     end_offset: _builtins.int
     """in this cluster"""
     source_start_offset: _builtins.int
-    """The start of the source's log and the end of its committed records, when it last answered."""
+    """The start of the source's log and its high watermark, when it last answered."""
     source_end_offset: _builtins.int
     behind_ms: _builtins.int
     """All that the source had committed so long before the report is here. Before `has_caught_up`: since the copy began."""
@@ -503,6 +509,10 @@ class MirrorProgress(_message.Message):
     """Why it is stopped, and the next step; or else what delays it. At most 1,000 characters."""
     age_ms: _builtins.int
     """in answers: since the report arrived"""
+    left_out: _builtins.str
+    """A topic, group or queue that the mirror should copy and cannot, and the next step. At most 1,000 characters."""
+    offsets_behind_ms: _builtins.int
+    """As behind_ms, for the offsets of groups and the progress of queues. Absent: they are not copied."""
     def __init__(
         self,
         *,
@@ -515,12 +525,16 @@ class MirrorProgress(_message.Message):
         stop_cause: Global___MirrorStopCause.ValueType = ...,
         problem: _builtins.str = ...,
         age_ms: _builtins.int = ...,
+        left_out: _builtins.str = ...,
+        offsets_behind_ms: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_offsets_behind_ms", b"_offsets_behind_ms", "offsets_behind_ms", b"offsets_behind_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "behind_ms", b"behind_ms", "end_offset", b"end_offset", "has_caught_up", b"has_caught_up", "interval_ms", b"interval_ms", "problem", b"problem", "source_end_offset", b"source_end_offset", "source_start_offset", b"source_start_offset", "stop_cause", b"stop_cause"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_offsets_behind_ms", b"_offsets_behind_ms", "age_ms", b"age_ms", "behind_ms", b"behind_ms", "end_offset", b"end_offset", "has_caught_up", b"has_caught_up", "interval_ms", b"interval_ms", "left_out", b"left_out", "offsets_behind_ms", b"offsets_behind_ms", "problem", b"problem", "source_end_offset", b"source_end_offset", "source_start_offset", b"source_start_offset", "stop_cause", b"stop_cause"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__offsets_behind_ms: _TypeAlias = _typing.Literal["offsets_behind_ms"]  # noqa: Y015
+    _WhichOneofArgType__offsets_behind_ms: _TypeAlias = _typing.Literal["_offsets_behind_ms", b"_offsets_behind_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__offsets_behind_ms) -> _WhichOneofReturnType__offsets_behind_ms | None: ...
 
 Global___MirrorProgress: _TypeAlias = MirrorProgress  # noqa: Y015
 
@@ -607,11 +621,11 @@ class MirroredTopic(_message.Message):
     behind_records: _builtins.int
     """Offsets that the source had at the last reports, and that are not here. Aborted and compacted records count too."""
     behind_ms: _builtins.int
-    """Of the partition that is furthest behind. It grows while reports are overdue."""
+    """Of the partition that is furthest behind, with the age of its report."""
     partition_count: _builtins.int
     stopped_partitions: _builtins.int
     problem: _builtins.str
-    """of the first partition that is stopped, else of the first that has one"""
+    """of the first partition that is stopped, else of the first that has one, else what is left out"""
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___MirrorPartitionState]:
         """by index, if they were asked for"""

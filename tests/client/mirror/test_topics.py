@@ -51,10 +51,10 @@ def test_each_topic_is_planned_by_what_both_sides_have():
     assert planned(cluster_of("closing", "copied", "foreign", "new", "own", "remade"), present) == [
         ("closing", "PROMOTING", None),
         ("copied", "CONTINUE", None),
-        ("foreign", "SKIP", None),
+        ("foreign", "TAKEN", None),
         ("gone", "CONTINUE", pb.MIRROR_STOP_CAUSE_DELETED),
         ("new", "CREATE", None),
-        ("own", "SKIP", None),
+        ("own", "TAKEN", None),
         ("remade", "CONTINUE", pb.MIRROR_STOP_CAUSE_RECREATED),
     ]
 
@@ -66,7 +66,7 @@ def test_patterns_exclusions_and_renames():
 
 def test_a_name_goes_to_the_topic_that_is_renamed_to_it():
     plans = plan_topics(cluster_of("a", "b"), {}, TopicSelection(renames={"b": "a"}))
-    assert [(plan.source.name, plan.action.name) for plan in plans] == [("a", "SKIP"), ("b", "CREATE")]
+    assert [(plan.source.name, plan.action.name) for plan in plans] == [("a", "TAKEN"), ("b", "CREATE")]
 
 
 def test_a_misspelt_name_is_refused_but_not_a_pattern_or_a_copy_whose_source_is_gone():

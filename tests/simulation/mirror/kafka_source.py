@@ -162,7 +162,7 @@ class ModelBrokers:
 
     def __init__(self, kafka, process):
         self._kafka, self._process = kafka, process
-        self.login = Message(check_cluster=lambda *_: None)
+        self.login = Message(check_cluster=lambda *_: None, cluster_id=CLUSTER_ID)
 
     async def travel(self, node_id=None):
         """Let a message go one way. It may be slow, or get lost."""

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from penstock.client.mirror import groups, topics
+from penstock.client.mirror import ends, groups, topics
 from penstock.client.mirror.batches import run_of_nothing
 from penstock.client.mirror.kafka import batches, reader
 from penstock.client.mirror.partition import PartitionMirrorCore
@@ -119,7 +119,7 @@ MUTANTS = [
         "61",
         "a group's offset is copied although the source has diverged below it",
         ("a group reads another history", "NoSkip"),
-        _rewritten(groups, "compare_partitions", 'state.HasField("source_epoch")', "False"),
+        _rewritten(ends, "compare_partitions", 'state.HasField("source_epoch")', "False"),
     ),
     _mutant(
         "epoch stored afterwards",

@@ -14,7 +14,7 @@ from penstock.client.mirror.errors import (
     SourceUnavailableError,
 )
 from penstock.client.mirror.failover import ForcedPromotionJob
-from penstock.client.mirror.groups import move_group
+from penstock.client.mirror.move import move_group
 from penstock.client.mirror.promotion import PromotionJob, PromotionOptions
 from penstock.client.mirror.runner import MirrorOptions, MirrorRunner
 from penstock.client.mirror.target import MirrorTarget

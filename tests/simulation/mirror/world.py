@@ -4,7 +4,7 @@ import contextlib
 from dataclasses import replace
 from unittest import mock
 
-from penstock.client.mirror import batches, copier, groups, partition, promotion, runner
+from penstock.client.mirror import batches, copier, ends, move, partition, promotion, runner
 from penstock.client.mirror.errors import PromotionRefusedError
 from penstock.internal.v1.offsets_pb2 import COMMIT_ORIGIN_COPIED
 from tests.simulation.cluster.checks import Violation
@@ -20,7 +20,8 @@ SMALL = (
     (runner, "TOPICS_SOON_MS", 500),
     (runner, "OFFSETS_MS", 500),
     (runner, "WATCH_MS", 250),
-    (groups, "MOVE_POLL_MS", 200),
+    (move, "MOVE_POLL_MS", 200),
+    (ends, "CATCH_UP_MS", 100),
     (promotion, "LOOK_MS", 200),
     (copier, "LEAST_INTERVAL_MS", 400),
     (copier, "LEAST_FETCH_BYTES", 100),

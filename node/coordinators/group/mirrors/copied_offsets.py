@@ -60,6 +60,7 @@ class PendingOffsetCopy(PendingOffsetCommit):
         super().__init__(self.request, CLIENT_ID, wall_ms(), on_settled)
         origin = offsets_pb2.COMMIT_ORIGIN_FINAL if request.final else offsets_pb2.COMMIT_ORIGIN_COPIED
         self.commits = [commit._replace(origin=origin) for commit in self.commits]
+        self.may_delete = True
         self.kept: dict[int, int | None] = {}
         """The indexes of the offsets that replace nothing, each with the present offset if that is final."""
         self._offsets = request.offsets
@@ -112,7 +113,7 @@ class CopiedOffsetsWrite:
             elif partition in staged:
                 self._refused[index] = in_transaction(call.group_id)
             else:
-                records.append(OffsetCommitRecord(call.group_id, partition, commit))
+                records.append(OffsetCommitRecord(call.group_id, partition, commit if commit.offset >= 0 else None))
         return records
 
     def on_result(self, error: PenstockError | None) -> bool:

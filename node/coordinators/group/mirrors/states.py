@@ -80,10 +80,10 @@ def _check(update: pb.MirrorStateUpdate, topics: Mapping[bytes, TopicInfo]) -> N
     if (error := partition_error(update.topic_id, update.partition, topics)) is not None:
         raise error
     check_token(topics[update.topic_id], update.token)
-    if (size := len(update.state.progress.problem)) > MAX_MIRROR_PROBLEM:
-        raise PenstockError(
-            Reason.INVALID_ARGUMENT, f"problem has {size} characters, the limit is {MAX_MIRROR_PROBLEM}"
-        )
+    for name in ("problem", "left_out"):
+        if (size := len(getattr(update.state.progress, name))) > MAX_MIRROR_PROBLEM:
+            text = f"{name} has {size} characters, the limit is {MAX_MIRROR_PROBLEM}"
+            raise PenstockError(Reason.INVALID_ARGUMENT, text)
 
 
 def _result(outcome: MirrorState | PenstockError, now_ms: int) -> pb.MirrorStateResult:

@@ -13,6 +13,8 @@ from penstock.v1 import mirror_service_pb2 as pb
 OVERDUE_MS = 15_000
 OVERDUE_INTERVALS = 3
 """A report is overdue when it is older than both."""
+INCOMPLETE_MS = 60_000
+"""A copy is incomplete when it is further behind than this, and than OVERDUE_INTERVALS of its reports."""
 _LARGEST = 2**63 - 1
 
 
@@ -24,6 +26,7 @@ def mirror_status(
     ordered = [states.get(index, NO_STATE) for index in range(len(topic.partitions))]
     reports = [state.report for state in ordered if state.report is not None]
     stopped = [report for report in reports if report.stop_cause]
+    problems = (*(one.problem for one in (*stopped, *reports)), *(one.left_out for one in reports))
     return pb.MirroredTopic(
         topic_id=topic.topic_id,
         name=topic.name,
@@ -34,7 +37,7 @@ def mirror_status(
         behind_ms=min(_LARGEST, max((behind_ms(report, now_ms) for report in reports), default=0)),
         partition_count=len(ordered),
         stopped_partitions=len(stopped),
-        problem=stopped[0].problem if stopped else next((report.problem for report in reports if report.problem), ""),
+        problem=next(filter(None, problems), ""),
         partitions=[state_message(state, now_ms) for state in ordered] if with_partitions else (),
     )
 
@@ -46,9 +49,19 @@ def _status(topic: TopicInfo, reports: Sequence[MirrorReport], now_ms: int) -> "
         return pb.MIRROR_STATUS_STOPPED
     if len(reports) < len(topic.partitions) or any(is_overdue(report, now_ms) for report in reports):
         return pb.MIRROR_STATUS_NOT_RUNNING
+    if any(map(_is_incomplete, reports)):
+        return pb.MIRROR_STATUS_INCOMPLETE
     if all(report.has_caught_up for report in reports):
         return pb.MIRROR_STATUS_FOLLOWING
     return pb.MIRROR_STATUS_FIRST_COPY
+
+
+def _is_incomplete(report: MirrorReport) -> bool:
+    """A first copy takes its time, and counts only while it has a problem."""
+    is_late = max(report.behind_ms, report.offsets_behind_ms or 0) > max(
+        INCOMPLETE_MS, OVERDUE_INTERVALS * report.interval_ms
+    )
+    return bool(report.left_out or (is_late and (report.has_caught_up or report.problem)))
 
 
 def is_overdue(report: MirrorReport, now_ms: int) -> bool:
@@ -62,5 +75,5 @@ def behind_records(report: MirrorReport) -> int:
 
 
 def behind_ms(report: MirrorReport, now_ms: int) -> int:
-    """Return what was reported. Without a mirror that reports, the partition falls further behind."""
-    return report.behind_ms + (report.age_ms(now_ms) if is_overdue(report, now_ms) else 0)
+    """Return what was reported, and the time since: nothing is known to have been copied in it."""
+    return report.behind_ms + report.age_ms(now_ms)

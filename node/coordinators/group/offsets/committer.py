@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from typing import Any, Protocol
 
+from penstock.internal.v1.offsets_pb2 import COMMIT_ORIGIN_COPIED, COMMIT_ORIGIN_FINAL
 from penstock.node.coordinators.group.offsets.commit_validation import (
     OffsetsRequest,
     check_request,
@@ -37,6 +38,7 @@ SILENT_MS = 5_000
 """A partition whose leader did not answer is not asked about again for this long."""
 REMEMBERED_LOG_ENDS = 100_000
 """Partitions whose log end is remembered."""
+_ORIGINS = {COMMIT_ORIGIN_COPIED: pb.OFFSET_ORIGIN_COPIED, COMMIT_ORIGIN_FINAL: pb.OFFSET_ORIGIN_FINAL}
 
 
 Settled = Callable[[str, Sequence[GroupPartition]], None]
@@ -379,6 +381,7 @@ def committed_message(commit: OffsetCommitValue) -> pb.CommittedOffset:
         commit_time_ms=commit.commit_time_ms,
         member_id=commit.member_id,
         generation=commit.generation,
+        origin=_ORIGINS.get(commit.origin, pb.OFFSET_ORIGIN_HERE),
     )
 
 

@@ -19,6 +19,8 @@ class MirrorReport(NamedTuple):
     interval_ms: int = 0
     stop_cause: "pb.MirrorStopCause.ValueType" = pb.MIRROR_STOP_CAUSE_UNSPECIFIED
     problem: str = ""
+    left_out: str = ""
+    offsets_behind_ms: int | None = None
 
     def age_ms(self, now_ms: int) -> int:
         """Return the time since it arrived. A former coordinator's clock may have been ahead."""
@@ -64,6 +66,8 @@ def state_of(message: pb.MirrorPartitionState, arrived_ms: int) -> MirrorState:
     if message.HasField("progress"):
         progress = message.progress
         report = MirrorReport(arrived_ms, *[getattr(progress, name) for name in _REPORTED])
+        if not progress.HasField("offsets_behind_ms"):
+            report = report._replace(offsets_behind_ms=None)
     epoch = message.source_epoch if message.HasField("source_epoch") else None
     return MirrorState(epoch, message.may_lack_tombstones, message.skipped_below, report)
 

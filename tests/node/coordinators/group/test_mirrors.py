@@ -216,11 +216,27 @@ def test_the_worst_status_counts() -> None:
 
 
 @pytest.mark.parametrize(("interval_ms", "fresh_ms"), [(1_000, 15_000), (10_000, 30_000)])
-def test_the_lag_grows_only_when_a_report_is_overdue(interval_ms: int, fresh_ms: int) -> None:
+def test_the_lag_grows_with_the_age_of_its_report(interval_ms: int, fresh_ms: int) -> None:
     report = FRESH._replace(interval_ms=interval_ms)
     fresh, overdue = status(report, after_ms=fresh_ms), status(report, after_ms=fresh_ms + 1)
-    assert (fresh.status, fresh.behind_ms) == (pb.MIRROR_STATUS_FOLLOWING, 300)
+    assert (fresh.status, fresh.behind_ms) == (pb.MIRROR_STATUS_FOLLOWING, 300 + fresh_ms)
     assert (overdue.status, overdue.behind_ms) == (pb.MIRROR_STATUS_NOT_RUNNING, 301 + fresh_ms)
+
+
+@pytest.mark.parametrize(
+    ("changes", "status_name"),
+    [
+        ({"behind_ms": 60_000, "offsets_behind_ms": 60_000}, "FOLLOWING"),
+        ({"behind_ms": 60_001}, "INCOMPLETE"),
+        ({"behind_ms": 90_000, "interval_ms": 30_000}, "FOLLOWING"),
+        ({"offsets_behind_ms": 60_001}, "INCOMPLETE"),
+        ({"left_out": "topic t"}, "INCOMPLETE"),
+        ({"behind_ms": 60_001, "has_caught_up": False}, "FIRST_COPY"),
+        ({"behind_ms": 60_001, "has_caught_up": False, "problem": "no answer"}, "INCOMPLETE"),
+    ],
+)
+def test_a_copy_that_lacks_more_than_its_last_minute_is_incomplete(changes, status_name) -> None:
+    assert status(FRESH, FRESH._replace(**changes)).status == getattr(pb, f"MIRROR_STATUS_{status_name}")
 
 
 def test_records_that_the_source_has_not_do_not_count_and_no_sum_overflows() -> None:

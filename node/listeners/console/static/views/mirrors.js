@@ -15,6 +15,7 @@ const MS_PER_TOPIC = 5; // long lists are loaded less often
 const STATUSES = {
   MIRROR_STATUS_STOPPED: ["stopped", "bad"],
   MIRROR_STATUS_NOT_RUNNING: ["not running", "warn", "No mirror reports on this topic. Start “penstock mirror run”; it goes on where it was."],
+  MIRROR_STATUS_INCOMPLETE: ["incomplete", "warn", "The mirror leaves something out, or is more than a minute behind."],
   MIRROR_STATUS_PROMOTING: ["promoting", "warn", "A promotion has begun. If it was interrupted, run “penstock mirror promote” again."],
   MIRROR_STATUS_FIRST_COPY: ["first copy", ""],
   MIRROR_STATUS_FOLLOWING: ["following", "good"],

@@ -1,0 +1,154 @@
+"""Compares the ends of copies with those of their source, and tells when offsets may follow (rules 61, 78)."""
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple
+
+from penstock.client.mirror.partition import open_transaction
+from penstock.client.mirror.source import (
+    MirrorSource,
+    SourceBounds,
+    SourceCluster,
+    SourceFault,
+    SourceFaultKind,
+    SourcePosition,
+)
+from penstock.client.mirror.target import MirrorTarget
+from penstock.client.mirror.topics import TargetTopic, TopicAction, TopicSelection, plan_topics
+from penstock.client.records import TopicPartition
+
+CATCH_UP_MS = 300
+"""A copy that keeps up reaches the source's ends in this time."""
+_NOT_HERE = frozenset({TopicAction.CREATE, TopicAction.WAIT, TopicAction.TAKEN})
+
+
+class PartitionCopy(NamedTuple):
+    """A mirrored partition as both sides have it now."""
+
+    topic: TargetTopic
+    token: str
+    end: int
+    """The high watermark here."""
+    bounds: SourceBounds | None
+    """The source's. None: it could not show that it continues the copy, and `fault` says why."""
+    fault: SourceFault | None
+    position: SourcePosition
+    """What the source was asked."""
+    has_caught_up: bool
+
+
+async def compare_partitions(
+    source: MirrorSource, target: MirrorTarget, topics: Collection[TargetTopic]
+) -> dict[TopicPartition, PartitionCopy]:
+    """Ask both sides about the partitions, by their names at the source. Those without a leader here are left out.
+
+    No two topics may be copies of the same one.
+    """
+    if not topics:
+        return {}
+    ends = await target.log_ends(topics)
+    mirrors = await target.list_mirrors([topic.name for topic in topics], include_partitions=True)  # after the ends
+    states = {one.topic_id: one.partitions for one in mirrors}
+    asked: dict[SourcePosition, tuple[TargetTopic, str, bool]] = {}
+    for topic in topics:
+        setting = topic.setting
+        for index, state in enumerate(states.get(topic.topic_id, ())):
+            if (end := ends.get(TopicPartition(topic.name, index))) is not None:
+                is_after_gap = 0 < end == state.skipped_below  # the epoch may have ended inside it
+                epoch = state.source_epoch if state.HasField("source_epoch") and not is_after_gap else None
+                partition = TopicPartition(setting.origin.topic, index)
+                position = SourcePosition(partition, setting.origin.topic_id, end, epoch)
+                asked[position] = topic, setting.token, state.progress.has_caught_up
+    found = {}
+    for position, _, bounds, fault in await source.inspect(list(asked)) if asked else ():
+        continues = fault is None or fault.kind is SourceFaultKind.BELOW_START
+        topic, token, has_caught_up = asked[position]
+        found[position.partition] = PartitionCopy(
+            topic, token, position.offset, bounds if continues else None, fault, position, has_caught_up
+        )
+    return found
+
+
+def with_distinct_origins(topics: Iterable[TargetTopic]) -> list[list[TargetTopic]]:
+    """Split topics into as few lists as it takes for none to have two copies of the same topic."""
+    lists: list[dict[str, TargetTopic]] = []
+    for topic in topics:
+        origin = topic.setting.origin.topic
+        if all(origin in one for one in lists):
+            lists.append({})
+        next(one for one in lists if origin not in one)[origin] = topic
+    return [list(one.values()) for one in lists]
+
+
+def partition_name(partition: TopicPartition) -> str:
+    """Name a partition in a sentence."""
+    return f"partition {partition.partition} of {partition.topic}"
+
+
+class OutputBarrier:
+    """Tells when all that the source had at the first look is here, in every topic that is mirrored from it.
+
+    A program writes its outputs before it commits its offsets. So offsets that were read before the first look may be
+    copied once the barrier is passed: no input below them lacks its output (rule 78).
+    """
+
+    def __init__(
+        self,
+        source: MirrorSource,
+        target: MirrorTarget,
+        selection: TopicSelection | None = None,
+        ignored: Collection[str] = (),
+    ) -> None:
+        """`selection`: topics that it wants count before they are here. `ignored`: copies that are complete."""
+        self.copies: dict[TopicPartition, PartitionCopy] = {}
+        """Those of `own`, at the last look."""
+        self._source = source
+        self._target = target
+        self._selection = selection or TopicSelection(excluded=("*",))
+        self._ignored = ignored
+        self._ends: dict[TopicPartition, int] = {}
+        """By the names here: the first high watermark that the source has told."""
+
+    async def look(self, own: Collection[TargetTopic] = ()) -> str:
+        """Return what is not here yet. Empty: the barrier is passed. Raises the errors of both clusters.
+
+        `own`: the caller's topics, with its tokens.
+        """
+        present = await self._target.topics()
+        mirrored = {name: one for name, one in present.items() if one.mirror and name not in self._ignored}
+        mine = {one.name: one for one in own if one.name in mirrored and mirrored[one.name].topic_id == one.topic_id}
+        origins = {one.setting.origin.topic for one in mirrored.values()}
+        cluster = await self._source.outline(lambda name: name in origins or self._selection.wants(name))
+        plans = plan_topics(cluster, present, self._selection)
+        reasons = [f"topic {plan.name} is not copied" for plan in plans if plan.action in _NOT_HERE]
+        existing = [
+            topic
+            for topic in (mirrored | mine).values()
+            if topic.setting.origin.cluster_id == cluster.cluster_id and topic.setting.origin.topic in cluster.topics
+        ]
+        self.copies = {}
+        for topics in with_distinct_origins(existing):
+            copies = await compare_partitions(self._source, self._target, topics)
+            self.copies |= {at: copy for at, copy in copies.items() if copy.topic.name in mine}
+            reasons += [why for topic in topics for why in self._lacking(topic, cluster, copies)]
+        return reasons[0] if reasons else ""
+
+    async def settle(self, own: Collection[TargetTopic] = ()) -> str:
+        """Look, and once more after a moment if the barrier is not passed."""
+        if not await self.look(own):
+            return ""
+        await self._target.clock.sleep_ms(CATCH_UP_MS)
+        return await self.look(own)
+
+    def _lacking(
+        self, topic: TargetTopic, cluster: SourceCluster, copies: Mapping[TopicPartition, PartitionCopy]
+    ) -> Iterable[str]:
+        origin = topic.setting.origin.topic
+        for index in range(cluster.topics[origin].partitions):
+            copy, here = copies.get(TopicPartition(origin, index)), TopicPartition(topic.name, index)
+            if copy is None:
+                yield f"{partition_name(here)} is not here yet, or has no leader here"
+            elif (bounds := copy.bounds) is None:
+                yield f"{partition_name(here)} cannot be read at the source: {copy.fault and copy.fault.message}"
+            elif copy.end < (end := min(self._ends.setdefault(here, bounds.high_watermark), bounds.high_watermark)):
+                why = open_transaction(bounds) if bounds.stable_end < end else f"its copy has not reached offset {end}"
+                yield f"in {partition_name(here)}, {why}"

@@ -1,0 +1,152 @@
+"""Keeps the offsets of groups that run at the source up to date here, and never ahead of their outputs (rule 78)."""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from penstock.client.mirror.ends import OutputBarrier, PartitionCopy
+from penstock.client.mirror.groups import (
+    KEPT_ORIGINS,
+    Offsets,
+    TargetOffsets,
+    copy_groups,
+    fitting,
+    may_pass,
+    read_groups,
+    set_back,
+)
+from penstock.client.mirror.partition import NEVER_MS
+from penstock.client.mirror.source import NO_OFFSET, MirrorSource, SourceGroup, SourceOffset
+from penstock.client.mirror.target import MirrorTarget
+from penstock.client.mirror.topics import GroupSelection, TargetTopic, TopicSelection
+from penstock.client.records import TopicPartition
+from penstock.protocol.errors import PenstockError
+from penstock.v1.group_service_pb2 import OFFSET_ORIGIN_FINAL
+
+RENEW_MS = 600_000
+"""An offset that has not changed is copied again after so long, or it would expire here."""
+TOLERATED_ROUNDS = 3
+
+
+class _Waiting(NamedTuple):
+    """Offsets that were read at the source, and wait for their outputs."""
+
+    read_ms: int
+    offsets: dict[tuple[str, TopicPartition], int]
+    barrier: OutputBarrier
+
+
+class GroupOffsetFollower:
+    """The copier of all chosen groups' offsets."""
+
+    def __init__(
+        self, source: MirrorSource, target: MirrorTarget, topics: TopicSelection, groups: GroupSelection
+    ) -> None:
+        self.complete_ms = NEVER_MS
+        """The offsets that groups had then are here, but for those in `left_out`."""
+        self.left_out: list[str] = []
+        """Why groups are not followed."""
+        self.moved: list[str] = []
+        """Groups that go on at the source although they have moved."""
+        self._source = source
+        self._target = target
+        self._topics = topics
+        self._groups = groups
+        self._here = TargetOffsets(target, groups)
+        self._tokens: set[str] = set()
+        self._waiting: _Waiting | None = None
+        self._renew_ms = NEVER_MS
+        self._failed_rounds = 0
+
+    async def follow(self, topics: Collection[TargetTopic]) -> str:
+        """Copy the offsets that have changed. Return what those of an earlier call still wait for.
+
+        Raises the errors of both clusters, and a refusal that may pass if it has not for some calls.
+        """
+        now_ms, tokens = self._target.clock.monotonic_ms(), {topic.setting.token for topic in topics}
+        renews = now_ms >= self._renew_ms
+        if renews or self._tokens - tokens:  # under another token, a promotion may have copied others
+            self._here = TargetOffsets(self._target, self._groups)
+        self._tokens, here = tokens, await self._here.read(topics)
+        groups, crowded = fitting(await read_groups(self._source, self._groups, topics, here), here, self._here.room)
+        changed = _changes(groups, here, renews=renews)
+        self.moved = [one.group_id for one in groups if _goes_on(one, here.get(one.group_id, {}))]
+        waiting = self._wait(groups, now_ms)
+        why = await waiting.barrier.settle(topics) if changed or self.moved else ""
+        copies, safe = waiting.barrier.copies, {} if why else waiting.offsets
+        allowed = [_held_back(one, here.get(one.group_id, {}), safe, copies) for one in changed]
+        errors = await self._copy(_changes(allowed, here, renews=renews), copies)
+        refused = [f"group {name!r} is left out: {one.message}" for name, one in errors.items() if not may_pass(one)]
+        self.left_out = [*set_back(groups, here, copies), *filter(None, [crowded]), *sorted(refused)]
+        if not why:
+            self._waiting = None
+        if not self._failed_rounds:
+            self._renew_ms = now_ms + RENEW_MS if renews else self._renew_ms
+            self.complete_ms = self.complete_ms if why else waiting.read_ms
+        return why if waiting.read_ms < now_ms else ""
+
+    async def _copy(
+        self, groups: Sequence[SourceGroup], copies: dict[TopicPartition, PartitionCopy]
+    ) -> dict[str, PenstockError]:
+        """Return an error for each group that has one."""
+        for group_id in (*self.moved, *(one.group_id for one in groups)):
+            self._here.forget(group_id)
+        results = await copy_groups(self._target, groups, copies, final=False)
+        errors = {one.group_id: one.error for one in results if one.error is not None}
+        passing = next(filter(may_pass, errors.values()), None)
+        self._failed_rounds = 0 if passing is None else self._failed_rounds + 1
+        if passing is not None and self._failed_rounds >= TOLERATED_ROUNDS:
+            raise passing
+        return errors
+
+    def _wait(self, groups: Sequence[SourceGroup], now_ms: int) -> _Waiting:
+        """The oldest offsets go on waiting, so that a copy which is always behind still passes a barrier."""
+        offsets = {(one.group_id, at): offset.offset for one in groups for at, offset in one.offsets.items()}
+        if self._waiting is None:
+            self._waiting = _Waiting(now_ms, offsets, OutputBarrier(self._source, self._target, self._topics))
+        else:  # a group that was set back makes its outputs anew
+            lowest = {key: min(offset, offsets[key]) for key, offset in self._waiting.offsets.items() if key in offsets}
+            self._waiting = self._waiting._replace(offsets=lowest)
+        return self._waiting
+
+
+def _changes(groups: Iterable[SourceGroup], here: Mapping[str, Offsets], *, renews: bool) -> list[SourceGroup]:
+    """Leave out the offsets that the target has or would not take, and groups that have no others."""
+    found = []
+    for group in groups:
+        offsets = {
+            at: one
+            for at, one in group.offsets.items()
+            if (present := here.get(group.group_id, {}).get(at)) is None
+            or (present.origin not in KEPT_ORIGINS and (renews or one != (present.offset, present.metadata)))
+        }
+        found += [replace(group, offsets=offsets)] if offsets else []
+    return found
+
+
+def _goes_on(group: SourceGroup, here: Offsets) -> bool:
+    """Return whether a group that has moved has members or other offsets at the source."""
+    moved = {at: one.offset for at, one in here.items() if one.origin == OFFSET_ORIGIN_FINAL}
+    runs_twice = group.members > 0 and any(one.origin in KEPT_ORIGINS for one in here.values())
+    return runs_twice or any(group.offsets.get(at, NO_OFFSET).offset != offset for at, offset in moved.items())
+
+
+def _held_back(
+    group: SourceGroup,
+    here: Offsets,
+    safe: Mapping[tuple[str, TopicPartition], int],
+    copies: Mapping[TopicPartition, PartitionCopy],
+) -> SourceGroup:
+    """Lower each offset to the highest that is known to have its outputs here.
+
+    Without any, that is the start of the log: a group without an offset might begin at the end.
+    """
+    offsets = {}
+    for at, there in group.offsets.items():
+        if (copy := copies.get(at)) is not None and copy.bounds is not None:
+            present = SourceOffset(copy.bounds.start)
+            if at in here:
+                present = SourceOffset(here[at].offset, here[at].metadata)
+            highest = max(present, SourceOffset(safe.get((group.group_id, at), -1)))
+            offsets[at] = there if there.offset <= highest.offset else highest
+    return replace(group, offsets=offsets)

@@ -1,0 +1,80 @@
+"""Finds the records that retention deletes as soon as a topic is promoted, and the groups that have not read them.
+
+Kafka deletes whole segments, and so keeps records for longer than its settings say. Here they go batch by batch.
+"""
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from penstock.client.admin.descriptions import TopicConfig
+from penstock.client.mirror.source import MirrorSource, SourceCluster, SourcePosition
+from penstock.client.records import TopicPartition
+
+HEAD_START_MS = 600_000
+"""Programs need time to start. What retention deletes in so long counts too, but at most a tenth of its time."""
+NAMED_GROUPS = 3
+
+
+class RetentionFindings(NamedTuple):
+    """Sentences for the operator."""
+
+    deleted: list[str]
+    """One for each topic."""
+    unread: list[str]
+    """One for each topic of which a group would miss records."""
+
+
+async def expiring_offsets(
+    source: MirrorSource, cluster: SourceCluster, configs: Mapping[str, TopicConfig], now_ms: int
+) -> dict[TopicPartition, range]:
+    """Return the offsets of a cluster's logs that these settings delete. By size, that is an estimate."""
+    limited = {
+        name: config
+        for name, config in configs.items()
+        if "delete" in config.cleanup_policy and (config.retention_ms or config.retention_bytes)
+    }
+    positions = [
+        SourcePosition(TopicPartition(name, index), cluster.topics[name].topic_id, 0, None)
+        for name in limited
+        for index in range(cluster.topics[name].partitions)
+    ]
+    reads = await source.inspect(positions) if positions else ()
+    logs = {one.position.partition: range(one.bounds.start, one.bounds.high_watermark) for one in reads if one.bounds}
+    counts = dict.fromkeys(logs, 0)
+    for limit_ms in sorted({config.retention_ms for config in limited.values() if config.retention_ms}):
+        some = [at for at, log in logs.items() if log and limited[at.topic].retention_ms == limit_ms]
+        time_ms = max(0, now_ms - limit_ms + min(HEAD_START_MS, limit_ms // 10))
+        kept = await source.offsets_at(some, time_ms) if some else {}
+        counts |= {at: max(0, kept.get(at, logs[at].stop) - logs[at].start) for at in some}
+    sized = [at for at, log in logs.items() if log and limited[at.topic].retention_bytes]
+    for at, size in (await source.sizes(sized) if sized else {}).items():
+        counts[at] = max(counts[at], len(logs[at]) * (size - (limited[at.topic].retention_bytes or 0)) // max(1, size))
+    return {at: logs[at][:count] for at, count in counts.items() if count}
+
+
+def retention_findings(
+    expiring: Mapping[TopicPartition, range],
+    readers: Mapping[str, Mapping[TopicPartition, int]],
+    names: Mapping[str, str],
+) -> RetentionFindings:
+    """`readers`: the offsets at which groups go on here. `names`: those of the topics here, where they differ."""
+    deleted, unread = Counter[str](), dict[str, Counter[str]]()
+    for at, offsets in expiring.items():
+        deleted[names.get(at.topic, at.topic)] += len(offsets)
+    for group_id, positions in readers.items():
+        for at, offset in positions.items():
+            if at in expiring and 0 <= offset < expiring[at].stop:
+                missed = expiring[at].stop - max(offset, expiring[at].start)
+                unread.setdefault(names.get(at.topic, at.topic), Counter())[group_id] += missed
+    found = RetentionFindings([], [])
+    for name, count in sorted(deleted.items()):
+        text = f"once topic {name} is promoted, retention will delete about {count:,} of its records"
+        if groups := unread.get(name):
+            named = ", ".join(f"{group!r} ({missed:,})" for group, missed in groups.most_common(NAMED_GROUPS))
+            more = f" and {len(groups) - NAMED_GROUPS:,} more" if len(groups) > NAMED_GROUPS else ""
+            advice = "To keep them, raise the topic's retention first"
+            found.unread.append(f"{text}, and these groups have not read them: {named}{more}. {advice}")
+        else:
+            found.deleted.append(text)
+    return found
