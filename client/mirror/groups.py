@@ -8,7 +8,8 @@ once, and rises only after the outputs of its program (rule 78).
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TypeAlias
+from pkgutil import resolve_name
+from typing import TYPE_CHECKING, TypeAlias
 
 from penstock.client.backup.concurrency import for_each
 from penstock.client.errors import error_of, is_retriable, is_unknown
@@ -261,3 +262,14 @@ def may_pass(error: PenstockError) -> bool:
     """Return whether the refusal of an offset may be gone at the next attempt."""
     passing = {Reason.MIRROR_FENCED, Reason.OFFSET_ABOVE_END, Reason.UNKNOWN_GROUP}
     return is_retriable(error) or is_unknown(error) or error.reason in passing
+
+
+_MOVED = {"move_group": "move", "MovedGroup": "move", "GroupOffsetFollower": "group_follower"}
+_MOVED |= {"compare_partitions": "ends", "with_distinct_origins": "ends"}
+if not TYPE_CHECKING:  # a type checker would take any name for one of these
+
+    def __getattr__(name: str) -> object:
+        """Find the names that have moved to modules which import this one."""
+        if name not in _MOVED:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return resolve_name(f"penstock.client.mirror.{_MOVED[name]}:{name}")
