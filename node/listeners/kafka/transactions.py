@@ -345,7 +345,8 @@ async def _staging(
     check_instance(context, request.group_id, request.member_id, request.group_instance_id, request.generation_id)
     partitions = {GroupPartition(services.image.topic_ids[name], partition) for name, partition in known}
     _check_in_turn(request, present, partitions, context)
-    member_id, generation = request.member_id, generation_at(context, request.group_id, request.generation_id)
+    member_id = request.member_id
+    generation = generation_at(context, request.group_id, member_id, request.generation_id)
     if not member_id:
         member_id, generation = _owner(partitions, members_at(context, request.group_id).core)
     staging = pb.StageOffsetsRequest(

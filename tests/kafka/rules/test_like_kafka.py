@@ -10,6 +10,7 @@ import pytest
 
 from penstock.client import InvalidRequestError, blocking
 from penstock.client.cli import run
+from penstock.node.listeners.kafka.errors import ErrorCode
 from penstock.testing import LocalBroker
 from penstock.testing.broker import LIMITS
 from penstock.v1 import topic_service_pb2 as pb
@@ -140,6 +141,24 @@ def test_negative_offsets_keep_their_turn(
     with blocking.Admin(broker.bootstrap) as admin:
         rows = admin.describe_group(name).partitions
     assert {one.partition: one.committed.offset for one in rows if one.topic == name} == expected
+
+
+def test_rule_20_a_member_that_has_dropped_its_id_sets_no_offset(asker: Asker, broker: LocalBroker) -> None:
+    """librdkafka keeps its generation after UNKNOWN_MEMBER_ID, which every other cluster answers."""
+    name = broker.new_topic()
+    assert asker.commit(name) == asker.begin(name) == "ok"
+    with RawClient(int(broker.bootstrap.rpartition(":")[2])) as client:
+        began = client.call("DescribeTransactions", transactional_ids=[name]).transaction_states[0]
+        plain = {"generation_id_or_member_epoch": 3, "topics": [(name, NO_ID, [(0, 15, -1, "")])]}
+        staged = {"generation_id": 3, "topics": [(name, [(0, 0, -1, "")])], "transactional_id": name}
+        producer = {"producer_id": began.producer_id, "producer_epoch": began.producer_epoch}
+        answers = [
+            client.call("OffsetCommit", 8, group_id=name, **plain),
+            client.call("TxnOffsetCommit", 3, group_id=name, **staged, **producer),
+        ]
+    assert [answer.topics[0].partitions[0].error_code for answer in answers] == [ErrorCode.UNKNOWN_MEMBER_ID] * 2
+    with blocking.Admin(broker.bootstrap) as admin:
+        assert [one.topic for one in admin.describe_group(name).partitions] == ["plain"]
 
 
 @pytest.mark.long

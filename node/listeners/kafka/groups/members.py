@@ -416,7 +416,12 @@ def check_instance(
     coordinator.membership.serving_core(group_id).check_instance(member_id, instance_id)
 
 
-def generation_at(context: RequestContext, group_id: str, number: int) -> int:
-    """Return the generation that a member of any protocol names with its commits."""
+def generation_at(context: RequestContext, group_id: str, member_id: str, number: int) -> int:
+    """Return the generation that a member of any protocol names with its commits.
+
+    Raises UNKNOWN_MEMBER for a generation without a member id: librdkafka commits so after it was refused (rule 20).
+    """
+    if number > 0 and not member_id:
+        raise PenstockError(Reason.UNKNOWN_MEMBER, f"the commit is from a former member of group {group_id!r}")
     is_client_assigned = coordinator_at(context, group_id).client_assigned.has_members(group_id)
     return max(0, number) if is_client_assigned else generation_of(number)

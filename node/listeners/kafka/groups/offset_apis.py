@@ -127,19 +127,18 @@ async def _commit(
     request: OffsetCommitRequest, commits: Sequence[pb.OffsetCommit], context: RequestContext
 ) -> list[int]:
     """Return the code of each offset."""
-    is_classic = True
+    is_classic, generation = True, request.generation_id_or_member_epoch
     try:
         if not request.member_id:
             await context.services.groups.coordinators.ensure_topic(request.group_id, FIND_TIMEOUT_S)
         else:
             is_classic = _is_classic(request, context)
-            generation = request.generation_id_or_member_epoch
             check_instance(context, request.group_id, request.member_id, request.group_instance_id, generation)
             _check_in_turn(request, commits, context)
         commit = pb.CommitOffsetsRequest(
             group_id=request.group_id,
             member_id=request.member_id,
-            generation=generation_at(context, request.group_id, request.generation_id_or_member_epoch),
+            generation=generation_at(context, request.group_id, request.member_id, generation),
             offsets=commits,
         )
         coordinator = coordinator_at(context, request.group_id)

@@ -3,12 +3,15 @@
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
+from penstock.node.listeners.kafka import transactions
 from penstock.node.listeners.kafka.api import ConnectionState, RequestContext
 from penstock.node.listeners.kafka.authorization import open_permissions
 from penstock.node.listeners.kafka.errors import ErrorCode
+from penstock.node.listeners.kafka.groups.reconciliation import generation_of
 from penstock.node.listeners.kafka.messages.end_txn import EndTxnRequest
 from penstock.node.listeners.kafka.messages.init_producer_id import InitProducerIdRequest
 from penstock.node.listeners.kafka.messages.offset_commit import (
@@ -61,9 +64,9 @@ class Program:
         self.until(lambda: self.world.wait(0.001) or answers)
         return answers[0]
 
-    def stage(self, offset: int, connection: int, version: int = 3) -> int:
+    def stage(self, offset: int, connection: int, version: int = 3, member_id: str = MEMBER) -> int:
         topics = [TxnOffsetCommitRequestTopic("i", [TxnOffsetCommitRequestPartition(0, offset)])]
-        request = TxnOffsetCommitRequest("t", GROUP, *self.producer, GENERATION, MEMBER, None, topics)
+        request = TxnOffsetCommitRequest("t", GROUP, *self.producer, GENERATION, member_id, None, topics)
         return self.ask("TxnOffsetCommit", version, request, connection).topics[0].partitions[0].error_code
 
     def end(self, *, committed: bool) -> None:
@@ -173,3 +176,18 @@ def test_a_member_commits_by_any_connection_and_goes_back_by_its_newest(program:
     program.move_group_and_back()
     assert [program.commit(*one) for one in ((6, 3), (1, 3))] == [ErrorCode.NONE] * 2
     assert program.committed == 1
+
+
+def test_rule_20_late_offsets_of_a_member_that_has_dropped_its_id_are_not_staged(program: Program) -> None:
+    program.services.groups.coordinators.ensure_topic = AsyncMock()  # this world begins with the topic
+    assert program.commit(10, 2) == ErrorCode.NONE
+    code = program.stage(100, 2, member_id="")
+    program.end(committed=True)
+    assert (code, program.committed) == (ErrorCode.UNKNOWN_MEMBER_ID, 10)
+
+
+def test_the_mutant_that_stages_them_is_noticed(program: Program, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transactions, "generation_at", lambda *_: 0)
+    monkeypatch.setattr(transactions, "_owner", lambda *_: (MEMBER, generation_of(GENERATION)))  # this world's only one
+    with pytest.raises(AssertionError, match="100"):
+        test_rule_20_late_offsets_of_a_member_that_has_dropped_its_id_are_not_staged(program)
