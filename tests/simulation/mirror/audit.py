@@ -307,7 +307,7 @@ class Audit:
             topic, stated = self.topics[name], [one for one in result.partitions if one.partition.topic == name]
             self._check_ends(job, topic, [one.end for one in stated])
             for copy, one in zip(topic.copies, stated, strict=True):
-                if (one.source_end or 0) > max(log.stable_end for log in copy.source.histories):
+                if (one.source_end or 0) > max(log.end for log in copy.source.histories):
                     copy.breach("TrueEnd", f"the source is said to have had {one.source_end}")
 
     def on_moved(self, job, group):

@@ -179,6 +179,15 @@ class KafkaLog:
 
     # ---- reads
 
+    @property
+    def size_bytes(self):
+        return sum(len(batch.encode(self.removed)) for batch in self.batches if batch.last >= self.start)
+
+    def offset_at(self, time_ms):
+        """Return the offset of the first record with this timestamp or a later one, or -1."""
+        kept = (one for batch in self.batches for one in batch.records if one.offset not in self.removed)
+        return next((one.offset for one in kept if one.offset >= self.start and one.time_ms >= time_ms), -1)
+
     def end_of_epoch(self, epoch):
         """Return the highest epoch that is at most this one, and where it ends."""
         if epoch == self.epoch:

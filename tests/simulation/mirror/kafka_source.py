@@ -1,7 +1,8 @@
 """The model of Kafka as a MirrorSource.
 
 Records, bounds and leaders pass through the mirror's real reader of Kafka: the model answers its Metadata, Fetch,
-ListOffsets and OffsetForLeaderEpoch, as messages that are decoded already. Settings, groups and schemas come directly.
+ListOffsets, OffsetForLeaderEpoch and DescribeLogDirs, as messages that are decoded already. Settings, groups and
+schemas come directly.
 """
 
 import asyncio
@@ -91,11 +92,25 @@ class BrokerAnswers:
                 return Message(partition_index=index, error_code=0, offset=log.start)
             if mark < log.epochs[-1][1]:  # KIP-207
                 return Message(partition_index=index, error_code=NOT_AVAILABLE, offset=-1)
+            if asked["timestamp"] >= 0:
+                return Message(partition_index=index, error_code=0, offset=log.offset_at(asked["timestamp"]))
             offset = log.stable_end if fields["isolation_level"] == READ_COMMITTED else log.end
             return Message(partition_index=index, error_code=0, offset=offset)
 
         topics = [(topic["name"], topic["partitions"]) for topic in fields["topics"]]
         return Message(topics=[Message(name=n, partitions=[answer(n, one) for one in all_]) for n, all_ in topics])
+
+    def log_dirs(self, fields):
+        def sizes(name, indexes):
+            logs = (self._logs[one][1] for one in self._topics.get(name, (None, ()))[1])
+            return [
+                Message(partition_index=index, partition_size=log.size_bytes, is_future_key=False)
+                for index, log in enumerate(logs)
+                if index in indexes
+            ]
+
+        topics = [Message(name=t["topic"], partitions=sizes(t["topic"], t["partitions"])) for t in fields["topics"]]
+        return Message(results=[Message(topics=topics)])
 
     def epoch_ends(self, fields):
         def answer(name, asked):
@@ -153,6 +168,7 @@ _ANSWERS = {
     "Metadata": BrokerAnswers.metadata,
     "ListOffsets": BrokerAnswers.list_offsets,
     "OffsetForLeaderEpoch": BrokerAnswers.epoch_ends,
+    "DescribeLogDirs": BrokerAnswers.log_dirs,
     "Fetch": BrokerAnswers.fetch,
 }
 

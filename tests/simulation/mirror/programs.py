@@ -157,7 +157,7 @@ class RunningMirror(MirrorProcess):
         options = MirrorOptions(records=self.copy_options())
         while True:
             self._runner = MirrorRunner(source, target, options, self.tell, schemas)
-            with self.explained(SourceUnavailableError):
+            with self.explained(SourceUnavailableError), self._may_find_no_name():
                 try:
                     await self._runner.run()
                 except MirrorReplacedError:
@@ -167,6 +167,17 @@ class RunningMirror(MirrorProcess):
             if self._runner.has_started:
                 self.fault(f"it has ended with {self.error!r}")
             await asyncio.sleep(0.2)
+
+    @contextlib.contextmanager
+    def _may_find_no_name(self):
+        """It does not start if all that it could copy has the name of a promoted topic."""
+        try:
+            yield
+        except MirrorError as error:
+            replaced = (one for one in self.world.audit.topics.values() if one.source.is_deleted and not one.setting)
+            if not any(str(error).startswith(f"topic {one.name} is left out") for one in replaced):
+                raise
+            self.error = error
 
     def look_at_memory(self):
         queued = sum(one.core.queued_bytes for one in self._runner._copier.partitions())

@@ -50,7 +50,11 @@ SCRIPTS = (
     Script("a deposed leader", "0.5 depose copy 0.1; 0.5 burst 0 0.1; 0.6 hang_up 0 0; 1 heal 1 0", nodes=3),
     Script("an offset beyond the end", "0 reset_group 0 1; 0.5 heal 1 0", Traits(backlog=40)),
     Script("a group runs on both sides", "0 arrive 0 0; 2 heal 1 0", BUSY),
-    Script("a group moves", "0 stall 0 0.55; 1.2 move 0 0; 1.5 heal 1 0", BUSY),
+    Script(
+        "a group moves",
+        "0 quiet 0 0; 0 idle 0 0; 0 idle 1 0; 0.8 reset_group 0 0.25; 0.8 freeze_at_write 30 0.5; "
+        "1.5 reset_group 0 0.5; 1.5 move 0 0; 2.5 heal 1 0",
+    ),
     Script("new schemas", "0 burst 0 1", Traits(schemas_s=0.2)),
     Script(
         "a tombstone is missed",

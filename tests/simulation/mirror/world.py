@@ -134,10 +134,18 @@ class MirrorWorld(World):
             return f"{copy} has {copy.start} to {copy.end} of {log.start} to {log.end}: {progress}"
         for group in self.kafka.groups.values():
             there, here = group.offsets.get(copy.source), self.audit.offsets.get((group.group_id, copy))
-            is_followed = here is None or here.origin == COMMIT_ORIGIN_COPIED
-            if there is not None and is_followed and (here and here.offset) != min(there, log.end):
+            if there is None or (here is not None and here.origin != COMMIT_ORIGIN_COPIED):
+                continue
+            wanted = min(there, log.end)
+            if here is None or here.offset > wanted or (here.offset < wanted and not self._lacks_outputs()):
                 return f"{group.group_id} has {here and here.offset} of {there} in {copy}"
         return None
+
+    def _lacks_outputs(self):
+        """Whether a stopped partition keeps offsets from rising (rule 78)."""
+        copies = (copy for topic in self.audit.topics.values() if topic.setting for copy in topic.copies)
+        stopped = (copy for copy in copies if copy.state and copy.state.state.progress.stop_cause)
+        return any(copy.name in self.kafka.topics for copy in stopped)
 
     # ---- promoting
 
