@@ -264,8 +264,11 @@ def may_pass(error: PenstockError) -> bool:
     return is_retriable(error) or is_unknown(error) or error.reason in passing
 
 
-_MOVED = {"move_group": "move", "MovedGroup": "move", "GroupOffsetFollower": "group_follower"}
-_MOVED |= {"compare_partitions": "ends", "with_distinct_origins": "ends"}
+_MOVED = {
+    **dict.fromkeys(("move_group", "MovedGroup", "MOVE_POLL_MS"), "move"),
+    **dict.fromkeys(("GroupOffsetFollower", "RENEW_MS", "TOLERATED_ROUNDS"), "group_follower"),
+    **dict.fromkeys(("compare_partitions", "with_distinct_origins"), "ends"),
+}
 if not TYPE_CHECKING:  # a type checker would take any name for one of these
 
     def __getattr__(name: str) -> object:

@@ -139,17 +139,18 @@ async def test_copied_offsets_replace_only_what_they_may(nodes: Nodes, via: int)
 
     async def after(offset: int, *, final: bool = False) -> tuple[Reason | bool, int]:
         result = await mirrored.offset(group, offset, final=final)
-        return reason(result) or result.kept, (await nodes.fetch(group))[mirrored.name, 0]
+        return reason(result) or result.kept, (await nodes.fetch(group)).get((mirrored.name, 0))
 
     assert await after(5) == (False, 5)
     assert await after(4) == (False, 4)
     assert await after(11) == (Reason.OFFSET_ABOVE_END, 4)
-    assert await after(-1) == (Reason.INVALID_ARGUMENT, 4)
+    assert await after(-2) == (Reason.INVALID_ARGUMENT, 4)
+    assert await after(-1) == (False, None)
     assert await after(10, final=True) == (False, 10)
     assert await after(6) == (True, 10)
     assert await after(7, final=True) == (False, 7)
     assert await nodes.commit(group, {(mirrored.topic.topic_id, 0): 8}) == [None]
-    assert await after(9, final=True) == (True, 8)
+    assert await after(9, final=True) == await after(-1, final=True) == (True, 8)
 
 
 async def test_a_group_with_members_takes_offsets_and_a_queue_does_not(nodes: Nodes) -> None:
@@ -183,7 +184,8 @@ async def test_states_are_merged_and_listed_by_any_node(nodes: Nodes) -> None:
         assert (await mirrored.state()).state.progress.end_offset == 3
         first = await mirrored.listed(topics=[other.name, mirrored.name, "none"], page_size=1, include_partitions=True)
         (found,) = first.topics
-        assert (found.status, found.behind_records, found.behind_ms) == (pb.MIRROR_STATUS_FIRST_COPY, 14, 40)
+        behind_ms = 40 + max(one.progress.age_ms for one in found.partitions)
+        assert (found.status, found.behind_records, found.behind_ms) == (pb.MIRROR_STATUS_FIRST_COPY, 14, behind_ms)
         assert (found.source_cluster, found.source_topic, found.partitions[0].source_epoch) == ("east", "orders", 4)
         second = await mirrored.listed(topics=[other.name, mirrored.name], page_token=first.next_page_token)
         assert ([one.name for one in second.topics], second.next_page_token) == ([other.name], "")

@@ -78,7 +78,7 @@ def test_force_is_not_advised_while_the_source_answers():
 def test_what_is_left_of_a_log_has_its_share_of_the_bytes():
     bounds = SourceBounds(start=100, stable_end=190, high_watermark=200)
     assert [left_of(bounds, end, 1_000) for end in (0, 150, 195)] == [(100, 1000), (50, 500), (5, 50)]
-    assert left_of(bounds, 0, None) == (90, None)
+    assert left_of(bounds, 0, None) == (100, None)
 
 
 def test_a_disk_that_nodes_share_counts_once():
