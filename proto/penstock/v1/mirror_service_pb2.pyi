@@ -258,7 +258,7 @@ class CopiedOffset(_message.Message):
     partition: _builtins.int
     token: _builtins.str
     offset: _builtins.int
-    """at most the high watermark; -1 deletes the present one"""
+    """at most the high watermark; a negative one deletes the present one"""
     metadata: _builtins.str
     def __init__(
         self,
