@@ -35,7 +35,7 @@ class UntrueStatement:
 
     The copy does not end where it says, or the source never had the end that it gives. Or it says that the copy has all
     that was committed some time ago, and a record is missing that was acknowledged so long before the command began.
-    Transactions are left out of that, since an open one holds back those behind it.
+    That holds behind an open transaction too (rule 79).
     """
 
     kind = "untrue-statement"
@@ -57,8 +57,8 @@ class UntrueStatement:
             yield f"the source ends at {source_end}, and never had {stated['source_end']}"
         if stated["complete_s"] is None:
             return
-        sends = (facts.writes[one.value] for at, one in facts.committed[SOURCE][partition].items() if at >= end)
-        oldest = min((one for one in sends if one.call.invoke["f"] == "send"), key=_acknowledged, default=None)
+        writes = (facts.writes[one.value] for at, one in facts.committed[SOURCE][partition].items() if at >= end)
+        oldest = min(writes, key=_acknowledged, default=None)
         if oldest is not None and (age_s := call.invoke["time"] - _acknowledged(oldest)) > stated["complete_s"]:
             said = f"the copy is said to be complete up to {stated['complete_s']:g} s ago"
             yield f"{said}, but lacks offset {oldest.offset}, which was acknowledged {age_s:.1f} s before the command"

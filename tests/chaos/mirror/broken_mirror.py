@@ -4,12 +4,13 @@ import itertools
 import sys
 
 from penstock.client import cli
+from penstock.client.consumer import stored_stream
 from penstock.client.mirror import groups, partition
 from penstock.v1 import common_pb2
 
 
 def reads_uncommitted():
-    common_pb2.ISOLATION_READ_COMMITTED = common_pb2.ISOLATION_READ_UNCOMMITTED
+    stored_stream.ISOLATION_READ_COMMITTED = common_pb2.ISOLATION_READ_UNCOMMITTED
 
 
 def drops_batches():

@@ -173,6 +173,13 @@ def the_copy_is_older_than_stated(history):
     history.stated = {"complete_s": 9.0}
 
 
+@shows("untrue-statement", start=failover)
+def an_old_transaction_is_missing(history):
+    history.target[TRANSFERS].pop()
+    history.copy_ends[TRANSFERS] = 2
+    history.stated = {"topic": TRANSFERS, "end": 2, "complete_s": 11.0}
+
+
 @shows("needless-stop")
 def a_partition_stops(history):
     history.line(15, "target/watch1.0", "mirror_stopped", topic=ORDERS, problem="the source has lost records")
