@@ -14,6 +14,7 @@ from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.groups import TargetOffsets, raise_to_starts
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.promotion import TOPICS_AT_ONCE, close_topic, mirrored_topics
+from penstock.client.mirror.queues import first_jobs, read_queues
 from penstock.client.mirror.retention import expiring_offsets, retention_findings
 from penstock.client.mirror.target import REQUEST_ITEMS, MirrorTarget
 from penstock.client.mirror.topics import GroupSelection, TargetTopic
@@ -149,6 +150,7 @@ class ForcedPromotionJob:
                 configs = {one.name: config_of(one.config) for one in topics if one.name in cluster.topics}
                 expiring = await expiring_offsets(copies, cluster, configs, self._target.clock.wall_ms())
                 here = await TargetOffsets(self._target, GroupSelection()).read(topics) if expiring else {}
+                _, queues = await read_queues(self._target, GroupSelection(), {at.topic: at.topic for at in expiring})
         except (MirrorError, PenstockError, TimeoutError) as error:
             self.result.notes.append(f"what retention is going to delete is not known: {str(error) or 'no answer'}")
             return
@@ -159,7 +161,7 @@ class ForcedPromotionJob:
             group_id: {TopicPartition(names[at.topic], at.partition): one.offset for at, one in offsets.items()}
             for group_id, offsets in here.items()
         }
-        found = retention_findings(expiring, readers, {})
+        found = retention_findings(expiring, readers | first_jobs(queues), {})
         self.result.notes += [*found.unread, *found.deleted]
 
     async def _describe(self) -> None:

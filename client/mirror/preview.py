@@ -11,6 +11,7 @@ from penstock.client.mirror.acls import copy_acls
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.groups import COPIED_GROUPS, fitting
 from penstock.client.mirror.partition import open_transaction
+from penstock.client.mirror.queues import QueueFollower, first_jobs
 from penstock.client.mirror.retention import expiring_offsets, retention_findings
 from penstock.client.mirror.runner import TOPICS_AT_ONCE, MirrorOptions
 from penstock.client.mirror.schemas import SchemaPlan
@@ -73,7 +74,7 @@ class MirrorPreview:
     topics: list[TopicPreview] = field(default_factory=list)
     free_bytes: int | None = None
     groups: list[str] | None = None
-    """Those with offsets in the topics."""
+    """Those with offsets in the topics, and their queues."""
     schemas: SchemaPlan | None = None
     acls: int | None = None
     """How many would be added."""
@@ -129,6 +130,7 @@ class _PreviewJob:
         self._target = target
         self._options = options
         self._cluster = cluster
+        self._queues = QueueFollower(source, target, options.groups)
 
     async def add_topics(self, plans: Sequence[TopicPlan]) -> None:
         copied: list[tuple[TopicPlan, SourceTopic]] = []
@@ -245,7 +247,9 @@ class _PreviewJob:
         chosen = (one for one in found if self._options.groups.wants(one.group_id))
         groups = [one for one in chosen if any(at.topic in names for at in one.offsets)]
         here = {one.group_id for one in await self._target.list_groups()}
-        result.groups = sorted(one.group_id for one in groups)
+        why = await self._queues.follow((), {one.source_name: one.name for one in result.topics})
+        result.obstacles += filter(None, [*self._queues.left_out, why])
+        result.groups = sorted([*(one.group_id for one in groups), *self._queues.there])
         result.obstacles += filter(None, [fitting(groups, here, COPIED_GROUPS - len(here))[1]])
         return groups
 
@@ -260,7 +264,8 @@ class _PreviewJob:
         call = expiring_offsets(self._source, self._cluster, configs, self._target.clock.wall_ms())
         expiring = await _or_say(call, result.notes, "what retention deletes is not known")
         readers = {group.group_id: {at: one.offset for at, one in group.offsets.items()} for group in groups}
-        found = retention_findings(expiring or {}, readers, {one.source_name: one.name for one in result.topics})
+        names = {one.source_name: one.name for one in result.topics}
+        found = retention_findings(expiring or {}, readers | first_jobs(self._queues.there), names)
         result.notes += found.deleted
         result.obstacles += [f"{text}, as with --config; else use --exclude-group" for text in found.unread]
 

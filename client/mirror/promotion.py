@@ -33,6 +33,7 @@ from penstock.client.mirror.groups import (
     set_back,
 )
 from penstock.client.mirror.penstock_source import PenstockSource
+from penstock.client.mirror.queues import OLD_TARGET, QueueFollower, first_jobs
 from penstock.client.mirror.retention import expiring_offsets, retention_findings
 from penstock.client.mirror.schema_barrier import SchemaBarrier
 from penstock.client.mirror.source import (
@@ -132,6 +133,7 @@ class PromotionJob:
         self._options = options
         self._tell = tell
         self._clock = target.clock
+        self._queues = QueueFollower(source, target, options.groups)
         self._schemas = None if schemas is None else SchemaBarrier(schemas, target.clock)
         self._topics: dict[str, TargetTopic] = {}
         """Those that are not promoted yet."""
@@ -162,6 +164,7 @@ class PromotionJob:
         await self._check_stops()
         ends = await self._source_ends(topics)
         await self._note_retention(topics)
+        await self._follow_queues((), {one.setting.origin.topic: one.name for one in topics})
         await self._persist(self._check_expiry, "what retention deletes is not known", "Try again")
         ends = await self._wait_for_quiet(topics, ends)
         if self._options.validate_only:
@@ -185,6 +188,8 @@ class PromotionJob:
             await self._copy_rest(copier, tasks, ends)
         await self._check_tombstones([one for one in copier.partitions() if one.core.may_lack_tombstones])
         await self._follow_groups(ends)
+        await self._follow_queues(self._topics.values(), {})
+        self.result.groups += () if self._queues.left_out else sorted(self._queues.there)
         await self._persist(lambda: self._look_last(ends), "the copies cannot be compared", "Try again")
         self.result.notes += _skipped(copier.partitions())
         await for_each(list(self._topics.values()), lambda topic: self._open(topic, ends), TOPICS_AT_ONCE)
@@ -215,7 +220,7 @@ class PromotionJob:
         topics, selection = self._topics.values(), self._options.groups
         names = {one.setting.origin.topic: one.name for one in topics}
         configs = {one.setting.origin.topic: config_of(one.config) for one in topics}
-        readers: dict[str, dict[TopicPartition, int]] = {}
+        readers = first_jobs(self._queues.there)
         try:
             cluster = await self._describe(topics)
             expiring = await expiring_offsets(self._source, cluster, configs, self._clock.wall_ms())
@@ -347,6 +352,12 @@ class PromotionJob:
             )
         elif not self._options.validate_only and (why := await self._raise_offsets()):
             self.result.notes.append(f"groups may have offsets below the starts of logs: {why}")
+
+    async def _follow_queues(self, topics: Collection[TargetTopic], planned: Mapping[str, str]) -> None:
+        if self._options.with_groups:
+            await self._persist(lambda: self._queues.follow(topics, planned), "queues are not copied", "Try again")
+            _refuse([f"{one}. --exclude-group leaves it out" for one in self._queues.left_out if one != OLD_TARGET])
+            self.result.notes += [one for one in self._queues.left_out if one not in self.result.notes]
 
     async def _copy_groups(self, ends: Ends) -> str:
         """Return what has failed for now. The offsets are not final: the mirror goes on with them after a refusal."""

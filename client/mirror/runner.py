@@ -15,6 +15,7 @@ from penstock.client.mirror.copier import CopyOptions, HeldTopic, RecordCopier
 from penstock.client.mirror.errors import FINAL_ERRORS, MirrorError, MirrorReplacedError, SourceUnavailableError
 from penstock.client.mirror.group_follower import GroupOffsetFollower
 from penstock.client.mirror.partition import NEVER_MS, MirrorCoverage, PartitionStop
+from penstock.client.mirror.queues import QueueFollower
 from penstock.client.mirror.schema_barrier import SchemaBarrier
 from penstock.client.mirror.source import MirrorSource, SchemaCopier, SourceTopic
 from penstock.client.mirror.target import MirrorTarget
@@ -341,19 +342,23 @@ class MirrorRunner:
 
     async def _follow_groups(self, copier: RecordCopier) -> None:
         follower = GroupOffsetFollower(self._source, self._target, self._options.topics, self._options.groups)
+        queues = QueueFollower(self._source, self._target, self._options.groups, self._options.topics)
         await self._target.clock.sleep_ms(WATCH_MS)
         while True:
+            topics = [topic.present for topic in copier.topics.values()]
             try:
-                topics = [topic.present for topic in copier.topics.values()]
                 why = await follower.follow(topics) if topics else ""
                 trouble = why and f"the offsets of groups wait for their programs' outputs: {why}"
                 self._messages.say("groups", "", "")
             except (MirrorError, PenstockError) as error:
                 trouble = f"cannot copy the offsets of groups; trying again: {error}"
                 self._messages.say("groups", "", trouble)
-            self._coverage.offsets_ms = follower.complete_ms
-            self._leave_out("groups", follower.left_out)
-            self._messages.say("left out", "", "\n".join(follower.left_out))
+            why = await queues.follow(topics)
+            if self._target.clock.monotonic_ms() > queues.complete_ms + TOLD_TROUBLE_MS:
+                trouble = trouble or why
+            self._coverage.offsets_ms = min(follower.complete_ms, queues.complete_ms)
+            self._leave_out("groups", left_out := follower.left_out + queues.left_out)
+            self._messages.say("left out", "", "\n".join(left_out))
             for group_id in follower.moved:
                 why = "it has moved, but has members or other offsets at the source. Move it again, or delete it here"
                 self._messages.say("group", group_id, f"offsets of group {group_id!r} are not copied: {why}")

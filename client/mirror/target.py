@@ -23,6 +23,7 @@ from penstock.v1 import group_service_pb2 as group_pb
 from penstock.v1 import mirror_service_pb2 as pb
 from penstock.v1 import topic_service_pb2 as topic_pb
 from penstock.v1.mirror_service_pb2_grpc import MirrorServiceStub
+from penstock.v1.queue_service_pb2 import CopyQueueStateRequest, CopyQueueStateResponse
 
 COPY_METHOD = "/penstock.v1.MirrorService/CopyBatches"
 COPY_TIMEOUT_MS = 10_000
@@ -220,6 +221,10 @@ class MirrorTarget(BackupAdmin):
             )
             results += answer.results
         return results
+
+    async def copy_queue_state(self, request: CopyQueueStateRequest) -> None:
+        """Give a queue a page of its state."""
+        await self._caller.change(lambda c: c.queues.CopyQueueState, request, CopyQueueStateResponse, repeatable=True)
 
     async def list_mirrors(
         self, topics: Iterable[str] = (), *, include_partitions: bool = False

@@ -222,6 +222,7 @@ REQUESTS: dict[str, Callable[[World], Requests]] = {
     "QueueService/ResetQueue": lambda w: queue.ResetQueueRequest(queue=w.has_queue(), topics=[w.topic], earliest={}),
     "QueueService/ResetQueue of all": lambda w: queue.ResetQueueRequest(queue=w.has_queue(), earliest={}),
     "QueueService/ReadQueueState": lambda w: queue.ReadQueueStateRequest(queue=w.has_queue()),
+    "QueueService/CopyQueueState": lambda w: queue.CopyQueueStateRequest(queue=w.has_queue()),
     "QueueService/RestoreQueueState": lambda w: queue.RestoreQueueStateRequest(
         queue=w.has_queue(), state={"partitions": [{"topic": w.topic, "cursor": 1, "jobs": [{"offset": 0}]}]}
     ),

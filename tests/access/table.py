@@ -93,6 +93,7 @@ QueueService/AlterQueue                   | ALTER_CONFIGS group       | refused 
 QueueService/ResetQueue                   | DELETE group, READ topic  | refused | refused | denied  | shows
 QueueService/ResetQueue of all            | DELETE group, READ topic  | refused | refused | denied  | shows
 QueueService/ReadQueueState               | DESCRIBE cluster          | refused | refused | denied  | shows
+QueueService/CopyQueueState               | ALTER cluster             | refused | refused | denied  | answers
 QueueService/RestoreQueueState            | ALTER cluster             | refused | refused | denied  | changes
 QueueService/ListQueues                   | DESCRIBE group            | refused | refused | nothing | shows
 QueueService/DescribeQueue                | DESCRIBE group            | refused | refused | denied  | shows

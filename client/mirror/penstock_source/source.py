@@ -35,7 +35,7 @@ class PenstockSource:
 
     def __init__(self, admin: BackupAdmin) -> None:
         """`admin` is open, and its owner closes it."""
-        self._admin = admin
+        self.admin = admin
         self._caller = admin._caller  # noqa: SLF001 - its session is not for applications
         self._session = self._caller.open_session()
         self._session.connections.cluster.may_start_afresh = False
@@ -76,7 +76,7 @@ class PenstockSource:
         possible = {name for name in names if name.startswith(_INTERNAL_PREFIX)}
         if possible <= INTERNAL_TOPICS:
             return possible
-        return possible - {topic.name for topic in await self._admin.list_topics()}
+        return possible - {topic.name for topic in await self.admin.list_topics()}
 
     def leader_of(self, partition: TopicPartition) -> int | None:
         """See MirrorSource."""
@@ -106,7 +106,7 @@ class PenstockSource:
         """See MirrorSource. Nodes tell them only to a user who may describe the cluster."""
         wanted = set(partitions)
         async with _reading("the sizes of its logs"):
-            nodes = await self._admin.list_logs()
+            nodes = await self.admin.list_logs()
         logs = (log for node in nodes for log in node.logs if log.leader)
         sizes = {TopicPartition(log.topic or "", log.partition): log.size_bytes for log in logs}
         return {partition: size for partition, size in sizes.items() if partition in wanted}
@@ -121,14 +121,13 @@ class PenstockSource:
     async def acls(self) -> tuple[list[Acl], list[str]]:
         """See MirrorSource."""
         async with _reading("its ACLs"):
-            return await self._admin.list_acls(), []
+            return await self.admin.list_acls(), []
 
     async def unmovable(self) -> list[str]:
         """See MirrorSource."""
-        admin = self._admin
-        async with _reading("its queues, users and quotas"):
+        admin = self.admin
+        async with _reading("its users and quotas"):
             sentences = [
-                await _left_behind(admin.list_queues(), "queue", "; their topics are, but not which jobs are done"),
                 await _left_behind(admin.list_users(), "user", ", nor are passwords and tokens"),
                 await _left_behind(admin.list_quotas(), "quota", ""),
             ]

@@ -120,6 +120,12 @@ async def restore_state(
     return v1.RestoreQueueStateResponse()
 
 
+async def copy(at: QueueCoordinator, request: v1.CopyQueueStateRequest, _: float) -> v1.CopyQueueStateResponse:
+    """See QueueService.CopyQueueState."""
+    await at.operate(_info(at, request.queue), partial(operations.copy_state, request))
+    return v1.CopyQueueStateResponse()
+
+
 def _resolved(at: QueueCoordinator, offsets: Sequence[v1.QueueOffset]) -> list[v1.QueueOffset]:
     """Return the offsets of a request, checked and sorted, with the ids of their topics."""
     if len(offsets) > 2 * MAX_QUEUE_PARTITIONS:

@@ -14,6 +14,7 @@ from penstock.protocol.errors import PenstockError, to_status
 from penstock.protocol.limits import MAX_DELIVERIES, MAX_OPEN_JOBS, MAX_REASON_BYTES
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import MetadataImage, TopicInfo
+from penstock.raft.metadata.mirrors import check_token
 from penstock.v1 import queue_service_pb2 as v1
 
 STATE_PAGE_JOBS = 2_000
@@ -296,9 +297,28 @@ def _open_job(entry: Entry) -> v1.OpenJob:
     )
 
 
-def restore_state(page: v1.QueueStatePage, queue: Queue) -> None:
+def copy_state(request: v1.CopyQueueStateRequest, queue: Queue) -> None:
+    """Take a page from a mirror, unless the queue has given jobs of its topics here (rule 80). It may be repeated."""
+    own: list[QueuePartition] = []
+    for name in {one.topic: None for one in request.state.partitions}:
+        topic = topic_named(queue.context.coordinator.image, name)
+        if not request.validate_only:
+            check_token(topic, request.tokens.get(name, ""))
+        own += () if queue.follows(topic) else queue.partitions.get(topic.topic_id, ())
+    if any(one.entries or one.totals[Total.DONE] or one.totals[Total.GIVEN_UP] for one in own):
+        raise PenstockError(Reason.QUEUE_IN_USE, "it has given jobs of the copy: stop its workers here, and delete it")
+    if own:
+        queue.check_unused(with_letters=False)
+    if not request.validate_only:
+        for partition in own:  # the page may lack some, and their cursors must not pass for the source's
+            partition.clear()
+        restore_state(request.state, queue, is_copy=True)
+
+
+def restore_state(page: v1.QueueStatePage, queue: Queue, *, is_copy: bool = False) -> None:
     """Take a page that `read_state` has returned. Repeating it does no harm."""
-    queue.check_unused(with_letters=False)
+    if not is_copy:
+        queue.check_unused(with_letters=False)
     image, coordinator = queue.context.coordinator.image, queue.context.coordinator
     topics = {name: topic_named(image, name) for name in {one.topic: None for one in page.partitions}}
     queue.check_room(list(topics.values()))

@@ -27,6 +27,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_QUEUE_PARTITIONS, MAX_QUEUE_TOPICS
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import TopicInfo
+from penstock.raft.metadata.mirrors import describe_mirror
 from penstock.raft.metadata.queues import QueueInfo
 
 IDLE_MS = 10_000
@@ -197,6 +198,11 @@ class Queue:
         """Return what dead letters call a topic, unless a restore says otherwise."""
         return self.info.queue_id.to_bytes(8) + topic_id
 
+    def follows(self, topic: TopicInfo) -> bool:
+        """Whether the topic is mirrored, and the queue's state in it is that of the mirror's source (rule 80)."""
+        met = self.topics.get(topic.name)
+        return bool(topic.config.mirror) and met is not None and met.source != self.own_source(topic.topic_id)
+
     def name_topic(self, name: str, topic: QueueTopic) -> None:
         """Note which topic a name stands for."""
         self.topics[name] = topic
@@ -338,6 +344,9 @@ class Queue:
         for topic_id in selection.topic_ids:
             if (topic := self._coordinator.image.topics.get(topic_id)) is not None:
                 self._check_source(topic)
+                if self.follows(topic):
+                    text = f"{describe_mirror(topic)}, and queue {self.info.name!r} follows the one there"
+                    raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"{text}: it gives jobs after the promotion")
                 if topic_id not in self.partitions:
                     text = f"queue {self.info.name!r} was just reset, and has not begun in {topic.name!r}; try again"
                     raise PenstockError(Reason.COORDINATOR_LOADING, text)

@@ -272,6 +272,7 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         "RetryJobs": MethodAccessRule(_field(DELETE, GROUP, "queue"), is_change=True),
         "ReadQueueState": MethodAccessRule(_cluster(DESCRIBE)),
         "RestoreQueueState": MethodAccessRule(_cluster(ALTER), is_change=True),
+        "CopyQueueState": MethodAccessRule(_cluster(ALTER)),
     },
     "penstock.v1.SchemaService": {
         "RegisterSchema": MethodAccessRule(_schema(WRITE), is_change=True),

@@ -69,11 +69,12 @@ READ_STATE = QueueMethod((v1.ReadQueueStateRequest, v1.ReadQueueStateResponse), 
 RESTORE_STATE = QueueMethod(
     (v1.RestoreQueueStateRequest, v1.RestoreQueueStateResponse), administration.restore_state, Effect.IDEMPOTENT
 )
+COPY_STATE = QueueMethod((v1.CopyQueueStateRequest, v1.CopyQueueStateResponse), administration.copy, Effect.IDEMPOTENT)
 CHECK_UNUSED = QueueMethod((v1.DeleteQueueRequest, v1.DeleteQueueResponse), administration.check_unused)
 ATTACH = QueueMethod((pb.AttachTopicsRequest, pb.AttachTopicsRequest), administration.attach, Effect.IDEMPOTENT)
 _METHODS: Sequence[QueueMethod[Any, Any]] = (
     *(DESCRIBE, LIST_LEASES, PURGE, RESET, RETRY),
-    *(READ_STATE, RESTORE_STATE, CHECK_UNUSED, ATTACH),
+    *(READ_STATE, RESTORE_STATE, COPY_STATE, CHECK_UNUSED, ATTACH),
 )
 
 

@@ -73,7 +73,7 @@ class QueueService:
     def handler(self) -> grpc.GenericRpcHandler:
         """Return the service for the client listener."""
         service = pb.DESCRIPTOR.services_by_name["QueueService"]
-        passed_on = (methods.READ_STATE, methods.RESTORE_STATE)
+        passed_on = (methods.READ_STATE, methods.RESTORE_STATE, methods.COPY_STATE)
         behaviors = {method.name: partial(self._pass_on, method) for method in passed_on}
         handlers: dict[str, Any] = {
             name: grpc.unary_unary_rpc_method_handler(

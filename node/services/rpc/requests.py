@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 WITH_RECORDS = frozenset({"Produce", "Publish", "RestoreBatches", "CopyBatches"})
 WITH_LONG_LISTS = frozenset(
     {"CommitOffsets", "StageOffsets", "CopyOffsets", "Join", "Take", "Settle", "UpdateMirrorState"}
-    | {"RestoreMetadata", "RestoreQueueState", "ImportSchemas", "AddAcls", "RemoveAcls"}
+    | {"RestoreMetadata", "RestoreQueueState", "CopyQueueState", "ImportSchemas", "AddAcls", "RemoveAcls"}
 )
 """The limits of their items allow more than MAX_PLAIN_REQUEST_BYTES."""
 

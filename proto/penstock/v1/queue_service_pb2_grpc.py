@@ -106,6 +106,11 @@ class QueueServiceStub(object):
                 request_serializer=penstock_dot_v1_dot_queue__service__pb2.RestoreQueueStateRequest.SerializeToString,
                 response_deserializer=penstock_dot_v1_dot_queue__service__pb2.RestoreQueueStateResponse.FromString,
                 _registered_method=True)
+        self.CopyQueueState = channel.unary_unary(
+                '/penstock.v1.QueueService/CopyQueueState',
+                request_serializer=penstock_dot_v1_dot_queue__service__pb2.CopyQueueStateRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_queue__service__pb2.CopyQueueStateResponse.FromString,
+                _registered_method=True)
 
 
 class QueueServiceServicer(object):
@@ -206,6 +211,13 @@ class QueueServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CopyQueueState(self, request, context):
+        """For mirrors: the same for mirrored topics, of which the queue then gives no jobs until they are promoted.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_QueueServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -278,6 +290,11 @@ def add_QueueServiceServicer_to_server(servicer, server):
                     servicer.RestoreQueueState,
                     request_deserializer=penstock_dot_v1_dot_queue__service__pb2.RestoreQueueStateRequest.FromString,
                     response_serializer=penstock_dot_v1_dot_queue__service__pb2.RestoreQueueStateResponse.SerializeToString,
+            ),
+            'CopyQueueState': grpc.unary_unary_rpc_method_handler(
+                    servicer.CopyQueueState,
+                    request_deserializer=penstock_dot_v1_dot_queue__service__pb2.CopyQueueStateRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_queue__service__pb2.CopyQueueStateResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -660,6 +677,33 @@ class QueueService(object):
             '/penstock.v1.QueueService/RestoreQueueState',
             penstock_dot_v1_dot_queue__service__pb2.RestoreQueueStateRequest.SerializeToString,
             penstock_dot_v1_dot_queue__service__pb2.RestoreQueueStateResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CopyQueueState(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.QueueService/CopyQueueState',
+            penstock_dot_v1_dot_queue__service__pb2.CopyQueueStateRequest.SerializeToString,
+            penstock_dot_v1_dot_queue__service__pb2.CopyQueueStateResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -58,6 +58,8 @@ class QueueServiceStub:
     """For backups: how far the queue is, and its open jobs, without leases. Read it before the ends of the logs are noted."""
     RestoreQueueState: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.RestoreQueueStateRequest, _queue_service_pb2.RestoreQueueStateResponse]
     """Takes what ReadQueueState has returned, page by page and in order. QUEUE_IN_USE as for ResetQueue."""
+    CopyQueueState: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.CopyQueueStateRequest, _queue_service_pb2.CopyQueueStateResponse]
+    """For mirrors: the same for mirrored topics, of which the queue then gives no jobs until they are promoted."""
 
 @_typing.type_check_only
 class QueueServiceAsyncStub(QueueServiceStub):
@@ -89,6 +91,8 @@ class QueueServiceAsyncStub(QueueServiceStub):
     """For backups: how far the queue is, and its open jobs, without leases. Read it before the ends of the logs are noted."""
     RestoreQueueState: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.RestoreQueueStateRequest, _queue_service_pb2.RestoreQueueStateResponse]  # type: ignore[assignment]
     """Takes what ReadQueueState has returned, page by page and in order. QUEUE_IN_USE as for ResetQueue."""
+    CopyQueueState: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.CopyQueueStateRequest, _queue_service_pb2.CopyQueueStateResponse]  # type: ignore[assignment]
+    """For mirrors: the same for mirrored topics, of which the queue then gives no jobs until they are promoted."""
 
 class QueueServiceServicer(metaclass=_abc_1.ABCMeta):
     """Works off the records of topics as jobs: each is leased to one worker at a time, and settled on its own. Any node
@@ -201,5 +205,13 @@ class QueueServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_queue_service_pb2.RestoreQueueStateResponse, _abc.Awaitable[_queue_service_pb2.RestoreQueueStateResponse]]:
         """Takes what ReadQueueState has returned, page by page and in order. QUEUE_IN_USE as for ResetQueue."""
+
+    @_abc_1.abstractmethod
+    def CopyQueueState(
+        self,
+        request: _queue_service_pb2.CopyQueueStateRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_queue_service_pb2.CopyQueueStateResponse, _abc.Awaitable[_queue_service_pb2.CopyQueueStateResponse]]:
+        """For mirrors: the same for mirrored topics, of which the queue then gives no jobs until they are promoted."""
 
 def add_QueueServiceServicer_to_server(servicer: QueueServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

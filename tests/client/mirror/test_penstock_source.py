@@ -190,8 +190,10 @@ async def test_sizes_and_what_cannot_move(cluster, world):
     assert (len(sizes), sizes[TopicPartition("sized", 1)]) == (2, 0)
     assert await source.unmovable() == []
     await admin.create_queue("jobs", ["sized"])
+    assert await source.unmovable() == []
+    await admin.set_quota({"producer_byte_rate": 10**9}, user="somebody")
     (sentence,) = await source.unmovable()
-    assert "1 queue." in sentence
+    assert "1 quota." in sentence
     assert "`penstock backup`" in sentence
 
 

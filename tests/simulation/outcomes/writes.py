@@ -372,6 +372,17 @@ async def restore_queue_state(caller):
     return Write(queues.RestoreQueueStateRequest(queue=name, state=state), _has_no_job(caller, name))
 
 
+@plays()
+async def copy_queue_state(caller):
+    topic = await caller.topic(mirror=MIRROR)
+    name, state = await _queue(caller, topic), {"partitions": [{"topic": topic.name, "source": b"there"}]}
+
+    async def has_effect():
+        return (await caller.insist(queues.ReadQueueStateRequest(queue=name))).state.partitions[0].source == b"there"
+
+    return Write(queues.CopyQueueStateRequest(queue=name, state=state, tokens={topic.name: TOKEN}), has_effect)
+
+
 # ---- schemas
 
 

@@ -1,0 +1,178 @@
+"""Keeps the queues of a Penstock source up to date here: their settings, and which jobs are finished (rule 80)."""
+
+import contextlib
+from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import asdict, replace
+
+from penstock.client.admin.queues import QueueSummary
+from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.concurrency import for_each
+from penstock.client.backup.queue_plan import LOG_START, PAGE_JOBS, pages_of
+from penstock.client.errors import UnknownQueueError
+from penstock.client.mirror.ends import OutputBarrier
+from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.groups import GROUPS_AT_ONCE, may_pass
+from penstock.client.mirror.partition import NEVER_MS
+from penstock.client.mirror.penstock_source import PenstockSource
+from penstock.client.mirror.source import MirrorSource
+from penstock.client.mirror.target import MirrorTarget
+from penstock.client.mirror.topics import GroupSelection, TargetTopic, TopicSelection, promoted_from
+from penstock.client.network.failures import UnknownCallError
+from penstock.client.records import TopicPartition
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.mirror_setting import PROMOTED_FROM
+from penstock.protocol.reasons import Reason
+from penstock.v1 import queue_service_pb2 as pb
+
+OLD_TARGET = "queues do not follow until all nodes of this cluster are upgraded"
+Names, Listing = Mapping[str, str], dict[str, QueueSummary]
+Progress = dict[TopicPartition, pb.QueuePartitionState]  # of one queue, by the names of its topics at the source
+Queues = dict[str, Progress]
+
+
+async def read_queues(admin: BackupAdmin, selection: GroupSelection, origins: Names) -> tuple[Listing, Queues]:
+    """Return the chosen queues, and their progress in some topics. `origins`: the names of these at the source."""
+    listed, found = Listing(), Queues()
+
+    async def read(name: str) -> None:
+        with contextlib.suppress(UnknownQueueError):
+            pages = await admin.read_queue_state(name)
+            for one in (one for page in pages for one in page.partitions if one.topic in origins):
+                first = found.setdefault(name, {}).setdefault(TopicPartition(origins[one.topic], one.partition), one)
+                first.jobs.extend(() if first is one else one.jobs)
+
+    with contextlib.suppress(UnknownCallError):  # its version has no queues
+        listed = {one.name: one for one in await admin.list_queues() if selection.wants(one.name)}
+    await for_each([at for at, one in listed.items() if one.error or origins.keys() & one.topics], read, GROUPS_AT_ONCE)
+    return listed, found
+
+
+def first_jobs(queues: Queues) -> dict[str, dict[TopicPartition, int]]:
+    """Return for each queue the offsets of its first unfinished jobs."""
+    return {
+        name: {at: one.jobs[0].offset if one.jobs else max(0, one.cursor) for at, one in progress.items()}
+        for name, progress in queues.items()
+    }
+
+
+def held_back(newest: Progress, other: Progress, ends: Mapping[TopicPartition, int]) -> Progress:
+    """Return what is finished in both, and below `ends`. Dying jobs are open, and a partition fits in one page."""
+    found = {at: pb.QueuePartitionState(partition=at.partition, source=one.source) for at, one in newest.items()}
+    for at, state in found.items():
+        one, former = newest[at], other.get(at, pb.QueuePartitionState(cursor=LOG_START))
+        jobs = {job.offset: job for job in (*former.jobs, *one.jobs)}
+        state.cursor = min(one.cursor, former.cursor, ends.get(at, one.cursor), *sorted(jobs)[PAGE_JOBS:][:1])
+        state.floor = min(one.floor, former.floor, max(0, state.cursor))
+        state.jobs.extend(jobs[offset] for offset in sorted(jobs) if offset < state.cursor)
+        for job in state.jobs:
+            job.ClearField("give_up_reason")
+    return found
+
+
+def _only(queues: Queues, keeps: Callable[[pb.QueuePartitionState], bool]) -> Queues:
+    kept = {name: {at: one for at, one in progress.items() if keeps(one)} for name, progress in queues.items()}
+    return {name: held_back(progress, progress, {}) for name, progress in kept.items() if progress}
+
+
+def _origins(topic: TargetTopic) -> list[str]:
+    """Return the name at the source of a topic that is mirrored or was promoted."""
+    marks = [promoted_from(topic.setting.origin)] if topic.mirror else topic.explicit
+    return [one.split(" ")[1] for one in marks if one.startswith(PROMOTED_FROM) and " " in one]
+
+
+class QueueFollower:
+    """The copier of all chosen queues. It raises no error of either cluster, and copies nothing from Kafka."""
+
+    def __init__(
+        self, source: MirrorSource, target: MirrorTarget, own: GroupSelection, topics: TopicSelection | None = None
+    ) -> None:
+        self.complete_ms = NEVER_MS
+        """The jobs that were finished then are finished here, but for the queues in `left_out`."""
+        self.left_out, self.there = list[str](), Queues()
+        self._source, self._target, self._selection, self._topics = source, target, own, topics
+        self._waiting: tuple[int, OutputBarrier, Queues] | None = None
+        self._refusals, self._troubles, self._tokens = set[str](), list[str](), dict[str, str]()
+
+    async def follow(self, topics: Collection[TargetTopic], planned: Names | None = None) -> str:
+        """Return what still waits, or has failed for now. With `planned` names instead of topics, change nothing."""
+        self._refusals, self._troubles, read_ms = set(), [], self._target.clock.monotonic_ms()
+        self._tokens = {one.name: one.setting.token for one in topics}
+        names = planned or {one.setting.origin.topic: one.name for one in topics}
+        with self._noting("queues are left out"):
+            if isinstance(self._source, PenstockSource) and names:
+                read_ms = await self._follow(self._source, names, topics, read_ms)
+            self.left_out = []
+        self.left_out = sorted(self._refusals) or self.left_out
+        self.complete_ms = self.complete_ms if self._troubles else read_ms
+        return "".join(self._troubles[:1])
+
+    @contextlib.contextmanager
+    def _noting(self, what: str) -> Iterator[None]:
+        try:
+            yield
+        except (MirrorError, PenstockError) as error:
+            if isinstance(error, MirrorError | UnknownQueueError) or may_pass(error):
+                self._troubles.append(f"{what} for now: {error}")
+            else:
+                self._refusals.add(OLD_TARGET if error.reason is Reason.UNSUPPORTED else f"{what}: {error.message}")
+
+    async def _follow(self, source: PenstockSource, names: Names, topics: Collection[TargetTopic], now_ms: int) -> int:
+        """The oldest progress goes on waiting for its outputs, as offsets do. Return when that was read."""
+        listed, self.there = await read_queues(source.admin, self._selection, {one: one for one in names})
+        existing, found = await read_queues(self._target, self._selection, {new: old for old, new in names.items()})
+        places = {(one.setting.origin.topic_id, index) for one in topics for index in range(one.partitions)}
+        there = _only(self.there, lambda one: not topics or (one.topic_id, one.partition) in places)
+        here = _only(found, lambda one: not one.source.endswith(one.topic_id))  # otherwise its state is its own
+        read_ms, barrier, oldest = self._waiting or (now_ms, OutputBarrier(source, self._target, self._topics), there)
+        waiting = {name: held_back(there[name], one, {}) for name, one in oldest.items() if name in there}
+        if why := await barrier.settle(topics) if topics and there != here else "":
+            self._troubles.append(f"queues wait for the outputs of their jobs: {why}")
+        self._waiting = (read_ms, barrier, waiting) if why else None
+        ends = {at: one.end for at, one in barrier.copies.items() if one.bounds}
+        present = await self._target.topics() if there else {}
+        copies = {origin: one.name for one in present.values() for origin in _origins(one)}
+        copies |= {origin: name if name in present else "" for origin, name in names.items()}
+
+        async def follow(name: str) -> None:
+            progress, copy = there.get(name, {}), here.get(name, {})
+            safe = copy if why else {at: one for at, one in waiting.get(name, {}).items() if at in ends}
+            wanted = copy if progress == copy else held_back(progress, safe, ends)
+            with self._noting(f"queue {name!r} is left out"):
+                if gone := {names[at.topic] for at in copy if at in ends} - {names[at.topic] for at in progress}:
+                    await self._drop(source.admin, existing[name], gone, is_listed=name in listed)
+                if progress:
+                    await self._copy(listed[name], existing.get(name), {} if wanted == copy else wanted, copies)
+
+        await for_each(sorted(here | there), follow, GROUPS_AT_ONCE)
+        return read_ms
+
+    async def _copy(self, queue: QueueSummary, here: QueueSummary | None, progress: Progress, names: Names) -> None:
+        """The progress comes first: a queue that is in use here refuses it, and a new one must not begin at the end."""
+        name, letters, only = queue.name, queue.settings.dead_letter_topic or "", not self._tokens
+        settings = replace(queue.settings, dead_letter_topic=names.get(letters, letters) or None)
+        if here is None:
+            with contextlib.suppress(UnknownQueueError):  # an older node says that it lacks the call
+                await self._target.copy_queue_state(pb.CopyQueueStateRequest(queue=name))
+            at_start = replace(settings, start="earliest", start_duration_ms=None)
+            await self._target.create_queue(name, validate_only=only, **asdict(at_start))
+        elif here.settings.ordered != settings.ordered:
+            raise PenstockError(Reason.QUEUE_EXISTS, "it is ordered on one side only: delete it here")
+        for at, one in progress.items():
+            one.topic = names[at.topic]
+        for page in pages_of((one for one in progress.values() if one.topic), ()) if here or not only else ():
+            request = pb.CopyQueueStateRequest(queue=name, state=page, tokens=self._tokens, validate_only=only)
+            await self._target.copy_queue_state(request)
+        if here.settings != settings if here else not only:
+            changes = {key: one for key, one in asdict(settings).items() if key != "ordered"}
+            changes["dead_letter_topic"] = settings.dead_letter_topic or ""
+            await self._target.alter_queue(name, validate_only=only, **changes)
+
+    async def _drop(self, source: BackupAdmin, queue: QueueSummary, topics: set[str], *, is_listed: bool) -> None:
+        """Follow a queue that was deleted, or has forgotten topics. A list lacks those that the user may not see."""
+        with contextlib.suppress(UnknownQueueError):
+            if not is_listed and await source.read_queue_state(queue.name):
+                raise PenstockError(Reason.ACCESS_DENIED, "the mirror's user may not describe it at the source")
+        if is_listed or set(queue.topics) != topics:
+            await self._target.reset_queue(queue.name, "forget", topics=topics)
+        else:
+            await self._target.delete_queue(queue.name)

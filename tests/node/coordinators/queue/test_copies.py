@@ -1,0 +1,90 @@
+"""What a coordinator does with the state that a mirror sends, and what the mirror sends."""
+
+from dataclasses import replace
+from functools import partial
+
+import pytest
+
+from penstock.client.backup.queue_plan import PAGE_JOBS, pages_of
+from penstock.client.mirror.queues import first_jobs, held_back
+from penstock.client.records import TopicPartition
+from penstock.node.coordinators.queue.operations import copy_state
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import TopicConfig
+from penstock.v1.queue_service_pb2 import CopyQueueStateRequest, QueuePartitionState
+from tests.node.coordinators.queue.stand import MAILS, QUEUE, Stand, offsets_of
+
+AT = TopicPartition("mails", 0)
+
+
+def mirror(stand, token):
+    """Empty: promote the topic."""
+    config = TopicConfig(mirror=token and str(MirrorSetting(MirrorOrigin("east", "mails", b"e" * 16), token)))
+    topics = {**stand.image.topics, MAILS: replace(stand.image.topics[MAILS], config=config)}
+    stand.image = replace(stand.image, topics=topics)
+
+
+def progress(cursor, *offsets, **fields):
+    jobs = [{"offset": offset, **fields} for offset in offsets]
+    return {AT: QueuePartitionState(source=b"east", cursor=cursor, jobs=jobs)}
+
+
+def copy(stand, state, token="one"):
+    state[AT].topic = "mails"
+    (page,) = pages_of(state.values(), ())
+    stand.operate(partial(copy_state, CopyQueueStateRequest(queue=QUEUE, state=page, tokens={"mails": token})))
+
+
+def refusal(call, *arguments):
+    with pytest.raises(PenstockError) as caught:
+        call(*arguments)
+    return caught.value.reason
+
+
+def test_rule_80_a_queue_that_follows_gives_jobs_only_after_the_promotion():
+    stand = Stand(10)
+    mirror(stand, "one")
+    copy(stand, progress(8, 2))
+    stand.replace_coordinator()
+    assert refusal(stand.take) is Reason.LEADER_NOT_AVAILABLE
+    copy(stand, progress(9, 2))
+    assert refusal(copy, stand, progress(10), "former") is Reason.MIRROR_FENCED
+    mirror(stand, "")
+    assert refusal(copy, stand, progress(10)) is Reason.MIRROR_FENCED
+    assert sorted(offsets_of(stand.take()) + offsets_of(stand.take())) == [2, 9]
+
+
+def test_rule_80_a_queue_that_is_used_here_takes_no_copy():
+    stand = Stand(10)
+    mirror(stand, "one")
+    stand.settle(stand.take(3))
+    stand.wait(60_000)
+    assert refusal(copy, stand, progress(8)) is Reason.QUEUE_IN_USE
+    assert offsets_of(stand.take()) == list(range(3, 10))
+
+
+def test_a_queue_whose_workers_wait_here_takes_no_copy():
+    stand = Stand(0)
+    mirror(stand, "one")
+    assert not stand.take().jobs
+    assert refusal(copy, stand, progress(0)) is Reason.QUEUE_IN_USE
+    stand.wait(60_000)
+    copy(stand, progress(0))
+
+
+def test_rule_80_a_job_is_finished_only_if_it_is_in_both_states_and_in_the_copy():
+    assert held_back(progress(90, 3, 70), progress(50, 5), {}) == progress(50, 3, 5)
+    assert held_back(progress(4), progress(50, 5), {}) == progress(4)
+    assert held_back(progress(90, 3, 70), progress(90), {AT: 60}) == progress(60, 3)
+    assert held_back(progress(90, 3), {}, {AT: 90}) == progress(-1)
+    assert held_back(progress(9, 3, give_up_reason="bad"), progress(9), {}) == progress(9, 3)
+    assert first_jobs({"a": progress(9, 3), "b": progress(-1)}) == {"a": {AT: 3}, "b": {AT: 0}}
+
+
+def test_open_jobs_beyond_a_page_hold_the_cursor_back():
+    stand, many = Stand(5 * PAGE_JOBS), progress(5 * PAGE_JOBS, *range(0, 4 * PAGE_JOBS, 2))
+    mirror(stand, "one")
+    copy(stand, held_back(many, many, {}))
+    assert (stand.partition.cursor, list(stand.partition.entries)) == (2 * PAGE_JOBS, list(range(0, 2 * PAGE_JOBS, 2)))
