@@ -8,7 +8,9 @@ import pytest
 from penstock.client.backup.queue_plan import PAGE_JOBS, pages_of
 from penstock.client.mirror.queues import first_jobs, held_back
 from penstock.client.records import TopicPartition
+from penstock.node.coordinators.queue import operations
 from penstock.node.coordinators.queue.operations import copy_state
+from penstock.node.coordinators.queue.queue import Queue
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
 from penstock.protocol.reasons import Reason
@@ -88,3 +90,16 @@ def test_open_jobs_beyond_a_page_hold_the_cursor_back():
     mirror(stand, "one")
     copy(stand, held_back(many, many, {}))
     assert (stand.partition.cursor, list(stand.partition.entries)) == (2 * PAGE_JOBS, list(range(0, 2 * PAGE_JOBS, 2)))
+
+
+MUTANTS = {
+    "any token": (operations, "check_token", lambda *_: None),
+    "gives jobs early": (Queue, "follows", lambda *_: False),
+}
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_each_mutant_of_rule_80_is_caught(name, monkeypatch):
+    monkeypatch.setattr(*MUTANTS[name])
+    with pytest.raises((pytest.fail.Exception, PenstockError)):
+        test_rule_80_a_queue_that_follows_gives_jobs_only_after_the_promotion()
