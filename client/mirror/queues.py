@@ -25,7 +25,8 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 
 OLD_TARGET = "queues do not follow until all nodes of this cluster are upgraded"
-Names, Listing = Mapping[str, str], dict[str, QueueSummary]
+Names = Mapping[str, str]
+Listing = dict[str, QueueSummary]
 Progress = dict[TopicPartition, pb.QueuePartitionState]  # of one queue, by the names of its topics at the source
 Queues = dict[str, Progress]
 
