@@ -44,7 +44,7 @@ class ForcedPartition:
     may_lack_tombstones: bool = False
     skipped_below: int = 0
     offsets_ms: int | None = None
-    """The offsets that groups had so long ago are here. None: they were not copied, or that was not reported."""
+    """The offsets that groups had so long ago are here. None: they have never caught up, or that was not reported."""
     left_out: str = ""
     """See MirrorProgress.left_out."""
 
@@ -189,6 +189,6 @@ def _forced(partition: TopicPartition, end: int | None, state: pb.MirrorPartitio
         progress.problem,
         state.may_lack_tombstones,
         state.skipped_below,
-        progress.age_ms + progress.offsets_behind_ms if progress.HasField("offsets_behind_ms") else None,
+        progress.age_ms + progress.offsets_behind_ms if progress.offsets_have_caught_up else None,
         progress.left_out,
     )

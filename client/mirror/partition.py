@@ -99,6 +99,9 @@ class PartitionMirrorCore:
         self.coverage: MirrorCoverage | None = None
         """None: this process is no running mirror, and reports on what the last one has reported."""
         self._former = MirrorCoverage()
+        self._had_offsets = False
+        """An earlier process has reported that the offsets of groups have caught up."""
+        self._held_ms = 0
         self.tombstone_retention_ms: int | None = None
         """The source's delete.retention.ms. None: it does not compact."""
         self.topic_stop: PartitionStop | None = None
@@ -188,7 +191,9 @@ class PartitionMirrorCore:
         )
         if coverage.offsets_ms is not None:
             since_ms = former.topics_ms if former.offsets_ms is None else former.offsets_ms
-            progress.offsets_behind_ms = max(0, now_ms - max(coverage.offsets_ms, since_ms))
+            is_covered = coverage.offsets_ms >= self._held_ms  # an earlier round has not known this partition
+            progress.offsets_behind_ms = max(0, now_ms - (coverage.offsets_ms if is_covered else since_ms))
+            progress.offsets_have_caught_up = self._had_offsets or (is_covered and coverage is not former)
         return pb.MirrorPartitionState(
             may_lack_tombstones=self.may_lack_tombstones, skipped_below=self.skipped_below, progress=progress
         )
@@ -248,7 +253,7 @@ class PartitionMirrorCore:
     def on_inspected(self, read: SourceRead, asked_ms: int) -> None:
         """Take an answer of `MirrorSource.inspect`, which was called at `asked_ms`."""
         bounds = read.bounds
-        if self.stop and bounds is not None:
+        if bounds is not None:
             self.source_end = bounds.high_watermark
         if self._lag is None or self.stop or not self._is_readable(read) or bounds is None:
             return
@@ -265,8 +270,8 @@ class PartitionMirrorCore:
     def _is_readable(self, read: SourceRead) -> bool:
         """Act on the answer's bounds and fault. Return whether it has no fault."""
         fault, bounds = read.fault, read.bounds
-        if bounds is not None:
-            self.source_start, self.source_end = bounds.start, bounds.high_watermark
+        if bounds is not None:  # after an election, a fetch tells a high watermark that is too low
+            self.source_start, self.source_end = bounds.start, max(self.source_end, bounds.high_watermark)
         if fault is None:
             self._former_stop = None
             if bounds is not None:
@@ -403,6 +408,7 @@ class PartitionMirrorCore:
         self.may_lack_tombstones, self.skipped_below = state.may_lack_tombstones, state.skipped_below
         self.source_start, self.source_end = progress.source_start_offset, progress.source_end_offset
         self._former = MirrorCoverage(progress.left_out, self._lag.since_ms)
+        self._held_ms, self._had_offsets = self._sent_ms, progress.offsets_have_caught_up
         if progress.HasField("offsets_behind_ms"):
             self._former.offsets_ms = self._sent_ms - progress.age_ms - progress.offsets_behind_ms
         if progress.stop_cause:

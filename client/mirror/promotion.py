@@ -169,14 +169,7 @@ class PromotionJob:
         ends = await self._wait_for_quiet(topics, ends)
         if self._options.validate_only:
             copies = await compare_partitions(self._source, self._target, topics)
-            faults = {at: one.fault for at, one in copies.items() if one.fault is not None}
-            _refuse(
-                [
-                    f"{partition_name(at)}: {one.message}"
-                    for at, one in faults.items()
-                    if one.kind is SourceFaultKind.DIVERGED
-                ]
-            )
+            _refuse(list(_stops(copies, accepts_gap=self._options.records.accepts_gap)))
             await self._follow_groups(ends)
             return
         cluster = await self._describe(topics)
@@ -505,6 +498,15 @@ def _not_compared(copies: Mapping[TopicPartition, PartitionCopy], ends: Ends) ->
         if copy.bounds is None:
             return f"{partition_name(partition)}: {copy.fault and copy.fault.message}"
     return ""
+
+
+def _stops(copies: Mapping[TopicPartition, PartitionCopy], *, accepts_gap: bool) -> Iterator[str]:
+    """Yield a sentence for each partition at which copying the rest would stop."""
+    for at, copy in copies.items():
+        if copy.fault is not None and copy.fault.kind is SourceFaultKind.DIVERGED:
+            yield f"{partition_name(at)}: {copy.fault.message}"
+        elif copy.bounds is not None and copy.bounds.start > copy.end and copy.has_caught_up and not accepts_gap:
+            yield f"{partition_name(at)}: the source has deleted offsets from {copy.end} on before they were copied"
 
 
 def _skipped(partitions: Iterable[HeldPartition]) -> Iterator[str]:

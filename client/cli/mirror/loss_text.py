@@ -72,8 +72,10 @@ def _records(result: ForcedPromotion) -> Iterator[str]:
         yield f"All that the source had committed {duration_text(max(ages))} ago is here. Anything later may be lost."
         if max(ages) < ALIVE_MS:
             yield "The source was still answering then. If it runs, promote without --force, and nothing is lost."
+    has_offsets = any(one.offsets_ms is not None for one in partitions)
     kinds = {
         "The first copy was not complete": [one for one in partitions if one.complete_ms is None],
+        "Groups may lack their offsets": [one for one in partitions if has_offsets and one.offsets_ms is None],
         "No leader here can tell the end": [one for one in partitions if one.end is None],
         "Keys that the source has deleted may still have values": [
             one for one in partitions if one.may_lack_tombstones

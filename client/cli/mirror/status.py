@@ -164,7 +164,7 @@ def _partition_row(topic: pb.MirroredTopic, index: int) -> dict[str, Any]:
         **(figures if state.HasField("progress") else dict.fromkeys(figures)),
         "stopped": _word(pb.MirrorStopCause, report.stop_cause, "MIRROR_STOP_CAUSE_") if report.stop_cause else None,
         "problem": report.problem or None,
-        "offsets_behind_ms": report.offsets_behind_ms + report.age_ms if report.HasField("offsets_behind_ms") else None,
+        "offsets_behind_ms": report.offsets_behind_ms + report.age_ms if report.offsets_have_caught_up else None,
         "may_lack_tombstones": state.may_lack_tombstones,
         "skipped_below": state.skipped_below,
     }

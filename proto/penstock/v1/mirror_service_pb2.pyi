@@ -492,6 +492,7 @@ class MirrorProgress(_message.Message):
     AGE_MS_FIELD_NUMBER: _builtins.int
     LEFT_OUT_FIELD_NUMBER: _builtins.int
     OFFSETS_BEHIND_MS_FIELD_NUMBER: _builtins.int
+    OFFSETS_HAVE_CAUGHT_UP_FIELD_NUMBER: _builtins.int
     end_offset: _builtins.int
     """in this cluster"""
     source_start_offset: _builtins.int
@@ -513,6 +514,8 @@ class MirrorProgress(_message.Message):
     """A topic, group or queue that the mirror should copy and cannot, and the next step. At most 1,000 characters."""
     offsets_behind_ms: _builtins.int
     """As behind_ms, for the offsets of groups and the progress of queues. Absent: they are not copied."""
+    offsets_have_caught_up: _builtins.bool
+    """once"""
     def __init__(
         self,
         *,
@@ -527,10 +530,11 @@ class MirrorProgress(_message.Message):
         age_ms: _builtins.int = ...,
         left_out: _builtins.str = ...,
         offsets_behind_ms: _builtins.int | None = ...,
+        offsets_have_caught_up: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_offsets_behind_ms", b"_offsets_behind_ms", "offsets_behind_ms", b"offsets_behind_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_offsets_behind_ms", b"_offsets_behind_ms", "age_ms", b"age_ms", "behind_ms", b"behind_ms", "end_offset", b"end_offset", "has_caught_up", b"has_caught_up", "interval_ms", b"interval_ms", "left_out", b"left_out", "offsets_behind_ms", b"offsets_behind_ms", "problem", b"problem", "source_end_offset", b"source_end_offset", "source_start_offset", b"source_start_offset", "stop_cause", b"stop_cause"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_offsets_behind_ms", b"_offsets_behind_ms", "age_ms", b"age_ms", "behind_ms", b"behind_ms", "end_offset", b"end_offset", "has_caught_up", b"has_caught_up", "interval_ms", b"interval_ms", "left_out", b"left_out", "offsets_behind_ms", b"offsets_behind_ms", "offsets_have_caught_up", b"offsets_have_caught_up", "problem", b"problem", "source_end_offset", b"source_end_offset", "source_start_offset", b"source_start_offset", "stop_cause", b"stop_cause"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__offsets_behind_ms: _TypeAlias = _typing.Literal["offsets_behind_ms"]  # noqa: Y015
     _WhichOneofArgType__offsets_behind_ms: _TypeAlias = _typing.Literal["_offsets_behind_ms", b"_offsets_behind_ms"]  # noqa: Y015

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from penstock.client import TopicPartition
 from penstock.client.mirror.batches import RUN_BATCHES, runs_of, without_records_below
 from penstock.client.mirror.lag import SAMPLES, MirrorLagTracker
-from penstock.client.mirror.partition import AppendBatches, PartitionMirrorCore, SaveState, stop_of
+from penstock.client.mirror.partition import AppendBatches, MirrorCoverage, PartitionMirrorCore, SaveState, stop_of
 from penstock.client.mirror.source import SourceBounds, SourceFault, SourceFaultKind, SourceRead
 from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.batch import NewRecord, build, read
@@ -278,3 +278,22 @@ def test_the_lag_is_never_less_than_the_true_one(growth, copied):
     assert lag.behind_ms(1000) >= 1000 - reached_ms
     lag.on_copied(end)
     assert (lag.behind_ms(1000), lag.has_caught_up) == (1000 - len(growth), True)
+
+
+def test_rule_79_only_an_inspection_lowers_the_end_of_the_source():
+    copy = Copy()
+    copy.inspect(20)
+    copy.fetch(batch(0, 5))  # from a new leader, whose high watermark lags
+    assert copy.progress.source_end_offset == 20
+    copy.inspect(15)
+    assert copy.progress.source_end_offset == 15
+
+
+def test_rule_79_offsets_have_caught_up_only_after_a_round_that_knew_the_partition():
+    copy = Copy()
+    copy.core.coverage = MirrorCoverage(offsets_ms=copy.now_ms - 1)
+    assert not copy.progress.offsets_have_caught_up
+    copy.core.coverage.offsets_ms, copy.now_ms = copy.now_ms + 1, copy.now_ms + 5
+    successor = Copy(state=pb.MirrorPartitionState(progress=copy.progress))
+    for progress in (copy.progress, successor.progress):
+        assert (progress.offsets_have_caught_up, progress.offsets_behind_ms) == (True, 4)

@@ -21,6 +21,7 @@ class MirrorReport(NamedTuple):
     problem: str = ""
     left_out: str = ""
     offsets_behind_ms: int | None = None
+    offsets_have_caught_up: bool = False
 
     def age_ms(self, now_ms: int) -> int:
         """Return the time since it arrived. A former coordinator's clock may have been ahead."""
