@@ -223,7 +223,7 @@ def stop_of_topic(cluster: SourceCluster, origin: MirrorOrigin) -> PartitionStop
     if source is None:
         text = f"the source has no topic {origin.topic} any more, or the mirror's user may not see it"
         return stop_of(mirror_service_pb2.MIRROR_STOP_CAUSE_DELETED, text)
-    if origin.topic_id and source.topic_id != origin.topic_id:
+    if origin.topic_id and source.topic_id not in {b"", origin.topic_id}:
         text = f"the source's topic {origin.topic} was deleted and created again"
         return stop_of(mirror_service_pb2.MIRROR_STOP_CAUSE_RECREATED, text)
     return None

@@ -11,11 +11,14 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 
 from penstock.client.admin.access import Acl
 from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.cli import run
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.client.mirror.acls import copy_acls
 from penstock.client.mirror.schemas import PenstockSchemaCopier, RegistrySchemaCopier, RegistrySettings, release_schemas
 from penstock.protocol.errors import PenstockError
+from penstock.v1 import schema_service_pb2 as pb
+from tests.client.mirror.schemas.registries import Registry, fixed
 from tests.cluster.conftest import CALM
 from tests.nodes import formatted, running
 
@@ -108,3 +111,16 @@ async def test_acls_decide_the_same_under_the_new_names(clusters):
         assert "do not exist here: 'User:ann'" in first.notes[-2]
         checks = [await target.check_access("read", "topic", name, user="ann") for name in (*names.values(), "own")]
         assert [check.decided_by and not check.decided_by.denies for check in checks] == [True, False, None]
+
+
+async def test_a_dry_run_names_the_subject_that_a_second_registry_would_replace(clusters, capsys, monkeypatch):
+    old, new = clusters
+    first = Registry()
+    await first.import_schemas(pb.ImportSchemasRequest(last_id=100))
+    await first.register("orders-value", fixed(1))
+    async with BackupAdmin(new.bootstrap) as target:
+        await PenstockSchemaCopier(first, target).copy()
+    write(old, ORDER)
+    monkeypatch.setenv("PENSTOCK_BOOTSTRAP", new.bootstrap)
+    assert await asyncio.to_thread(run, ["mirror", "run", "--from", old.bootstrap, "--dry-run"]) == 1
+    assert "another registry" in " ".join("".join(capsys.readouterr()).split())

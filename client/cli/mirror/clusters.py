@@ -85,6 +85,7 @@ async def open_source(
         schemas: PenstockSchemaCopier | RegistrySchemaCopier | None = None
         if options.is_kafka:
             source = await open_kafka_source(options.from_kafka, file, unverified=options.unverified)
+            source.judge.target = target
             stack.push_async_callback(source.close)
             is_target = await _shares_topics(source, target)
         else:
@@ -96,6 +97,8 @@ async def open_source(
         if registry is not None:
             schemas = RegistrySchemaCopier(registry, target, tell=say)
             stack.push_async_callback(schemas.close)
+        if schemas is not None:
+            schemas.writer.are_topics_own = lambda: _are_topics_from(source, target)
         yield OpenSource(source, None if is_target else schemas, is_target)
 
 
@@ -141,6 +144,11 @@ def in_words_of_source(message: str) -> str:
 async def _is_same(source: MirrorSource, target: MirrorTarget) -> bool:
     here = await target.describe_cluster()
     return (await source.describe(lambda _: False)).cluster_id == f"{here.cluster_id}/{here.cluster_uuid}"
+
+
+async def _are_topics_from(source: MirrorSource, target: MirrorTarget) -> list[bool]:
+    cluster_id = (await source.describe(lambda _: False)).cluster_id
+    return [one.setting.origin.cluster_id == cluster_id for one in (await target.topics()).values() if one.mirror]
 
 
 async def _shares_topics(source: MirrorSource, target: MirrorTarget) -> bool:

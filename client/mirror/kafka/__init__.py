@@ -22,8 +22,8 @@ async def open_kafka_source(
     """Connect to a Kafka cluster. Raises SourceUnavailableError, and MirrorError for what trying again cannot mend.
 
     `bootstrap`: addresses, with commas; if empty, those of the file. `properties`: the file that Kafka's tools take
-    with --command-config. `unverified`: use neither ids of topics nor leader epochs, and so give up rule 61. Sources
-    before Kafka 3.1 need this.
+    with --command-config. `unverified`: accept Kafka before 3.1. Rule 61 then holds as far as the source tells
+    ids of topics and leader epochs.
     """
     if find_spec("kafka") is None or find_spec("cryptography") is None:
         raise MirrorError(f"a mirror of Kafka needs libraries that are not installed: {install_command('kafka')}")

@@ -1,22 +1,26 @@
 """Turns a partition's part of a Fetch response into the batches that a mirror stores (rule 59). Pure.
 
-Every batch of the first copy passes here. The records are neither decompressed nor parsed.
+Every batch of the first copy passes here. Only records from before Kafka 0.11 are decompressed and parsed.
 """
 
 import struct
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from google_crc32c import extend as extend_crc
 from google_crc32c import value as crc_of
 
-from penstock.client.mirror.source import SourceFault, SourceFaultKind
+from penstock.client.mirror.kafka.messages import LegacyRecordBatch
+from penstock.client.mirror.source import NO_EPOCH, SourceFault, SourceFaultKind
 from penstock.internal.v1.data_pb2 import StoredBatch
-from penstock.protocol.batch import NO_PRODUCER
-from penstock.protocol.empty_batch import EMPTY_PAYLOAD
-from penstock.protocol.kafka_batch import HEADER_BYTES, MAGIC, PREFIX_BYTES
+from penstock.protocol.batch import NO_PRODUCER, NO_TIMESTAMP, BatchHeader
+from penstock.protocol.empty_batch import EMPTY_HEADER, EMPTY_PAYLOAD
+from penstock.protocol.kafka_batch import HEADER_BYTES, MAGIC, PREFIX_BYTES, kafka_prefix, seal_kafka
+from penstock.protocol.kafka_compression import compress_for_kafka, decompress_from_kafka
 from penstock.protocol.limits import MAX_BATCH_BYTES, MAX_BATCH_RECORDS
+from penstock.protocol.transcoding import to_kafka_records
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND
+from penstock.v1.record_pb2 import RecordSet
 
 # base offset, length, leader epoch, magic, CRC, attributes, last offset delta, largest timestamp, producer id, count
 _HEADER = struct.Struct(">qiiBIHi8xqq6xi")
@@ -28,6 +32,7 @@ _CRC_END = PREFIX_BYTES + _SEAL.size
 _RECORDS_BEGIN = PREFIX_BYTES + HEADER_BYTES
 _CODEC, _APPEND_TIME, _TRANSACTIONAL, _CONTROL = 0x07, 0x08, 0x10, 0x20  # attributes
 _MAX_CODEC = 4
+_LZ4_HEAD = bytes.fromhex("04224d18604082")  # in format 0, brokers wrote it with a wrong checksum (KIP-57)
 
 
 class AbortedTransaction(NamedTuple):
@@ -75,11 +80,50 @@ def committed_batches(
     """Return the batches that end at `offset` or above, and below `stable_end`, as `SourceRead.batches` describes."""
     batches: list[StoredBatch] = []
     try:
-        _read(batches, records, abort_filter(aborted), range(offset, stable_end), now_ms)
+        for part in _in_format_2(records):
+            _read(batches, part, abort_filter(aborted), range(offset, stable_end), now_ms)
     except _BatchError as error:
         if not batches:
             return CommittedBatches([], error.fault)
     return CommittedBatches(batches)
+
+
+class _OldMessage(LegacyRecordBatch):  # type: ignore[misc]  # the library has no types
+    """A message of format 0 or 1, which may wrap others. The library would decompress them without a limit."""
+
+    HEADER_STRUCT_V0, HEADER_STRUCT_V1 = struct.Struct(">qIIbb"), struct.Struct(">qIIbbq")  # no length leads back
+
+    def _decompress(self, key_offset: int) -> bytes:
+        packed, codec = self._read_key_value(key_offset)[1], self.compression_type
+        packed = _LZ4_HEAD + packed[len(_LZ4_HEAD) :] if (self.magic, codec) == (0, self.CODEC_LZ4) else packed
+        return decompress_from_kafka(packed, codec + 1, MAX_BATCH_BYTES)
+
+    def as_batch(self) -> bytes:
+        records, found, codec = list(self), RecordSet(), self.compression_type + 1
+        base, times = records[0].offset, [one.timestamp if self.magic else NO_TIMESTAMP for one in records]
+        for one, delta_ms in zip(records, (time_ms - times[0] for time_ms in times), strict=True):
+            found.records.add(offset_delta=one.offset - base, timestamp_delta_ms=delta_ms, key=one.key, value=one.value)
+        header = BatchHeader(codec, len(times), 0, times[0], max(times), *EMPTY_HEADER[5:])
+        data = compress_for_kafka(b"".join(to_kafka_records(found.SerializeToString(), len(times))), codec)
+        payload = seal_kafka(header, records[-1].offset - base, data, append_time=bool(self.timestamp_type))
+        return kafka_prefix(base, NO_EPOCH, len(payload)) + payload
+
+
+def _in_format_2(data: bytes) -> Iterator[bytes]:
+    """Yield a batch for each old message with which a response begins, and then the rest of it."""
+    end = 0
+    while len(data) - end > PREFIX_BYTES and (magic := data[end + PREFIX_BYTES]) < MAGIC:
+        last, length = struct.unpack_from(">qI", data, begin := end)
+        if (end := end + _LENGTH_END + length) > len(data):
+            return
+        try:
+            batch = old.as_batch() if (old := _OldMessage(data[begin:end], magic)).validate_crc() else None
+        except Exception as error:  # the library raises whatever Python does where the bytes end
+            raise _BatchError(last, f"has format {magic}, and cannot be converted: {error}") from error
+        if batch is None:
+            raise _BatchError(last, "has a wrong CRC", SourceFaultKind.UNAVAILABLE)
+        yield batch
+    yield data[end:]
 
 
 def _read(  # noqa: C901  one loop, because a call for each step would cost more than the step
@@ -91,7 +135,7 @@ def _read(  # noqa: C901  one loop, because a call for each step would cost more
         base, length, epoch, magic, crc, attributes, delta, time_ms, producer, count = _HEADER.unpack_from(data, begin)
         end += _LENGTH_END + length
         if magic != MAGIC or end - begin < _RECORDS_BEGIN:
-            raise _format_error(base, magic)
+            raise _BatchError(base, "is shorter than its header" if magic == MAGIC else f"has the format {magic}")
         if end > size:  # the response ends within it
             return
         if crc_of(view[begin + _CRC_END : end]) != crc:
@@ -108,14 +152,10 @@ def _read(  # noqa: C901  one loop, because a call for each step would cost more
             raise _BatchError(base, f"ends at {last}, which is out of order")
         next_offset = last + 1
         if is_empty:
-            batches.append(_empty(base, last, epoch, min(time_ms, now_ms)))
+            batches.append(empty_batch(base, last, epoch, min(time_ms, now_ms)))
             continue
-        if (
-            length > MAX_BATCH_BYTES
-            or not 0 < count <= delta + 1
-            or count > MAX_BATCH_RECORDS
-            or attributes & _CODEC > _MAX_CODEC
-        ):
+        is_large = length > MAX_BATCH_BYTES or count > MAX_BATCH_RECORDS
+        if is_large or not 0 < count <= delta + 1 or attributes & _CODEC > _MAX_CODEC:
             _check_content(base, end - begin - PREFIX_BYTES, count, delta, attributes)
         is_plain = producer == NO_PRODUCER and not attributes & _TRANSACTIONAL
         batch = StoredBatch(
@@ -129,11 +169,10 @@ def _read(  # noqa: C901  one loop, because a call for each step would cost more
         if attributes & _APPEND_TIME:
             batch.timestamp_type, batch.append_time_ms = TIMESTAMP_TYPE_APPEND, time_ms
         batches.append(batch)
-    _check_rest(data[end:])
 
 
-def _empty(base: int, last: int, epoch: int, time_ms: int) -> StoredBatch:
-    """Its time must not keep retention from the batches after it."""
+def empty_batch(base: int, last: int, epoch: int, time_ms: int) -> StoredBatch:
+    """Return a batch without records. Its time must not keep retention from the batches after it."""
     return StoredBatch(
         base_offset=base, last_offset=last, leader_epoch=epoch, append_time_ms=max(0, time_ms), batch=EMPTY_PAYLOAD
     )
@@ -156,15 +195,3 @@ def _check_content(base: int, size: int, count: int, delta: int, attributes: int
         raise _BatchError(base, f"has {count} records for {delta + 1} offsets")
     if attributes & _CODEC > _MAX_CODEC:
         raise _BatchError(base, f"has the unknown compression {attributes & _CODEC}")
-
-
-def _check_rest(rest: bytes) -> None:
-    """Less than a header is an incomplete batch, or a whole message of an older format."""
-    if len(rest) > PREFIX_BYTES and rest[PREFIX_BYTES] != MAGIC:
-        raise _format_error(int.from_bytes(rest[:8], signed=True), rest[PREFIX_BYTES])
-
-
-def _format_error(base: int, magic: int) -> _BatchError:
-    if magic == MAGIC:
-        return _BatchError(base, "is shorter than its header")
-    return _BatchError(base, f"has format {magic}; only format {MAGIC}, of Kafka 0.11 and later, can be copied")

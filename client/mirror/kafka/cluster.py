@@ -31,6 +31,7 @@ class Cluster:
         self.brokers = Brokers(settings)
         self.addresses: dict[int, Address] = {}
         self.topics: dict[str, TopicMetadata] = {}
+        self.is_empty = False  # the brokers have told of no topic at all, for long enough to believe it
         self._bootstrap = settings.bootstrap
         self._responsive: list[Address] = []
         """Those that gave the latest metadata, the fastest first."""

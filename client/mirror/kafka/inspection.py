@@ -33,6 +33,7 @@ _CAUSES = {
     ErrorCode.TOPIC_AUTHORIZATION_FAILED: "the mirror's user lacks the permission READ on the topic",
     ErrorCode.OFFSET_NOT_AVAILABLE: "the new leader does not know yet how much is committed",
 }
+Judge = Callable[["Query", SourceFault], SourceFault | None]
 _UNKNOWN_TOPIC = SourceFault(SourceFaultKind.UNKNOWN_TOPIC, "the source has no topic with this name and id")
 
 
@@ -60,16 +61,15 @@ def fault_of(code: int) -> SourceFault:
     return unavailable(_CAUSES[ErrorCode(code)] if code in _CAUSES else f"the broker answered {error_text(code)}")
 
 
-def query_for(cluster: Cluster, position: SourcePosition, *, verifies: bool) -> Query | SourceFault:
+def query_for(cluster: Cluster, position: SourcePosition) -> Query | SourceFault:
     """Return what to ask of which leader, by the latest metadata."""
     topic, leader = cluster.topics.get(position.partition.topic), cluster.leader(position.partition)
-    if topic is not None and (fault := _topic_fault(topic, position.topic_id if verifies else b"")):
+    if topic is not None and (fault := _topic_fault(topic, position.topic_id)):
         return fault
     if topic is None or leader is None:
         return unavailable("the partition has no leader")
-    if not verifies:
-        return Query(position, leader.node_id, b"", leader.epoch, NO_EPOCH)
-    last_epoch = NO_EPOCH if position.leader_epoch is None else position.leader_epoch
+    # Kafka 2.8 brought ids of topics. Before it, a Fetch could not name the epoch that was read last.
+    last_epoch = NO_EPOCH if position.leader_epoch is None or not topic.topic_id else position.leader_epoch
     if last_epoch > leader.epoch:
         return unavailable(f"the leader has epoch {leader.epoch}, but records of epoch {last_epoch} were copied")
     return Query(position, leader.node_id, topic.topic_id, leader.epoch, last_epoch)
@@ -78,7 +78,7 @@ def query_for(cluster: Cluster, position: SourcePosition, *, verifies: bool) -> 
 def _topic_fault(topic: TopicMetadata, topic_id: bytes) -> SourceFault | None:
     if topic.error_code and not topic.leaders:
         return fault_of(topic.error_code)
-    if topic.leaders and topic_id and topic.topic_id != topic_id:
+    if topic.leaders and topic_id and topic.topic_id not in {b"", topic_id}:
         return _UNKNOWN_TOPIC
     return None if topic.is_readable else fault_of(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
 
@@ -91,7 +91,7 @@ def by_topic(queries: Sequence[Query], key: str, partition: Callable[[Query], di
     return [{key: name, "partitions": partitions} for name, partitions in topics.items()]
 
 
-async def inspect_at(cluster: Cluster, address: Address, queries: Sequence[Query]) -> list[SourceRead]:
+async def inspect_at(cluster: Cluster, address: Address, queries: Sequence[Query], judge: Judge) -> list[SourceRead]:
     """Return bounds or a fault for each query, in their order. Raises nothing."""
     names = {query.position.partition.topic for query in queries}
     try:
@@ -110,7 +110,7 @@ async def inspect_at(cluster: Cluster, address: Address, queries: Sequence[Query
         topic = topics.get(partition.topic, TopicMetadata(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
         answers = [one.get(partition) for one in (*offsets, *([] if query.last_epoch == NO_EPOCH else [ends]))]
         fault = _topic_fault(topic, query.topic_id) or _first_fault(answers)
-        reads.append(SourceRead(query.position, fault=fault) if fault else _judged(query, answers))
+        reads.append(SourceRead(query.position, fault=fault) if fault else _judged(query, answers, judge))
     return reads
 
 
@@ -125,22 +125,20 @@ def _first_fault(answers: Sequence[Any]) -> SourceFault | None:
     return None if code is None else fault_of(code)
 
 
-def _judged(query: Query, answers: Sequence[Any]) -> SourceRead:
+def _judged(query: Query, answers: Sequence[Any], judge: Judge) -> SourceRead:
     position, offset = query.position, query.position.offset
     start, stable_end, high_watermark = (answer.offset for answer in answers[:3])
     bounds = SourceBounds(start, max(start, stable_end), max(start, high_watermark))
     end = answers[3] if query.last_epoch != NO_EPOCH else None
     # Without an end, the epoch is older than the log.
-    if (
-        end is not None
-        and end.end_offset >= 0
-        and (0 <= end.leader_epoch < query.last_epoch or end.end_offset < offset)
-    ):
+    if end and end.end_offset >= 0 and (0 <= end.leader_epoch < query.last_epoch or end.end_offset < offset):
         text = (
             f"records were copied up to offset {offset} in leader epoch {query.last_epoch}, but the source's log has "
             f"epoch {end.leader_epoch} up to offset {end.end_offset}"
         )
-        return SourceRead(position, fault=SourceFault(SourceFaultKind.DIVERGED, text))
+        divergence = SourceFault(SourceFaultKind.DIVERGED, text)
+        if fault := divergence if end.end_offset < offset else judge(query, divergence):
+            return SourceRead(position, fault=fault)
     if offset < start:
         text = f"offset {offset} is below the log start {start}"
         return SourceRead(position, bounds=bounds, fault=SourceFault(SourceFaultKind.BELOW_START, text))

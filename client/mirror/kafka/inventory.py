@@ -70,30 +70,23 @@ async def log_sizes(cluster: Cluster, partitions: Collection[TopicPartition]) ->
 async def offsets_at(
     cluster: Cluster, partitions: Collection[TopicPartition], time_ms: int
 ) -> dict[TopicPartition, int]:
-    """See `MirrorSource.offsets_at`."""
-    led: dict[int, dict[str, list[dict[str, int]]]] = {}
-    for partition in partitions:
-        if (leader := cluster.leader(partition)) is None:
-            raise SourceUnavailableError(f"a partition of {shown(partition.topic)} has no leader")
-        query = {"partition_index": partition.partition, "current_leader_epoch": leader.epoch, "timestamp": time_ms}
-        led.setdefault(leader.node_id, {}).setdefault(partition.topic, []).append(query)
-    calls = (
-        cluster.brokers.call(
-            cluster.addresses[node_id],
-            LIST_OFFSETS,
-            {"replica_id": -1, "topics": [{"name": name, "partitions": some} for name, some in topics.items()]},
-        )
-        for node_id, topics in led.items()
-    )
+    """See `MirrorSource.offsets_at`. A log in a format without timestamps gets 0: its records age from their copy."""
+    led: dict[Address, dict[str, dict[str, Any]]] = {}
+    for name, index in partitions:
+        if (leader := cluster.leader(TopicPartition(name, index))) is None:
+            raise SourceUnavailableError(f"a partition of {shown(name)} has no leader")
+        topic = led.setdefault(cluster.addresses[leader.node_id], {}).setdefault(name, {"name": name, "partitions": []})
+        topic["partitions"] += [{"partition_index": index, "current_leader_epoch": leader.epoch, "timestamp": time_ms}]
+    requests = {address: {"replica_id": -1, "topics": list(topics.values())} for address, topics in led.items()}
     found = {
         TopicPartition(topic.name, one.partition_index): one
-        for response in await together(calls)
+        for response in await together(cluster.brokers.call(at, LIST_OFFSETS, one) for at, one in requests.items())
         for topic in response.topics
         for one in topic.partitions
     }
-    if code := next((one.error_code for one in found.values() if one.error_code), None):
-        raise SourceUnavailableError(f"the source does not tell the offsets of a time: {error_text(code)}")
-    return {partition: one.offset for partition, one in found.items() if one.offset >= 0}
+    if codes := {one.error_code for one in found.values()} - {0, ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT}:
+        raise SourceUnavailableError(f"the source does not tell the offsets of a time: {error_text(min(codes))}")
+    return {partition: max(0, one.offset) for partition, one in found.items() if one.offset >= 0 or one.error_code}
 
 
 async def _sizes_at(cluster: Cluster, address: Address, led: set[TopicPartition]) -> list[tuple[TopicPartition, int]]:

@@ -15,6 +15,7 @@ with warnings.catch_warnings():
     from kafka.net.sasl.scram import ScramClient as ScramClient
     from kafka.protocol import admin, consumer, metadata, sasl
     from kafka.protocol.api_message import ApiMessage
+    from kafka.record.legacy_records import LegacyRecordBatch as LegacyRecordBatch
 
 Fields: TypeAlias = Mapping[str, Any]
 """A request by the names of Kafka's schema, in snake case. Fields that a version lacks are not sent."""
@@ -29,7 +30,6 @@ _MAX_HEADER_BYTES = 1024
 class ErrorCode(IntEnum):
     """The codes that the mirror tells from others."""
 
-    NONE = 0
     OFFSET_OUT_OF_RANGE = 1
     UNKNOWN_TOPIC_OR_PARTITION = 3
     TOPIC_AUTHORIZATION_FAILED = 29
@@ -38,6 +38,7 @@ class ErrorCode(IntEnum):
     UNSUPPORTED_SASL_MECHANISM = 33
     ILLEGAL_SASL_STATE = 34
     UNSUPPORTED_VERSION = 35
+    UNSUPPORTED_FOR_MESSAGE_FORMAT = 43
     SECURITY_DISABLED = 54
     SASL_AUTHENTICATION_FAILED = 58
     GROUP_ID_NOT_FOUND = 69
@@ -115,6 +116,7 @@ SASL_AUTHENTICATE = _api(sasl, "SaslAuthenticate", 0, 2)
 METADATA = _api(metadata, "Metadata", 4, 12)
 FETCH = _api(consumer, "Fetch", 13, 15)
 FETCH_BY_NAME = _api(consumer, "Fetch", 4, 12)
+FETCH_0 = _api(consumer, "Fetch", 0, 0)  # never sent: Kafka before 4.0 knows it, Penstock and Kafka 4 do not
 LIST_OFFSETS = _api(consumer, "ListOffsets", 2, 7)
 OFFSET_FOR_LEADER_EPOCH = _api(consumer, "OffsetForLeaderEpoch", 3, 4)
 DESCRIBE_CONFIGS = _api(admin, "DescribeConfigs", 1, 4)

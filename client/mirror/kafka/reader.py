@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-import math
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -10,10 +9,12 @@ from typing import Any
 from uuid import UUID
 
 from penstock.client.mirror.errors import MirrorError
-from penstock.client.mirror.kafka.batches import AbortedTransaction, committed_batches
+from penstock.client.mirror.kafka.batches import AbortedTransaction, committed_batches, empty_batch
 from penstock.client.mirror.kafka.cluster import METADATA_TIMEOUT_S, Cluster, time_limit, together
+from penstock.client.mirror.kafka.connection import Connection
 from penstock.client.mirror.kafka.inspection import READ_COMMITTED, Query, fault_of, inspect_at, query_for, unavailable
-from penstock.client.mirror.kafka.messages import FETCH, FETCH_BY_NAME, ErrorCode, Fields, Response, error_text
+from penstock.client.mirror.kafka.lost_epochs import LostEpochJudge
+from penstock.client.mirror.kafka.messages import FETCH, FETCH_0, FETCH_BY_NAME, ErrorCode, Fields, Response, error_text
 from penstock.client.mirror.source import SourceBounds, SourceFault, SourceFaultKind, SourcePosition, SourceRead
 from penstock.client.records import TopicPartition
 from penstock.protocol.address import Address
@@ -30,11 +31,12 @@ RENEWAL_WAIT_S = 1.0
 QUOTA_WINDOW_S = 15.0
 """Kafka measures a quota over 11 s by default. A single batch that it holds back after so long never fits."""
 OVER_QUOTA_PAUSE_S = 60.0
-"""For so long no partition of a broker whose next batch does not fit is asked for: each holds up all others."""
+"""For so long a partition whose next batch does not fit is not asked for."""
 _OVER_QUOTA = unavailable(
     "Kafka throttles the mirror, and the next batch does not fit into its quota: raise its consumer_byte_rate there, "
     "to above a tenth of the largest batch"
 )
+_NO_BATCH = unavailable("it sends no batch below its end. If compaction has removed the last, write one more record")
 _PASSING = {SourceFaultKind.UNAVAILABLE, SourceFaultKind.UNKNOWN_TOPIC}
 
 
@@ -44,7 +46,7 @@ class _Progress:
     """When the partition last got records."""
     is_behind: bool = True
     unreadable: SourceRead | None = None
-    is_over_quota: bool = False
+    paused_until_s: float = 0.0  # above 0: its next batch did not fit into the quota
 
 
 @dataclass(slots=True)
@@ -52,27 +54,19 @@ class _Throttling:
     """A broker's answers in a row that had nothing, because they would have exceeded the quota."""
 
     halvings: int = 0
-    first: TopicPartition | None = None
-    """Its batch would have been the first."""
     since_s: float = 0.0
-    is_trial: bool = False
-    """The next request is for that batch alone."""
-
-    def max_bytes(self, usual: int) -> int:
-        return 1 if self.is_trial else usual >> self.halvings
+    is_trial: bool = False  # the next request is for one batch alone
 
 
 class PartitionReader:
     """Reads committed batches, without fetch sessions."""
 
-    def __init__(self, cluster: Cluster, *, verifies: bool) -> None:
-        self._cluster = cluster
-        self._verifies = verifies
+    def __init__(self, cluster: Cluster, judge: LostEpochJudge, *, verifies: bool) -> None:
+        self.compacts: dict[str, bool] = {}  # by topic
+        self._cluster, self._judge, self._verifies = cluster, judge, verifies
         self._progress: dict[TopicPartition, _Progress] = {}
         self._turns = itertools.count(1)
         self._throttlings: dict[Address, _Throttling] = {}
-        self._paused_until_s: dict[int, float] = {}
-        """By broker: see OVER_QUOTA_PAUSE_S."""
 
     async def inspect(self, positions: Sequence[SourcePosition]) -> list[SourceRead]:
         """See MirrorSource. The answers are in the order of the positions."""
@@ -90,7 +84,7 @@ class PartitionReader:
         for query in queries:
             repeat = seen[query.position.partition] = seen.get(query.position.partition, 0) + 1
             requests.setdefault((self._cluster.addresses[query.leader], repeat), []).append(query)
-        answers = await together(inspect_at(self._cluster, address, some) for (address, _), some in requests.items())
+        answers = await together(inspect_at(self._cluster, at, some, self._judge) for (at, _), some in requests.items())
         found = {read.position: self._with_unreadable(read) for read in itertools.chain(reads, *answers)}
         for position, _, bounds, _ in found.values():
             if bounds is not None:  # throttled answers do not tell
@@ -106,7 +100,7 @@ class PartitionReader:
     def _queries(self, positions: Sequence[SourcePosition]) -> tuple[list[Query], list[SourceRead]]:
         queries, faults = [], []
         for position in positions:
-            found = query_for(self._cluster, position, verifies=self._verifies)
+            found = query_for(self._cluster, position)
             if isinstance(found, Query):
                 queries.append(found)
             else:
@@ -117,8 +111,8 @@ class PartitionReader:
         self, leader: int, positions: Sequence[SourcePosition], max_bytes: int, wait_ms: int
     ) -> list[SourceRead]:
         """See MirrorSource."""
-        is_pausing = asyncio.get_running_loop().time() < self._paused_until_s.get(leader, -math.inf)
-        paused = {one for one in positions if is_pausing and self._progress_of(one.partition).is_over_quota}
+        now_s = asyncio.get_running_loop().time()
+        paused = {one for one in positions if now_s < self._progress_of(one.partition).paused_until_s}
         queries, reads = self._queries([one for one in positions if one not in paused])
         reads += [SourceRead(one, fault=_OVER_QUOTA) for one in positions if one in paused]
         moved = unavailable(f"broker {leader} is not the leader any more")
@@ -148,15 +142,18 @@ class PartitionReader:
                     return []
                 left_s = max(0.0, deadline_s - max(loop.time(), connection.throttled_until_s))
                 throttling = self._throttlings.get(address) or _Throttling()
-                fields = self._request(queries, throttling.max_bytes(max_bytes), left_s)
+                behind = [one.position for one in queries if self._progress_of(one.position.partition).is_behind]
+                first = min(behind, key=lambda one: self._progress[one.partition].turn, default=None)
+                is_trial = throttling.is_trial or bool(first and self._progress[first.partition].paused_until_s)
+                fields = self._request(queries, 1 if is_trial else max_bytes >> throttling.halvings, left_s)
                 response = await connection.call(FETCH if self._verifies else FETCH_BY_NAME, fields, left_s)
             if response.throttle_time_ms and not response.responses and not response.error_code:
-                reads = self._throttled(address, queries, connection.throttled_until_s)
+                reads = [] if first is None else self._throttled(connection, first, was_trial=is_trial)
             else:
                 self._throttlings.pop(address, None)
                 if throttling.is_trial:  # the batch fits, and the size that does is still to be found
                     self._throttlings[address] = _Throttling(throttling.halvings)
-                reads = await self._reads(address, queries, response)
+                reads = await self._reads(connection, address, queries, response)
             left_s = deadline_s - loop.time()
             if any(read.batches or read.fault for read in reads):
                 return reads
@@ -164,28 +161,23 @@ class PartitionReader:
             if left_s <= EMPTY_PAUSE_S:
                 return reads
 
-    def _throttled(self, address: Address, queries: list[Query], until_s: float) -> list[SourceRead]:
+    def _throttled(self, connection: Connection, first: SourcePosition, *, was_trial: bool) -> list[SourceRead]:
         """Kafka has sent nothing in place of too much (KIP-219). Return the fault of a partition that never fits.
 
-        Each such answer halves the next request. After a whole window without records, one batch is asked for.
+        Each such answer halves the next request. After a whole window without records, one batch is asked for. Kafka
+        holds up the connection, but counts nothing. So the other partitions go on over a new one, within the quota.
         """
-        now_s = asyncio.get_running_loop().time()
-        behind = [one.position for one in queries if self._progress_of(one.position.partition).is_behind]
-        if not behind:
-            return []
-        first = min(behind, key=lambda one: self._progress[one.partition].turn)
-        throttling = self._throttlings.get(address) or _Throttling()
-        if throttling.first != first.partition:
-            throttling = self._throttlings[address] = _Throttling(throttling.halvings, first.partition, now_s)
-        if not throttling.is_trial:
-            throttling.halvings += 1
-            throttling.is_trial = until_s - throttling.since_s >= QUOTA_WINDOW_S
-            return []
-        del self._throttlings[address]
-        progress = self._progress[first.partition]
-        progress.turn, progress.is_over_quota = next(self._turns), True
-        self._paused_until_s[queries[0].leader] = until_s + OVER_QUOTA_PAUSE_S
-        return [SourceRead(first, fault=_OVER_QUOTA)]
+        now_s, until_s = asyncio.get_running_loop().time(), connection.throttled_until_s
+        throttling = self._throttlings.setdefault(connection.address, _Throttling())
+        progress, since_s = self._progress[first.partition], throttling.since_s or now_s
+        if is_proof := progress.paused_until_s > 0 or max(now_s - since_s, until_s - now_s) >= QUOTA_WINDOW_S:
+            connection.close()
+        if is_proof and was_trial:
+            progress.turn, progress.paused_until_s = next(self._turns), now_s + OVER_QUOTA_PAUSE_S
+            return [SourceRead(first, fault=_OVER_QUOTA)]
+        is_trial = until_s - since_s >= QUOTA_WINDOW_S
+        self._throttlings[connection.address] = _Throttling(throttling.halvings + 1, since_s, is_trial)
+        return []
 
     def _request(self, queries: list[Query], max_bytes: int, wait_s: float) -> Fields:
         """Kafka fills a response in the order of the request, and only its first batch may exceed the limits.
@@ -207,7 +199,7 @@ class PartitionReader:
                     "partition": index,
                     "current_leader_epoch": query.current_epoch,
                     "fetch_offset": query.position.offset,
-                    "last_fetched_epoch": query.last_epoch,
+                    "last_fetched_epoch": query.last_epoch if self._judge.verdicts.get(query, True) else -1,
                     "partition_max_bytes": share,
                 }
             )
@@ -217,33 +209,45 @@ class PartitionReader:
     def _progress_of(self, partition: TopicPartition) -> _Progress:
         return self._progress.get(partition) or self._progress.setdefault(partition, _Progress())
 
-    async def _reads(self, address: Address, queries: list[Query], response: Response) -> list[SourceRead]:
+    async def _reads(
+        self, connection: Connection, address: Address, queries: list[Query], response: Response
+    ) -> list[SourceRead]:
         if response.error_code:
             fault = unavailable(f"the broker answered {error_text(response.error_code)}")
             return [SourceRead(query.position, fault=fault) for query in queries]
-        asked = {
-            (one.topic_id or one.position.partition.topic, one.position.partition.partition): one for one in queries
-        }
+        names = {one.topic_id: one.position.partition.topic for one in queries}
+        asked, is_full = {one.position.partition: one for one in queries}, bool(response.throttle_time_ms)
         reads, doubtful, now_ms = [], [], time.time_ns() // 1_000_000
         for topic in response.responses:
-            key = topic.topic_id.bytes if topic.topic_id else topic.topic
+            name = names.get(topic.topic_id.bytes, "") if topic.topic_id else topic.topic
             for data in topic.partitions:
-                query = asked.pop((key, data.partition_index), None)
+                query = asked.pop(TopicPartition(name, data.partition_index), None)
                 if query is None:
                     continue
                 diverging = data.diverging_epoch
                 if data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE or (diverging and diverging.end_offset >= 0):
                     doubtful.append(query)
                 else:
-                    reads.append(self._read(query.position, data, now_ms))
+                    read, is_full = self._read(query, data, now_ms), is_full or bool(data.records)
+                    reads.append(read if is_full else self._with_gap(read, query, connection))
                 data.records = None  # its memory is free for the next partition's batches
         if doubtful:
             changed = unavailable("the leader refused the offset, and then found no fault with it")
-            judged = await inspect_at(self._cluster, address, doubtful)
+            judged = await inspect_at(self._cluster, address, doubtful, self._judge)
             reads += [read if read.fault else read._replace(fault=changed) for read in judged]
         return reads
 
-    def _read(self, position: SourcePosition, data: Any, now_ms: int) -> SourceRead:
+    def _with_gap(self, read: SourceRead, query: Query, connection: Connection) -> SourceRead:
+        """Kafka before 4.0 may compact a log's last batch away. Only its empty answer proves that (rule 60)."""
+        end = read.bounds.stable_end if read.bounds else 0
+        if read.position.offset >= end or not self.compacts.get(read.position.partition.topic):
+            return read
+        if connection.version(FETCH_0) is None:
+            return read._replace(fault=_NO_BATCH)
+        return read._replace(batches=[empty_batch(end - 1, end - 1, query.current_epoch, 0)])
+
+    def _read(self, query: Query, data: Any, now_ms: int) -> SourceRead:
+        position = query.position
         if fault := _refusal(data):
             return SourceRead(position, fault=fault)
         bounds = SourceBounds(max(0, data.log_start_offset), data.last_stable_offset, data.high_watermark)
@@ -253,9 +257,11 @@ class PartitionReader:
             return SourceRead(position, (), bounds)
         aborted = [AbortedTransaction(one.producer_id, one.first_offset) for one in data.aborted_transactions or ()]
         batches, fault = committed_batches(data.records, aborted, position.offset, bounds.stable_end, now_ms)
+        if batches and query in self._judge.verdicts and batches[0].leader_epoch < query.last_epoch:
+            batches, fault = [], SourceFault(SourceFaultKind.DIVERGED, "its log goes on in an older leader epoch")
         read = SourceRead(position, batches, bounds, fault)
         if batches or fault:
-            progress.turn, progress.is_over_quota = next(self._turns), False
+            progress.turn, progress.paused_until_s = next(self._turns), 0.0
             progress.unreadable = read if fault and fault.kind is SourceFaultKind.UNREADABLE else None
         return read
 

@@ -8,12 +8,15 @@ from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.kafka.cluster import Cluster, time_limit
 from penstock.client.mirror.kafka.groups import read_groups
 from penstock.client.mirror.kafka.inventory import find_unmovable, log_sizes, offsets_at, read_acls
+from penstock.client.mirror.kafka.lost_epochs import LostEpochJudge
 from penstock.client.mirror.kafka.messages import FETCH
 from penstock.client.mirror.kafka.reader import PartitionReader
 from penstock.client.mirror.kafka.settings import ConnectionSettings
 from penstock.client.mirror.kafka.topics import describe_topics
 from penstock.client.mirror.source import SourceCluster, SourceGroup, SourcePosition, SourceRead
+from penstock.client.mirror.topics import tombstone_retention_ms
 from penstock.client.records import TopicPartition
+from penstock.client.tasks import end_tasks
 
 
 class KafkaSource:
@@ -22,7 +25,8 @@ class KafkaSource:
     def __init__(self, cluster: Cluster, *, unverified: bool) -> None:
         self._cluster = cluster
         self._verifies = not unverified
-        self._reader = PartitionReader(cluster, verifies=self._verifies)
+        self.judge = LostEpochJudge(self)
+        self._reader = PartitionReader(cluster, self.judge, verifies=self._verifies)
 
     @classmethod
     async def open(cls, settings: ConnectionSettings, *, unverified: bool = False) -> Self:
@@ -47,6 +51,7 @@ class KafkaSource:
         """Return the wanted topics that the user may describe."""
         async with time_limit():
             topics = await describe_topics(self._cluster, is_wanted, verifies=self._verifies)
+        self._reader.compacts |= {name: tombstone_retention_ms(one) is not None for name, one in topics.items()}
         return SourceCluster(self._cluster.brokers.login.cluster_id, topics)
 
     async def outline(self, is_wanted: Callable[[str], bool]) -> SourceCluster:
@@ -99,4 +104,5 @@ class KafkaSource:
 
     async def close(self) -> None:
         """Close the connections. Calls that are under way fail."""
+        await end_tasks(self.judge.tasks.values())
         await self._cluster.close()

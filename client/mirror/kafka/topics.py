@@ -6,7 +6,7 @@ from typing import Any
 
 from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.kafka.cluster import Cluster, chunks
-from penstock.client.mirror.kafka.messages import DESCRIBE_CONFIGS, ErrorCode, error_text, shown
+from penstock.client.mirror.kafka.messages import DESCRIBE_CONFIGS, FETCH_0, ErrorCode, error_text, shown
 from penstock.client.mirror.kafka.metadata import TopicMetadata
 from penstock.client.mirror.kafka.topic_config import KafkaSetting, converted_config
 from penstock.client.mirror.source import SourceTopic
@@ -14,6 +14,8 @@ from penstock.client.mirror.source import SourceTopic
 TOPICS_PER_REQUEST = 200
 ATTEMPTS = 3
 """A topic may be deleted between two requests, or be too new for the broker that gets the second."""
+EMPTY_ATTEMPTS = 50
+"""A broker with ZooKeeper hears of brokers before it hears of topics. So it is not believed at once that none exist."""
 PAUSE_S = 0.2
 _TOPIC = 2
 """Kafka's number for the type of resource."""
@@ -58,7 +60,12 @@ class _ChangedError(SourceUnavailableError):
 async def _describe(
     cluster: Cluster, is_wanted: Callable[[str], bool], *, verifies: bool, with_settings: bool
 ) -> dict[str, SourceTopic]:
-    everything = (await cluster.metadata(None)).topics
+    for _ in range(EMPTY_ATTEMPTS):
+        everything = (await cluster.metadata(None)).topics
+        if everything or cluster.is_empty or await cluster.brokers.version(cluster.any_address, FETCH_0) is None:
+            break
+        await asyncio.sleep(PAUSE_S)
+    cluster.is_empty = not everything
     topics = {
         name: topic
         for name, topic in sorted(everything.items())
@@ -71,8 +78,8 @@ async def _describe(
     for names in chunks(list(topics), TOPICS_PER_REQUEST):
         told = await _settings(cluster, names) if with_settings else dict.fromkeys(names, "they were not asked for")
         for name, settings in told.items():
-            topic, replicas = topics[name], max(1, topics[name].replication_factor)
-            topic_id, partitions = topic.topic_id if verifies else b"", max(topic.leaders) + 1
+            topic_id, partitions = topics[name].topic_id, max(topics[name].leaders) + 1
+            replicas = max(1, topics[name].replication_factor)
             problem, values = (settings, {}) if isinstance(settings, str) else ("", settings)
             config, notes = converted_config(values, replicas)
             found[name] = SourceTopic(name, topic_id, partitions, replicas, config, notes, problem, is_of_service(name))

@@ -24,7 +24,7 @@ class PenstockSchemaCopier:
     def __init__(self, source: BackupAdmin, target: BackupAdmin, *, tell: Callable[[str], None] | None = None) -> None:
         """`tell` gets sentences about what cannot be copied as it is. None: they are logged."""
         self._source = source
-        self._writer = SchemaWriter(target, tell)
+        self.writer = SchemaWriter(target, tell)
         self._contents = RegistryContents()
         self._version = 0
         """Of the source's metadata: `_contents` has all changes up to it."""
@@ -34,14 +34,14 @@ class PenstockSchemaCopier:
     async def plan(self) -> SchemaPlan:
         """Return what `copy` would do. Changes nothing. Raises what `copy` raises, but not for conflicts."""
         await self._read()
-        return await self._writer.plan(self._contents)
+        return await self.writer.plan(self._contents)
 
     async def copy(self) -> None:
         """See SchemaCopier."""
         try:
             await self._read()
             if not self._is_written:
-                await self._writer.write(self._contents)
+                await self.writer.write(self._contents)
                 self._is_written = True
         except SourceUnavailableError:
             raise

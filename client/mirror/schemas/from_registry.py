@@ -51,7 +51,7 @@ class RegistrySchemaCopier:
         """`tell` gets sentences about what cannot be copied as it is. None: they are logged."""
         self._http = RegistryHttpClient(settings)
         self._reader = RegistryReader(self._http)
-        self._writer = SchemaWriter(target, tell)
+        self.writer = SchemaWriter(target, tell)
         self._now_s = monotonic_s
         self._contents: RegistryContents | None = None
         self._is_written = True
@@ -64,14 +64,14 @@ class RegistrySchemaCopier:
 
     async def plan(self) -> SchemaPlan:
         """Return what `copy` would do. Changes nothing. Raises what `copy` raises, but not for conflicts."""
-        return await self._writer.plan(await self._read())
+        return await self.writer.plan(await self._read())
 
     async def copy(self) -> None:
         """See SchemaCopier."""
         try:
             contents = await self._read()
             if not self._is_written:
-                await self._writer.write(contents)
+                await self.writer.write(contents)
                 self._is_written = True
         except SourceUnavailableError:
             raise

@@ -5,7 +5,7 @@ registry that no mirror has written to yet stays as it is altogether, and is not
 """
 
 import logging
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
 
@@ -35,6 +35,7 @@ _PROMOTED = (
     "cluster stands by, run `penstock mirror lock-schemas` and start the mirror again"
 )
 _MAKE_ROOM = "Delete versions for good that no record needs, at the source and here"
+_FOREIGN = pb.ImportedVersion(outcome=pb.IMPORT_OUTCOME_CONFLICT, detail="the one here may be from another registry")
 _Outcomes = dict[VersionKey, pb.ImportedVersion]
 
 
@@ -79,6 +80,8 @@ class SchemaWriter:
 
     def __init__(self, target: BackupAdmin, tell: Callable[[str], None] | None) -> None:
         """`tell` gets each sentence for the operator once. None: they are logged as warnings."""
+        self.are_topics_own: Callable[[], Awaitable[list[bool]]] | None = None
+        """Tells for each mirrored topic of the target whether it is from this source. None: there is no other."""
         self._target = target
         self._tell = tell or log.warning
         self._versions: dict[VersionKey, pb.SchemaVersion] = {}
@@ -133,6 +136,11 @@ class SchemaWriter:
             request.validate_only, request.lock, request.release_epoch = True, True, source.release_epoch
             answer = await self._target.import_schemas(request)
             outcomes.update(zip(map(key_of, request.versions), answer.versions, strict=True))
+        # A version does not say where it is from, so one that this writer has not copied is judged by the topics.
+        unseen = [key for key, one in outcomes.items() if one.replaced_in and key not in self._versions]
+        if unseen and answer is not None and self.are_topics_own is not None:
+            is_own = all(await self.are_topics_own() or [not answer.locked])  # not locked: the source has taken over
+            outcomes |= {} if is_own else dict.fromkeys(unseen, _FOREIGN)
         return outcomes, answer
 
     async def _write_settings(self, source: RegistryContents, blocked: Collection[str]) -> None:

@@ -135,7 +135,7 @@ class Events:
 
     def old_format(self, number, value, rng):
         for partition in self._partitions(number, rng):
-            self._kafka.write(partition, rng, may_be_transactional=False, magic=1)
+            self._kafka.write(partition, rng, may_be_transactional=False, magic=3)
 
     def set_key(self, number, value, rng):
         """Write one key that nobody else does. 0: its tombstone."""

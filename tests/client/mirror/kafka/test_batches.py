@@ -2,6 +2,7 @@
 
 import random
 import struct
+import zlib
 from typing import NamedTuple
 
 import google_crc32c
@@ -9,12 +10,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from penstock.client.mirror.check.records import records_of
 from penstock.client.mirror.kafka import batches as module
 from penstock.client.mirror.kafka.batches import AbortedTransaction, committed_batches
-from penstock.client.mirror.source import SourceFaultKind
+from penstock.client.mirror.source import NO_EPOCH, SourceFaultKind
 from penstock.node.requests.validation import admit_restored
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.kafka_batch import HEADER_BYTES, HIDDEN, kafka_prefix
+from penstock.protocol.kafka_compression import compress_for_kafka
 from penstock.protocol.payload import plain, times_of, to_kafka
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND
 from tests.client.mirror.reading import values_of
@@ -161,15 +164,60 @@ def test_a_delete_horizon_does_not_change_the_timestamps():
     assert batch.append_time_ms == 1_000
 
 
-def old_message(magic, value):
-    return struct.pack(">qiIbb", 1, 14 + len(value), 0, magic, 0) + bytes(8) + value
+def old_message(magic, offset, value, key=None, attributes=0, time_ms=5):
+    fields = [struct.pack(">i", -1) if one is None else struct.pack(">i", len(one)) + one for one in (key, value)]
+    body = bytes((magic, attributes)) + (struct.pack(">q", time_ms) if magic else b"") + b"".join(fields)
+    return struct.pack(">qiI", offset, 4 + len(body), zlib.crc32(body)) + body
+
+
+def wrapper(magic, last, inner, codec=1, attributes=0):
+    packed = compress_for_kafka(inner, codec + 1)
+    if (magic, codec) == (0, 3):  # with the checksum that Kafka wrote before KIP-57
+        packed = bytes.fromhex("04224d1860401a") + packed[7:]
+    return old_message(magic, last, packed, attributes=codec | attributes, time_ms=77)
+
+
+def compared(found):
+    assert found.fault is None
+    assert all(admit_restored(one) and one.leader_epoch in {NO_EPOCH, 3} for one in found.batches)
+    return [(one.offset, one.key, one.value, one.timestamp_ms) for batch in found.batches for one in records_of(batch)]
+
+
+@pytest.mark.parametrize("codec", [1, 2, 3], ids=["gzip", "snappy", "lz4"])
+@pytest.mark.parametrize("magic", [0, 1])
+def test_old_messages_keep_offsets_keys_values_and_timestamps(magic, codec):
+    """Compaction has left gaps. Within a wrapper, offsets are absolute in format 0 and relative in format 1."""
+    wrapped = [(12, b"k", None, 9), (15, None, b"", 7), (16, b"", b"v", 8)]
+    inner = b"".join(old_message(magic, n - 10 * magic, value, key, time_ms=ms) for n, key, value, ms in wrapped)
+    log = old_message(magic, 4, b"plain", b"p") + wrapper(magic, 16, inner, codec) + data(20)
+    expected = [(*one[:3], one[3] if magic else -1) for one in [(4, b"p", b"plain", 5), *wrapped]]
+    assert compared(convert(log)) == [*expected, (20, None, b"20", 1_000)]
+    assert compared(convert(log, offset=13, stable_end=20)) == expected[1:]
+    for size in range(len(log)):
+        assert compared(convert(log[:size])) in ([], expected[:1], expected)
+
+
+def test_old_messages_keep_their_append_time():
+    log = old_message(1, 0, b"a", attributes=APPEND_TIME) + wrapper(1, 1, old_message(1, 0, b"b"), 1, APPEND_TIME)
+    found = convert(log)
+    assert compared(found) == [(0, None, b"a", 5), (1, None, b"b", 77)]
+    assert {one.timestamp_type for one in found.batches} == {TIMESTAMP_TYPE_APPEND}
+
+
+def test_an_old_message_after_a_batch_comes_with_the_next_fetch():
+    old = old_message(1, 1, b"1", bytes(99))
+    assert (offsets(convert(data(0) + old)), offsets(convert(old + data(2), offset=1))) == ([0], [1, 2])
 
 
 @pytest.mark.parametrize(
     ("bad", "kind", "words"),
     [
-        pytest.param(old_message(0, b""), "UNREADABLE", "has format 0", id="short format 0"),
-        pytest.param(old_message(1, bytes(99)), "UNREADABLE", "has format 1", id="format 1"),
+        pytest.param(old_message(0, 1, b"a")[:-1] + b"b", "UNAVAILABLE", "has a wrong CRC", id="old CRC"),
+        pytest.param(wrapper(1, 1, old_message(1, 0, bytes(999))), "UNREADABLE", "at most 344 bytes", id="old large"),
+        pytest.param(wrapper(1, 1, b""), "UNREADABLE", "cannot be converted", id="old empty"),
+        pytest.param(wrapper(0, 1, struct.pack(">qi14x", 1, -12)[:17]), "UNREADABLE", "converted", id="old cut"),
+        pytest.param(wrapper(0, 1, struct.pack(">qi6xi4x", 1, -12, 99)), "UNREADABLE", "converted", id="old length"),
+        pytest.param(data(1)[:16] + b"\3" + data(1)[17:], "UNREADABLE", "has the format 3", id="format 3"),
         pytest.param(data(1)[:-1] + b"\x01", "UNAVAILABLE", "has a wrong CRC", id="CRC"),
         pytest.param(data(1, attributes=5), "UNREADABLE", "unknown compression 5", id="codec"),
         pytest.param(data(1, 3, span=2), "UNREADABLE", "3 records for 2 offsets", id="count"),

@@ -14,7 +14,9 @@ from penstock.client.local.ports import free_ports
 from penstock.client.mirror.errors import MirrorError, OtherClusterError, SourceUnavailableError
 from penstock.client.mirror.kafka import connection, messages, reader
 from penstock.client.mirror.kafka.cluster import Cluster
-from penstock.client.mirror.source import SourceFaultKind
+from penstock.client.mirror.source import SourceCluster, SourceFaultKind
+from penstock.client.mirror.topics import stop_of_topic
+from penstock.protocol.mirror_setting import MirrorOrigin
 from tests.certificates import Authority
 from tests.client.mirror.kafka.real import Client, described, opened, refusal
 from tests.client.mirror.kafka.servers import serving
@@ -93,6 +95,10 @@ async def test_an_older_kafka_needs_unverified_and_is_read_with_older_requests(c
         topic = await described(source, name)
         assert values_of((await answer(source, at(topic))).batches) == [(0, b"a")]
         assert (await inspected(source, at(topic))).bounds == (0, 1, 1)
+        known = at(topic, 1, 77)._replace(topic_id=b"of a newer Kafka")
+        assert (topic.topic_id, (await inspected(source, known)).bounds) == (b"", (0, 1, 1))
+        origin = MirrorOrigin("east", name, known.topic_id)
+        assert stop_of_topic(SourceCluster("east", {name: topic}), origin) is None
         (group,) = await source.groups([name, "missing"])
         assert group.offsets == {(name, 0): (1, "")}
         assert group in await source.groups(None)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from penstock.client.mirror.errors import MirrorError
-from penstock.client.mirror.kafka import messages, reader
+from penstock.client.mirror.kafka import connection, messages, reader, topics
 from penstock.client.mirror.kafka.login import Login
 from tests.client.mirror.kafka.real import described, eventually, opened
 from tests.client.mirror.reading import MIB, at, values_of
@@ -33,8 +33,23 @@ async def test_settings_that_cannot_be_read_are_a_problem_of_their_topic(penstoc
 
     change_answers(monkeypatch, messages.DESCRIBE_CONFIGS, deny)
     async with opened(penstock.bootstrap) as source:
-        topics = (await source.describe({closed, other}.__contains__)).topics
-    assert (words in topics[closed].problem, topics[closed].partitions, topics[other].problem) == (True, 2, "")
+        found = (await source.describe({closed, other}.__contains__)).topics
+    assert (words in found[closed].problem, found[closed].partitions, found[other].problem) == (True, 2, "")
+
+
+async def test_no_record_of_a_format_without_timestamps_is_too_old(penstock, monkeypatch):
+    codes = [messages.ErrorCode.OFFSET_NOT_AVAILABLE, messages.ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT]
+
+    def refuse(response):
+        (one,) = response.topics[0].partitions
+        one.error_code, one.offset = codes.pop(), -1
+
+    change_answers(monkeypatch, messages.LIST_OFFSETS, refuse)
+    async with opened(penstock.bootstrap) as source:
+        partition = at(await described(source, penstock.new_topic())).partition
+        assert await source.offsets_at([partition], 1) == {partition: 0}
+        with pytest.raises(MirrorError, match="OFFSET_NOT_AVAILABLE"):
+            await source.offsets_at([partition], 1)
 
 
 async def test_a_batch_above_the_quota_is_named_and_holds_up_no_other_partition(penstock, monkeypatch):
@@ -90,31 +105,86 @@ async def test_small_batches_are_not_blamed_for_a_quota_that_their_answer_exceed
                 position = position._replace(offset=position.offset + len(read.batches))
 
 
-async def test_partitions_above_the_quota_pause_together(penstock, monkeypatch):
-    """Each by itself, some would always be trying, and the others of their broker would starve."""
-    names, answers = [penstock.new_topic() for _ in range(2)], []
+async def test_partitions_above_the_quota_wait_for_no_throttle_and_hold_up_nobody(penstock, monkeypatch):
+    """The throttle is longer than the test's patience. It holds for the connection alone."""
+    *large, small = names = [penstock.new_topic() for _ in range(4)]
     for name in names:
-        penstock.write(name, [b"too large"])
+        penstock.write(name, [bytes(10 if name == small else 10_000)])
+    refused = []
 
     def throttle(response):
-        answers.append(response)
-        response.responses, response.throttle_time_ms = [], 1
+        if sum(len(one.records or b"") for topic in response.responses for one in topic.partitions) > 5_000:
+            response.responses, response.throttle_time_ms = [], 200_000
+            refused.append(response)
 
     change_answers(monkeypatch, messages.FETCH, throttle)
-    monkeypatch.setattr(reader, "QUOTA_WINDOW_S", 0)
-    monkeypatch.setattr(reader, "OVER_QUOTA_PAUSE_S", -1)
-    async with opened(penstock.bootstrap) as source, asyncio.timeout(60):
+    async with opened(penstock.bootstrap) as source:
         positions = [at(await described(source, name)) for name in names]
 
-        async def faults():
-            return [read for read in await source.fetch(1, positions, MIB, 50) if read.fault]
+        async def fetch():
+            return {read.position.partition.topic: read for read in await source.fetch(1, positions, MIB, 50)}
 
-        for _ in names:
-            await eventually(faults)
-        monkeypatch.setattr(reader, "OVER_QUOTA_PAUSE_S", 600)
-        await eventually(faults)
-        answers.clear()
-        assert (len(await faults()), answers) == (2, [])
+        found = await eventually(fetch, lambda found: small in found)
+        assert (values_of(found[small].batches), len(refused)) == ([(0, bytes(10))], 1 + len(large))
+        assert all("consumer_byte_rate" in found[name].fault.message for name in large)
+        for position in positions[:-1]:  # their pause is over, and a new attempt is one request
+            source._reader._progress[position.partition].paused_until_s = 1e-9
+        await eventually(fetch, lambda found: small in found)
+        assert len(refused) == 1 + 2 * len(large)
+
+
+def as_kafka_3(monkeypatch):
+    version = connection.Connection.version
+    monkeypatch.setattr(
+        connection.Connection, "version", lambda self, api: 0 if api is messages.FETCH_0 else version(self, api)
+    )
+
+
+async def test_a_broker_that_knows_no_topics_yet_is_asked_again(penstock, monkeypatch):
+    name, empty = penstock.new_topic(), []
+
+    def forget(response):
+        if response.topics and empty:
+            response.topics = empty.pop()
+
+    as_kafka_3(monkeypatch)
+    change_answers(monkeypatch, messages.METADATA, forget)
+    monkeypatch.setattr(topics, "PAUSE_S", 0)
+    monkeypatch.setattr(topics, "EMPTY_ATTEMPTS", 5)
+    async with opened(penstock.bootstrap) as source:
+        for answers, left, expected in [(4, 0, [name]), (9, 4, []), (9, 8, []), (0, 0, [name]), (4, 0, [name])]:
+            empty[:] = [[]] * answers
+            assert (list((await source.describe({name}.__contains__)).topics), len(empty)) == (expected, left)
+
+
+@pytest.mark.parametrize("case", ["gap", "not compacted", "other server", "throttled", "after records"])
+async def test_rule_60_only_kafkas_first_empty_answer_proves_that_the_last_batch_is_gone(penstock, monkeypatch, case):
+    busy = penstock.new_topic()
+    name = penstock.new_topic(settings={} if case == "not compacted" else {"cleanup.policy": "compact"})
+    penstock.write(busy, [b"a"])
+    penstock.write(name, [b"a", b"b", b"c"], key=b"k")
+
+    def compact(response):
+        response.responses[-1].partitions[0].records = b""
+        response.throttle_time_ms = int(case == "throttled")
+
+    if case != "other server":
+        as_kafka_3(monkeypatch)
+    change_answers(monkeypatch, messages.FETCH, compact)
+    async with opened(penstock.bootstrap) as source:
+        positions = [at(await described(source, busy), int(case != "after records")), at(await described(source, name))]
+        *_, read = await source.fetch(1, positions, MIB, 0)
+    assert [(one.last_offset, one.leader_epoch) for one in read.batches] == ([(2, 0)] if case == "gap" else [])
+    assert values_of(read.batches) == []
+    assert bool(read.fault and "write one more record" in read.fault.message) == (case == "other server")
+
+
+async def test_mutant_that_believes_every_server_fills_offsets_that_have_records(penstock, monkeypatch):
+    as_kafka_3(monkeypatch)
+    with pytest.raises(AssertionError):
+        await test_rule_60_only_kafkas_first_empty_answer_proves_that_the_last_batch_is_gone(
+            penstock, monkeypatch, "other server"
+        )
 
 
 async def test_a_refused_login_is_not_repeated_at_once(penstock, monkeypatch):
@@ -126,8 +196,8 @@ async def test_a_refused_login_is_not_repeated_at_once(penstock, monkeypatch):
 
     async with opened(penstock.bootstrap) as source:
         monkeypatch.setattr(Login, "connect", refuse)
-        for connection in list(source._cluster.brokers._open):
-            connection.close()
+        for one in list(source._cluster.brokers._open):
+            one.close()
         for _ in range(3):
             with pytest.raises(MirrorError, match="refused the user"):
                 await source.describe(lambda _: True)

@@ -172,14 +172,27 @@ async def test_a_topic_that_is_made_again_is_not_read(client, source):
     assert values_of((await answer(source, at(new))).batches) == [(0, b"new")]
 
 
-async def test_unverified_uses_neither_ids_nor_epochs(client):
-    name = client.new_topic()
-    client.write(name, [b"a"])
-    async with opened(client.bootstrap, unverified=True) as source:
-        topic = await described(source, name)
-        assert topic.topic_id == b""
-        assert values_of((await answer(source, at(topic, 0, 77))).batches) == [(0, b"a")]
-        assert (await inspected(source, at(topic, 1, 77))).bounds == SourceBounds(0, 1, 1)
+async def test_unverified_uses_the_ids_and_epochs_that_the_source_tells(client, source):
+    topic = await described(source, client.new_topic())
+    client.write(topic.name, [b"a"])
+    async with opened(client.bootstrap, unverified=True) as lenient:
+        assert await described(lenient, topic.name) == topic
+        (batch,) = (await answer(lenient, at(topic))).batches
+        for ask in (answer, inspected):
+            assert (await ask(lenient, at(topic, 2, batch.leader_epoch))).fault.kind is SourceFaultKind.DIVERGED
+            assert (await ask(lenient, at(topic)._replace(topic_id=bytes(16)))).fault.kind.name == "UNKNOWN_TOPIC"
+
+
+async def test_an_outline_has_ids_and_partitions_and_a_time_has_offsets(client, source):
+    topic = await described(source, client.new_topic(3, {"retention.ms": "-1"}))
+    outline = (await source.outline({topic.name}.__contains__)).topics[topic.name]
+    assert (outline.topic_id, outline.partitions) == (topic.topic_id, 3)
+    producer = client.producer()
+    for index, time_ms in [(0, 1_000), (0, 3_000), (0, 1_500), (1, 1_000)]:
+        client.write(topic.name, [b"a"], producer, index, timestamp=time_ms)
+    mixed, old, _ = partitions = [TopicPartition(topic.name, index) for index in range(3)]
+    assert await eventually(lambda: source.offsets_at(partitions, 2_000)) == {mixed: 1}
+    assert await source.offsets_at([mixed, old], 0) == {mixed: 0, old: 0}
 
 
 async def test_a_topic_is_created_here_with_the_settings_of_the_source(client, source, penstock):

@@ -4,7 +4,7 @@ from contextlib import aclosing
 
 import pytest
 
-from penstock.client.mirror.errors import MirrorError
+from penstock.client.mirror.errors import MirrorError, SchemaConflictError
 from penstock.client.mirror.schemas import PenstockSchemaCopier, RegistrySettings, release_schemas
 from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.raft.metadata import apply_schemas
@@ -184,3 +184,41 @@ async def test_a_text_whose_reference_was_replaced_does_not_get_its_former_id(si
     await release_schemas(sites.target)
     schema_id, _ = await sites.target.register("other", user_of("F"), ("F", "s", 1))
     assert sites.target.image.schemas[schema_id].references == (("F", "s", 1, 3),)
+
+
+def with_topics(copier, *are_own):
+    async def tell():
+        return list(are_own)
+
+    copier.writer.are_topics_own = tell
+    return copier
+
+
+@pytest.mark.parametrize("topics", [[], [False], [True, False]], ids=["promoted", "of the first", "of both"])
+async def test_rule_67_a_second_registry_replaces_no_version(sites, topics):
+    second = Registry()
+    await second.import_schemas(pb.ImportSchemasRequest(last_id=100))
+    await second.register("s", fixed(2))
+    await second.register("own", fixed(3))
+    copier = with_topics(PenstockSchemaCopier(second, sites.target), *topics)
+    [conflict] = (await copier.plan()).conflicts
+    assert "version 1 of subject 's' (schema 101)" in conflict
+    with pytest.raises(SchemaConflictError, match="another registry"):
+        await copier.copy()
+    with pytest.raises(SchemaConflictError, match="another registry"):  # now that a subject is here
+        await with_topics(PenstockSchemaCopier(second, sites.target), *topics).copy()
+    assert sites.target.versions["s"] == [(1, 1, False)]
+
+
+@pytest.mark.parametrize("proof", ["it has copied the version", "its topics", "it has taken over"])
+async def test_the_one_source_replaces_its_versions(sites, proof):
+    await sites.register_again("s", fixed(2))
+    if proof == "it has taken over":
+        await release_schemas(sites.target)
+        await sites.source.import_schemas(pb.ImportSchemasRequest(lock=True, release_epoch=1))
+        await release_schemas(sites.source)
+    if proof != "it has copied the version":
+        sites.restart()
+    with_topics(sites.copier, *{"it has copied the version": [True, False], "its topics": [True]}.get(proof, []))
+    await sites.copy()
+    assert sites.target.versions["s"] == sites.source.versions["s"]
