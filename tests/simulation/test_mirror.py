@@ -98,6 +98,42 @@ def test_rule_61_a_promotion_tells_of_a_log_that_was_cut_and_has_grown_to_the_sa
     assert shows("an unclean election at the end of a promotion", "promotions with late records")
 
 
+@pytest.mark.parametrize(
+    "script",
+    ["outputs wait behind a transaction", "outputs go to a new topic", "inputs are promoted before their outputs"],
+)
+def test_rule_78_no_input_lacks_its_output(script):
+    assert shows(script, "outputs before their offsets")
+
+
+def test_rule_78_a_deletion_is_copied():
+    assert shows("a group is deleted", "offsets deleted here")
+
+
+def test_rule_79_each_command_counts_what_an_open_transaction_holds_up():
+    facts = facts_of(SEEDS["a transaction hangs"])
+    assert facts >= {"waits that ended badly", "checks: behind", "dry runs of the mirror", "dry runs of --force"}
+    assert "dry runs that would promote" not in facts
+
+
+def test_rule_79_a_new_topic_counts_before_it_is_here():
+    assert shows("a new topic is not copied yet", "statuses", "waits that ended badly")
+
+
+def test_the_dry_run_of_a_promotion_finds_a_gap_that_no_mirror_has_reported():
+    assert "dry runs that would promote" not in facts_of(SEEDS["a dry run meets a gap"])
+
+
+def test_a_lost_site_loses_only_what_is_said():
+    assert shows("a site is lost", "records that were said to be missing", "producers that kept their id")
+
+
+def test_a_planned_switch_loses_nothing_and_repeats_nothing_there_and_back():
+    facts = facts_of(SEEDS["a planned switch"])
+    assert facts >= {"ways back", "records of the old site", "single outputs", "single jobs"}
+    assert not facts & {"repeated outputs", "repeated jobs"}
+
+
 @pytest.mark.parametrize("mutant", mutants.MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_caught(mutant):
     assert mutants.caught(mutant, [mutant.first_seed]) is not None

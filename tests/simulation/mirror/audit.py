@@ -1,4 +1,4 @@
-"""Checks rules 59 to 68, by what the cluster commits, what the source had, and what the mirror's programs say.
+"""Checks rules 59 to 68 and 78, by what the cluster commits, what the source had, and what the mirror's programs say.
 
 It uses none of the mirror's code. Its methods raise Violation.
 """
@@ -12,7 +12,7 @@ from penstock.v1 import mirror_service_pb2 as pb
 from tests.simulation.cluster.checks import Violation, records_of
 from tests.simulation.cluster.clocks import EPOCH_S
 from tests.simulation.mirror.copies import HERE, Copy
-from tests.simulation.mirror.kafka_cluster import SCHEMA
+from tests.simulation.mirror.kafka_cluster import DELETED, SCHEMA
 
 ROUNDING_S = 0.003
 
@@ -41,6 +41,10 @@ class CopiedTopic:
     def is_closing(self):
         return self.setting.get("state") == "closing"
 
+    @property
+    def is_followed(self):
+        return bool(self.setting) and not self.is_closing
+
 
 class Audit:
     def __init__(self, world):
@@ -66,7 +70,12 @@ class Audit:
     def copy_of(self, topic_id, index):
         return self.by_id[topic_id].copies[index]
 
-    def _could_know(self, since):
+    def copy_from(self, source):
+        """Return the copy of a partition of the source, or None."""
+        topic = self.topics.get(source.topic.name)
+        return next((copy for copy in topic.copies if copy.source is source), None) if topic else None
+
+    def could_know(self, since):
         """No client can tell a deposed leader's end from the true one while the other brokers do not answer."""
         return self._kafka.misled_at < since
 
@@ -110,7 +119,7 @@ class Audit:
         """Whatever the job will still say, the copy has all of a history that the source had while it ran."""
         histories = copy.source.histories[job.histories.get(copy.source, 0) :]
         logs = [log for log in histories if copy.is_prefix_of(log)]
-        if self._could_know(job.began):
+        if self.could_know(job.began):
             if not logs:
                 copy.breach("Complete", "it is promoted, and no prefix of the source's log")
             if copy.end < copy.source.lowest_since(job.began)[1]:
@@ -118,16 +127,20 @@ class Audit:
         if logs and (key := copy.stale_key(logs[-1])) is not None and self.has_right_clocks:
             copy.breach("NoStaleKey", f"it is promoted with a value for {key}, which the source has deleted")
         for group in self._kafka.groups.values() if job.with_groups else ():
-            self._check_promoted_group(copy, group, job.began)
+            self.check_followed(copy, group, job.began, "Groups")
 
-    def _check_promoted_group(self, copy, group, since):
-        commits, here = group.commits.get(copy.source, []), self.offsets.get((group.group_id, copy))
-        before = [offset for time, offset, _ in commits if time <= since][-1:]
-        if not before or copy.source.topic.is_deleted or (here is not None and not _is_copied(here)):
+    def check_followed(self, copy, group, since, check):
+        """A copied offset lies among those that the group has had since then. So does the lack of one."""
+        there, here = group.offsets_since(copy.source, since), self.offsets.get((group.group_id, copy))
+        if copy.source.topic.is_deleted or (here is not None and not _is_copied(here)):
             return
-        least = min(*before, *(offset for time, offset, _ in commits if time > since), copy.end)
-        if here is None or here.offset < least:
-            copy.breach("Groups", f"it is promoted, and {group.group_id} has {here and here.offset}, not {least}")
+        offset = DELETED if here is None else here.offset
+        least = min(*there, copy.source.lowest_since(since)[1], copy.end)
+        most = max(*there, copy.source.log.start)
+        if max(there) == DELETED:  # a group with an undecided transaction does not show its deletions
+            most = offset if group.unsettled_at >= since else DELETED
+        if not least <= offset <= most:
+            copy.breach(check, f"{group.group_id} has {offset} here, and had {there} since {since:.3f}")
 
     # ---- records
 
@@ -190,6 +203,18 @@ class Audit:
         elif key.HasField("commit") and value is not None:
             copy = self.copy_of(key.commit.topic_id, key.commit.partition)
             self._on_commit(key.commit.group_id, copy, offsets_pb2.CommitValue.FromString(value))
+        elif key.HasField("commit"):
+            self._on_deletion(key.commit.group_id, self.copy_of(key.commit.topic_id, key.commit.partition))
+
+    def _on_deletion(self, group_id, copy):
+        former = self.offsets.pop((group_id, copy), None)
+        self._moved.pop((group_id, copy), None)
+        self._count("offsets deleted here")
+        if former is not None and former.metadata == HERE.decode():
+            copy.breach("CommitsStay", f"{group_id} had committed {former.offset} here, and has no offset now")
+        commits = self._kafka.groups[group_id].commits.get(copy.source, ())
+        if former and not copy.source.topic.is_deleted and all(offset != DELETED for _, offset, _ in commits):
+            copy.breach("Groups", f"{group_id} loses its offset, which the source has never deleted")
 
     def _on_state(self, copy, value):
         former, copy.state = copy.state, (stored := offsets_pb2.MirrorValue.FromString(value))
@@ -201,6 +226,7 @@ class Audit:
         if stored.state.HasField("progress"):
             since = (stored.reported_ms - stored.state.progress.behind_ms) / 1000 - EPOCH_S
             copy.stored_since = max(copy.stored_since, since)
+            copy.on_stored(stored.state.progress.behind_ms, self._now)
 
     def _on_commit(self, group_id, copy, commit):
         former, self.offsets[group_id, copy] = self.offsets.get((group_id, copy)), commit
@@ -220,6 +246,33 @@ class Audit:
             copy.breach("NoSkip", f"{group_id} gets offset {commit.offset}, and has not read all that is below it")
         if commit.offset < self._moved.get((group_id, copy), 0):
             copy.breach("NoRepeat", f"{group_id} has moved at {self._moved[group_id, copy]}, and gets {commit.offset}")
+        self._check_outputs(self._kafka.groups[group_id], copy, commit.offset)
+
+    def _check_outputs(self, group, copy, offset):
+        """If the source is lost now, no input lacks its output (rule 78).
+
+        It counts what the program had made when it first came so far. An input that it skipped has no output.
+        """
+        reached = next((time for time, at, _ in group.commits.get(copy.source, ()) if at >= offset), 0.0)
+        for committed, output in group.outputs:
+            inputs = output.inputs.get(copy.source, range(0))
+            if committed <= reached and max(inputs.start, copy.source.log.start) < min(inputs.stop, offset):
+                self._count("outputs before their offsets")
+                if self._is_missing(output):
+                    place = f"offset {output.record.offset} of {output.partition}"
+                    copy.breach("OutputsFirst", f"{group.group_id} gets offset {offset}, and {place} is not here")
+
+    def _is_missing(self, output):
+        """Not if the source has lost it too, or if its topic was promoted."""
+        source, record = output.partition, output.record
+        topic, copy = self.topics.get(source.topic.name), self.copy_from(source)
+        if source.topic.is_deleted or source.log.committed.get(record.offset) != record:
+            return False
+        if topic is not None and topic.source is source.topic and not topic.setting:
+            return False
+        if copy is None:
+            return self._kafka.stale_at < output.written
+        return copy.end <= record.offset and self.could_know(output.written)
 
     # ---- the calls of the programs
 
@@ -241,6 +294,7 @@ class Audit:
 
     def on_report(self, update):
         copy, progress = self.copy_of(update.topic_id, update.partition), update.state.progress
+        copy.reports.append(report := (update.token, self._now, progress.behind_ms))
         if progress.end_offset > copy.end:
             copy.breach("TrueLag", f"it is reported at {progress.end_offset}, and ends at {copy.end}")
         if progress.has_caught_up:
@@ -250,13 +304,13 @@ class Audit:
             self._count(f"reports of stops: {cause}")
             if cause not in self.causes(copy, progress.end_offset):
                 copy.breach("TrueStop", f"it is stopped without a cause: {progress.problem}")
+        return copy, report
 
     def _check_lag(self, copy, since):
         """A stored report counts from its arrival. Whoever takes the lag from it cannot know better."""
-        if since <= copy.stored_since + ROUNDING_S or not self.has_right_clocks or not self._could_know(since - 1):
+        if since <= copy.stored_since + ROUNDING_S or not self.has_right_clocks or not self.could_know(since - 1):
             return
-        if (end := copy.source.lowest_since(since - ROUNDING_S)[0]) > copy.end:
-            copy.breach("TrueLag", f"all of {self._now - since:.3f} s ago is said to be here: {copy.end} of {end}")
+        copy.check_has_all(since - ROUNDING_S, "a report")
 
     def causes(self, copy, end):
         """Return the reasons for which a copy may be stopped at this offset."""
@@ -278,7 +332,7 @@ class Audit:
             self._check_ends(job, topic, ends)
             if result.late:
                 self._count("promotions with late records")
-            elif self._could_know(job.began):
+            elif self.could_know(job.began):
                 self._check_nothing_missing(topic)
 
     def _check_ends(self, job, topic, ends):
@@ -317,6 +371,8 @@ class Audit:
             for source in topic.source.partitions:
                 if source in group.offsets:
                     self._check_moved(job, group, topic, source)
+                elif (here := self.offsets.get((group.group_id, self.copy_from(source)))) and _is_copied(here):
+                    raise Violation(f"NoSkip: {group.group_id} has moved, and keeps a deleted offset of {source}")
 
     def _check_moved(self, job, group, topic, source):
         if source.index >= len(topic.copies):
@@ -325,7 +381,7 @@ class Audit:
         here = self.offsets.get((group.group_id, copy))
         if here is not None and here.metadata == HERE.decode():
             return
-        least = min(offset, source.lowest_since(job.began)[1]) if self._could_know(job.began) else 0
+        least = min(offset, source.lowest_since(job.began)[1]) if self.could_know(job.began) else 0
         if here is None or not least <= here.offset <= offset:
             copy.breach("NoRepeat", f"{group.group_id} has moved from {offset} to {here and here.offset}")
         self._moved[group.group_id, copy] = least

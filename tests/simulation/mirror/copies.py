@@ -24,11 +24,31 @@ class Copy:
         """The MirrorValue that is stored."""
         self.stored_since = float("-inf")
         """The latest time up to which a stored report has said that all is here."""
+        self.reports = []
+        """Those that may still arrive: the token, when it was sent, and its lag."""
+        self._transits = {}
+        """By token: the longest time that a stored report was on its way."""
         self._compared = {}
         """By the number of a history: up to where, and the highest offset at which it differs."""
 
     def __repr__(self):
         return f"{self.name}-{self.source.index}"
+
+    @property
+    def transit_s(self):
+        """By so much a stored lag may be too low. Each process takes the error of the one before it."""
+        return sum(self._transits.values())
+
+    def on_stored(self, behind_ms, now):
+        for token, sent, lag_ms in self.reports:
+            if lag_ms == behind_ms:
+                self._transits[token] = max(self._transits.get(token, 0.0), now - sent)
+
+    def check_has_all(self, since, who):
+        """It has all that the source had at some moment from then on, up to the high watermark."""
+        past = self.source.past_since(since)
+        if not any(end <= self.end and self.agrees_below(end, log) for _, _, end, log in past):
+            self.breach("TrueLag", f"{who} says that all of {since:.3f} is here: it has {self.end} of {past[0][2]}")
 
     def differs_at(self, log):
         """Return the highest offset of the log's at which the copy has anything else, or None."""
@@ -43,9 +63,10 @@ class Copy:
     def is_prefix_of(self, log):
         return self.end <= log.end and self.differs_at(log) is None
 
-    def agrees_below(self, offset, log):
+    def agrees_below(self, offset, log, *, unless_removed=False):
         """Whether each record here below an offset is that of the log."""
-        return all(log.committed.get(at) == one for at, one in self.records.items() if log.start <= at < offset)
+        records = ((at, one) for at, one in self.records.items() if log.start <= at < offset)
+        return all(log.committed.get(at) == one or (unless_removed and at in log.removed) for at, one in records)
 
     def lost_offset(self, first, last):
         """Return an offset among these without a record here, of which every history had one until retention came."""

@@ -8,7 +8,8 @@ from penstock.raft.metadata.image import OFFSETS_TOPIC, offsets_index
 from penstock.storage import PartitionKey
 from tests.simulation.cluster.faults import Faults
 from tests.simulation.cluster.machine import CLIENT_PORT
-from tests.simulation.mirror.kafka_cluster import BROKERS, COMPACTED, GROUPS, TOPICS
+from tests.simulation.mirror.inspections import INSPECTIONS
+from tests.simulation.mirror.kafka_cluster import BROKERS, COMPACTED, GROUPS, HANGING_PRODUCER, LATE_TOPIC, TOPICS
 from tests.simulation.mirror.programs import MovingGroup, Promoting
 
 STRUCK_WRITES = (
@@ -102,7 +103,27 @@ class Events:
     def throttle(self, number, value, rng):
         self._kafka.throttled_until = self._in(2.0 * value)
 
+    def lose_site(self, number, value, rng):
+        """The operator promotes all topics by force. With an odd number the mirror is stopped first."""
+        self._kafka.is_lost = True
+        if number % 2:
+            self._mirror(number).crash_and_restart(1.0 + value)
+        self._scheduler.after(value, self.force, number, 1.0, rng)
+        self._world.checks.count("lost sites")
+
     # ---- its topics
+
+    def new_topic(self, number, value, rng):
+        if LATE_TOPIC not in self._kafka.topics:
+            self._kafka.create(LATE_TOPIC, 1)
+            self._kafka.append(self._kafka.topics[LATE_TOPIC].partitions[0], rng)
+
+    def open_transaction(self, number, value, rng):
+        """Above 0.5 it hangs until the topic is made quiet."""
+        for partition in self._partitions(number, rng):
+            transaction = self._kafka.begin_transaction(partition, HANGING_PRODUCER, rng)
+            if value <= 0.5:
+                self._scheduler.after(5.0 * value, self._kafka.end_transaction, partition, transaction)
 
     def retain(self, number, value, rng):
         """The older batches go."""
@@ -158,6 +179,19 @@ class Events:
         group = self._kafka.groups[GROUPS[number % 2]]
         for partition in self._kafka.partitions() if group.members else ():
             self._kafka.commit(group, partition, int(1.25 * round(value * 4) / 4 * partition.log.end))
+
+    def delete_offsets(self, number, value, rng):
+        """Of one partition; above 0.5, the whole group. It begins anew after a while."""
+        group = self._kafka.groups[GROUPS[number % 2]]
+        if group.members:
+            self._kafka.settle(group)
+            for partition in self._kafka.partitions() if value > 0.5 else self._partitions(number // 2, rng):
+                self._kafka.delete_offset(group, partition)
+            group.rests_until = self._in(rng.choice((0.0, 1.0, 100.0)))
+
+    def hang(self, number, value, rng):
+        """A program stands still, within its transaction."""
+        self._kafka.groups[GROUPS[number % 2]].rests_until = self._in(3.0 * value)
 
     def idle(self, number, value, rng):
         """It keeps its members, and commits nothing."""
@@ -235,6 +269,13 @@ class Events:
 
     def stall(self, number, value, rng):
         self._mirror(number).stalled_until = self._in(3.0 * value)
+
+    def hold_topics(self, number, value, rng):
+        """The source's answers about the settings of topics are held up, and no others."""
+        self._kafka.settings_held_until = self._in(3.0 * value)
+
+    def inspect(self, number, value, rng):
+        self._world.begin(INSPECTIONS[number % len(INSPECTIONS)])
 
     # ---- promotions
 

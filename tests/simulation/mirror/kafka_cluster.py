@@ -5,6 +5,7 @@ It also keeps what the audit needs of the past. `kafka_source` lets the mirror r
 
 from bisect import bisect_right
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from tests.simulation.cluster.checks import Known
 from tests.simulation.cluster.clocks import EPOCH_S
@@ -19,13 +20,17 @@ from tests.simulation.mirror.kafka_log import (
 )
 
 BROKERS = (1, 2, 3)
-TOPICS = ("orders", "prices", "events")
-COMPACTED, APPEND_TIMES = TOPICS[1], TOPICS[2]
+TOPICS = ("orders", "prices", "events", "refunds")
+COMPACTED, APPEND_TIMES, LATE_TOPIC = TOPICS[1:]
 GROUPS = ("billing", "search")
 SCHEMA = "schema"
 """The header with the id of a record's schema."""
 KEYS = 6
 TICK_S = 0.05
+DELETED = -1
+"""In the past of a group: it had no offset."""
+HANGING_PRODUCER, FIRST_PROGRAM = 10, 11
+"""Producer ids."""
 
 
 class SourcePartition:
@@ -40,7 +45,7 @@ class SourcePartition:
         """By the number of a history: fetches have returned batches below this offset."""
         self.epoch_of = {}
         """By record."""
-        self._past = [(0.0, 0, 0)]
+        self._past = [(0.0, 0, 0, self.log)]
 
     def __repr__(self):
         return f"{self.topic.name}-{self.index}"
@@ -55,11 +60,15 @@ class SourcePartition:
         return any(log.forked_at < end for number, end in self.served.items() for log in self.histories[number + 1 :])
 
     def note(self, now):
-        self._past.append((now, self.log.stable_end, self.log.end))
+        self._past.append((now, self.log.stable_end, self.log.end, self.log))
+
+    def past_since(self, time):
+        """Return each state from a time on: when it began, last stable offset, high watermark and history."""
+        return self._past[max(0, bisect_right(self._past, time, key=lambda one: one[0]) - 1) :]
 
     def lowest_since(self, time):
         """Return the lowest last stable offset and high watermark from a time on."""
-        past = self._past[max(0, bisect_right(self._past, time, key=lambda one: one[0]) - 1) :]
+        past = self.past_since(time)
         return min(one[1] for one in past), min(one[2] for one in past)
 
 
@@ -73,6 +82,17 @@ class SourceTopicState:
     is_deleted: bool = False
 
 
+class Output(NamedTuple):
+    """What a program has written in one transaction."""
+
+    partition: SourcePartition
+    transaction: Transaction
+    record: Known
+    """The last one."""
+    written: float
+    inputs: dict[SourcePartition, range]
+
+
 @dataclass(eq=False)
 class SourceGroupState:
     group_id: str
@@ -83,6 +103,19 @@ class SourceGroupState:
     """All that it ever had: when, the offset, and the history of which it was."""
     pending: dict[SourcePartition, int] = field(default_factory=dict)
     """Of an undecided transaction."""
+    output: Output | None = None
+    """Of the same."""
+    outputs: list[tuple[float, Output]] = field(default_factory=list)
+    """Each with the time of its commit."""
+    rests_until: float = 0.0
+    unsettled_at: float = -1.0
+    """When the mirror last found it with an undecided transaction."""
+
+    def offsets_since(self, partition, since):
+        """Return each offset that it has had from a time on."""
+        commits = self.commits.get(partition, ())
+        before = [DELETED, *(offset for time, offset, _ in commits if time <= since)]
+        return [before[-1], *(offset for time, offset, _ in commits if time > since)]
 
 
 class KafkaCluster:
@@ -103,8 +136,13 @@ class KafkaCluster:
         self.slow_until = self.failing_until = 0.0
         self.throttled_until = 0.0
         """Fetches wait."""
+        self.settings_held_until = 0.0
         self.misled_at = -1.0
         """When a deposed broker was last the only one that answered in time."""
+        self.stale_at = -1.0
+        """When a deposed broker could last hide new topics and partitions."""
+        self.is_lost = False
+        """Nothing answers, and no program runs."""
         self.waiters = []
         """Futures of fetches that wait for records."""
         self._records = 0
@@ -125,17 +163,19 @@ class KafkaCluster:
 
     def _tick(self):
         rng, traits = self._rng, self._traits
-        for partition in self.partitions():
+        for partition in () if self.is_lost else self.partitions():
             if partition.topic.name not in self.quiet and rng.random() < traits.batches_per_s * TICK_S:
                 self.write(partition, rng)
             if partition.topic.name == COMPACTED and rng.random() < traits.cleanings_per_s * TICK_S:
                 self.compact(partition, rng)
-        for group in self.groups.values():
-            if group.members and not group.is_idle and rng.random() < 4 * TICK_S:
+        for group in () if self.is_lost else self.groups.values():
+            if group.members and not group.is_idle and self.now >= group.rests_until and rng.random() < 4 * TICK_S:
                 self._consume(group, rng)
         troubles = (*self.down_until.values(), *self.silent_until.values(), self.slow_until, self.failing_until)
         if self.deposed is not None and max(troubles) > self.now - 1.0:
             self.misled_at = self.now + TICK_S
+        if self.deposed is not None:
+            self.stale_at = self.now + TICK_S
         self._scheduler.after(TICK_S, self._tick)
 
     def _changed(self, partition):
@@ -207,6 +247,18 @@ class KafkaCluster:
         self._count("aborted transactions" if transaction.is_aborted else "committed transactions")
         self._changed(partition)
 
+    def begin_transaction(self, partition, producer_id, rng):
+        """Write its first batch, and return it."""
+        self.end_transaction(partition, partition.log.open.get(producer_id))
+        transaction = Transaction(producer_id, partition.log.end, rng.random() < 0.2)
+        self.append(partition, rng, transaction)
+        return transaction
+
+    def end_transaction(self, partition, transaction):
+        """Write its marker, if it is still open."""
+        if transaction in partition.log.open.values():
+            self._end(partition, transaction)
+
     def end_transactions(self, topic):
         for partition in topic.partitions:
             for transaction in list(partition.log.open.values()):
@@ -270,9 +322,15 @@ class KafkaCluster:
                 self.elect(partition, rng)
 
     def heal(self):
+        """The brokers are well, and nobody writes. Transactions stay open until `end_all`."""
+        self.is_lost = False
         self.deposed, self.slow_until, self.failing_until, self.throttled_until = None, 0.0, 0.0, 0.0
         self.down_until, self.silent_until = dict.fromkeys(BROKERS, 0.0), dict.fromkeys(BROKERS, 0.0)
         self.quiet.update(TOPICS)
+
+    def end_all(self):
+        for group in self.groups.values():
+            self.settle(group)
         for topic in self.topics.values():
             self.end_transactions(topic)
 
@@ -282,20 +340,40 @@ class KafkaCluster:
         group.offsets[partition] = offset
         group.commits.setdefault(partition, []).append((self.now, offset, partition.log))
 
+    def delete_offset(self, group, partition):
+        if group.offsets.pop(partition, None) is not None:
+            group.commits[partition].append((self.now, DELETED, partition.log))
+            self._count("deleted offsets")
+
     def _consume(self, group, rng):
+        """A program writes to the newest partition that takes records, and commits in the same transaction."""
         self.settle(group)
-        is_transactional = self._traits.has_transactions and rng.random() < 0.1
+        writable = [one for one in self.partitions() if one.topic.name not in self.quiet]
+        has_output = self._traits.has_programs and bool(writable)
+        is_transactional = has_output or (self._traits.has_transactions and rng.random() < 0.1)
+        inputs = {}
         for partition in self.partitions():
             at, end = max(group.offsets.get(partition, 0), partition.log.start), partition.log.stable_end
             offset = rng.choice((end, rng.randint(min(at, end), end)))
             if offset <= at and partition in group.offsets:
                 continue
+            inputs[partition] = range(at, offset)
             if is_transactional:
                 group.pending[partition] = offset
             else:
                 self.commit(group, partition, offset)
+        if has_output and inputs:
+            partition = writable[-1]
+            transaction = self.begin_transaction(partition, FIRST_PROGRAM + GROUPS.index(group.group_id), rng)
+            group.output = Output(partition, transaction, partition.log.batches[-1].records[-1], self.now, inputs)
 
     def settle(self, group):
-        pending, group.pending = group.pending, {}
+        """Decide the group's transaction. The marker of its output may come after that of its offsets."""
+        pending, output, group.pending, group.output = group.pending, group.output, {}, None
+        if output is not None:
+            self._scheduler.after(self._rng.choice((0.0, 0.1)), self.end_transaction, *output[:2])
+            if output.transaction.is_aborted:
+                return
+            group.outputs.append((self.now, output))
         for partition, offset in pending.items():
             self.commit(group, partition, offset)

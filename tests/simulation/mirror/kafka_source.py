@@ -187,7 +187,7 @@ class ModelBrokers:
         if node_id is not None and (left_s := kafka.silent_until[node_id] - kafka.now) > 0:
             await asyncio.sleep(min(left_s, SILENT_S))
         is_down = node_id is not None and kafka.now < max(kafka.down_until[node_id], kafka.silent_until[node_id])
-        if is_down or (kafka.now < kafka.failing_until and rng.random() < 0.3):
+        if is_down or kafka.is_lost or (kafka.now < kafka.failing_until and rng.random() < 0.3):
             await asyncio.sleep(0.05)
             raise SourceUnavailableError("the connection was lost")
 
@@ -254,12 +254,13 @@ class ModelSource(KafkaSource):
         def read():
             return {name: self._described(one) for name, one in self._kafka.topics.items() if is_wanted(name)}
 
+        await asyncio.sleep(max(0.0, self._kafka.settings_held_until - self._kafka.now))
         topics = await self._answer(read)
         await self._cluster.renew(list(topics))
         return SourceCluster(CLUSTER_ID, topics)
 
     def _described(self, topic):
-        config = {"retention_bytes": topic.retention_bytes, "min_insync_replicas": 2}
+        config = {"retention_bytes": topic.retention_bytes, "min_insync_replicas": 2, "cleanup_policy": "delete"}
         if topic.name == COMPACTED:
             tombstone_ms = int(1000 * self._world.traits.tombstone_s)
             config |= {"cleanup_policy": "compact", "delete_retention_ms": tombstone_ms, "min_dirty_ratio": 0}
@@ -269,7 +270,13 @@ class ModelSource(KafkaSource):
 
     async def groups(self, group_ids):
         chosen = [one for name, one in self._kafka.groups.items() if group_ids is None or name in group_ids]
-        return await self._answer(lambda: [_group(one) for one in chosen])
+        return await self._answer(
+            lambda: [_group(one, self._kafka.now) for one in chosen if one.members or one.offsets]
+        )
+
+    async def unmovable(self):
+        """The model has no users, quotas or share groups."""
+        return []
 
     async def copy(self):
         """Copy the schemas."""
@@ -280,7 +287,9 @@ class ModelSource(KafkaSource):
         self._world.audit.schemas = max(self._world.audit.schemas, schemas)
 
 
-def _group(group):
+def _group(group, now):
+    if group.pending:
+        group.unsettled_at = now
     offsets = {
         TopicPartition(one.topic.name, one.index): SourceOffset(offset, f"at {offset}")
         for one, offset in group.offsets.items()

@@ -1,13 +1,15 @@
-"""Deliberate bugs of mirrors: each of rules 59 to 68 taken away. A scripted world shows each, by the check named."""
+"""Deliberate bugs of mirrors: each of their rules taken away. A scripted world shows each, by the check named."""
 
 from dataclasses import dataclass
 
-from penstock.client.mirror import ends, groups, topics
+from penstock.client.mirror import ends, groups, move, preview, promotion, queues, topics
 from penstock.client.mirror.batches import run_of_nothing
+from penstock.client.mirror.check.comparison import PartitionComparison
 from penstock.client.mirror.kafka import batches, reader
 from penstock.client.mirror.partition import PartitionMirrorCore
 from penstock.client.mirror.source import NO_EPOCH
 from penstock.internal.v1.offsets_pb2 import COMMIT_ORIGIN_UNSPECIFIED
+from penstock.node import broker
 from penstock.node.coordinators.group.mirrors import copied_offsets, states
 from penstock.node.coordinators.group.offsets import committer
 from penstock.node.requests import copied_batches
@@ -19,6 +21,7 @@ from tests.simulation.mirror.scripts import SEEDS
 from tests.simulation.transactions.mutants import Mutant
 
 _on_fetched, _state = PartitionMirrorCore.on_fetched, PartitionMirrorCore.state
+_look = ends.OutputBarrier.look
 _position = PartitionMirrorCore.position.fget
 
 
@@ -68,6 +71,11 @@ async def _any_end(self, asked, deadline_s):
 
 def _replaces_what_was_copied(present, _):
     return present is None or present.origin != COMMIT_ORIGIN_UNSPECIFIED
+
+
+async def _always_passed(self, *arguments):
+    await _look(self, *arguments)
+    return ""
 
 
 MUTANTS = [
@@ -199,5 +207,98 @@ MUTANTS = [
         "a copy that was behind for longer than tombstones stay is promoted like any other",
         ("a tombstone is missed", "NoStaleKey"),
         (PartitionMirrorCore, "_is_overdue", lambda *_: False),
+    ),
+    _mutant(
+        "offsets do not wait",
+        "78",
+        "the offsets of groups are copied whatever other partitions lack",
+        ("outputs wait behind a transaction", "OutputsFirst"),
+        (ends.OutputBarrier, "look", _always_passed),
+    ),
+    _mutant(
+        "offsets wait for decided records",
+        "78",
+        "offsets wait only for what lies below the first open transaction",
+        ("outputs wait behind a transaction", "OutputsFirst"),
+        _rewritten(ends.OutputBarrier, "_lacking", "(here, bounds.high_watermark)", "(here, bounds.stable_end)"),
+    ),
+    _mutant(
+        "offsets do not wait for new topics",
+        "78",
+        "offsets wait only for topics that are here already",
+        ("outputs go to a new topic", "OutputsFirst"),
+        (ends, "_NOT_HERE", frozenset()),
+    ),
+    _mutant(
+        "a move does not wait",
+        "78",
+        "`move-group` copies offsets whose outputs are not here",
+        ("outputs wait behind a transaction", "OutputsFirst"),
+        _rewritten(move, "_move", "barrier is not None and", "False and"),
+    ),
+    _mutant(
+        "a promotion does not wait",
+        "78",
+        "a promotion copies offsets whose outputs are in other topics, and not here",
+        ("inputs are promoted before their outputs", "OutputsFirst"),
+        (promotion, "rises", lambda *_: False),
+    ),
+    _mutant(
+        "deleted offsets stay",
+        "78",
+        "an offset that the source has deleted stays here",
+        ("a group is deleted", "TrueOffsets"),
+        (groups, "with_deletions", lambda group, *_: group),
+    ),
+    _mutant(
+        "lag of decided records",
+        "79",
+        "the lag does not count what lies behind an open transaction",
+        ("a transaction hangs", "TrueLag"),
+        _rewritten(
+            PartitionMirrorCore, "on_inspected", "asked_ms, bounds.high_watermark", "asked_ms, bounds.stable_end"
+        ),
+    ),
+    _mutant(
+        "check of decided records",
+        "79",
+        "`check` does not count what lies behind an open transaction",
+        ("a transaction hangs", "TrueCheck"),
+        _rewritten(PartitionComparison, "_compare_bounds", "source.high_watermark - max", "source.stable_end - max"),
+    ),
+    _mutant(
+        "dry run of decided records",
+        "79",
+        "the dry run does not count what lies behind an open transaction",
+        ("a transaction hangs", "TrueDryRun"),
+        _rewritten(preview, "left_of", "max(0, bounds.high_watermark", "max(0, bounds.stable_end"),
+    ),
+    _mutant(
+        "lag of known topics",
+        "79",
+        "the lag does not count a topic that is not here yet",
+        ("a new topic is not copied yet", "TrueLag"),
+        _rewritten(PartitionMirrorCore, "state", "now_ms - max(coverage.topics_ms, former.topics_ms)", "0"),
+    ),
+    _mutant(
+        "offsets of any round",
+        "79",
+        "a new partition reports the age of offsets that were copied without it",
+        ("a new topic is not copied yet", "TrueOffsets"),
+        _rewritten(PartitionMirrorCore, "state", "coverage.offsets_ms >= self._held_ms", "True"),
+    ),
+    _mutant(
+        "producer ids from 0",
+        "20",
+        "both sites count their producer ids from 0",
+        ("a site is lost", "Acknowledged"),
+        (broker, "producer_id_base", lambda _: 0),
+    ),
+    _mutant(
+        "open jobs are dropped",
+        "80",
+        "of a queue only the cursor is copied",
+        ("a planned switch", "liveness"),
+        _rewritten(queues, "held_back", "if offset < state.cursor", "if False"),
     ),
 ]

@@ -41,6 +41,10 @@ AT_SOURCE = {
     "old_format": 0.3,
     "reset_group": 3,
     "idle": 0.5,
+    "delete_offsets": 3,
+    "hang": 2,
+    "open_transaction": 3,
+    "new_topic": 2,
 }
 AT_PROGRAMS = {
     "kill": 4,
@@ -51,6 +55,7 @@ AT_PROGRAMS = {
     "hang_up": 2,
     "restart_at": 2,
     "stall": 2,
+    "hold_topics": 1,
     "run": 4,
     "move": 2,
     "arrive": 0.5,
@@ -73,6 +78,10 @@ class Traits:
     """How long it takes to copy new schemas. 0: they are not copied."""
     memory_bytes: int = 1 << 28
     accepts_gaps: bool = False
+    has_programs: bool = False
+    """The groups write outputs, in the transactions of their offsets."""
+    is_watched: bool = False
+    """`status` runs all the time."""
 
 
 def traits_of(seed):
@@ -87,6 +96,8 @@ def traits_of(seed):
         schemas_s=rng.choice((0.0, 0.01, 0.2)),
         memory_bytes=rng.choice((12_000, 1 << 28)),
         accepts_gaps=rng.random() < 0.3,
+        has_programs=rng.random() < 0.6,
+        is_watched=True,
     )
 
 
@@ -111,6 +122,11 @@ def draw(seed):
         ]
     for time in _times(rng, rng.choice((0.0001, 0.2, 0.5))):
         actions += _promotion(rng, time)
+    actions += [Action(time, "inspect", rng.randrange(NUMBERS)) for time in _times(rng, 0.8)]
+    if rng.random() < 0.3:
+        time = round(WARM_UP_S + SECONDS * (1 - 0.6 * rng.random()), 4)
+        actions = [one for one in actions if one.time < time or one.kind not in AT_SOURCE]
+        actions.append(Action(time, "lose_site", rng.randrange(NUMBERS), value=0.4 * _value(rng)))
     return tuple(sorted(actions, key=lambda action: action.time))
 
 

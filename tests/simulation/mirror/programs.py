@@ -59,10 +59,13 @@ class WatchedTarget(MirrorTarget):
         return results
 
     async def update_state(self, updates):
-        for update in updates:
-            if update.state.HasField("progress"):
-                self._process.check(self._audit.on_report, update)
-        return await self._write("state", updates, partial(super().update_state, updates))
+        process, began = self._process, self._process.now
+        reports = [process.check(self._audit.on_report, one) for one in updates if one.state.HasField("progress")]
+        results = await self._write("state", updates, partial(super().update_state, updates))
+        if process.now - began < 1.0 and not any(one.HasField("error") for one in results):  # else one may be late
+            for copy, report in filter(None, reports):
+                copy.reports.remove(report)
+        return results
 
     async def copy_offsets(self, group_id, offsets, *, final):
         return await self._write("offsets", offsets, partial(super().copy_offsets, group_id, offsets, final=final))
@@ -116,9 +119,10 @@ class MirrorProcess(ClientProcess):
     def check(self, look, *arguments):
         try:
             if not self.loop.is_closed():
-                look(*arguments)
+                return look(*arguments)
         except Violation as violation:
             self.world.fail(violation)
+        return None
 
     def tell(self, text):
         self.trace("tells", text)
@@ -193,13 +197,13 @@ class Job(MirrorProcess):
     def __init__(self, site, world):
         super().__init__(site, world)
         self.began = self.now
+        self.histories = {one: one.log.number for one in world.kafka.partitions()}
 
 
 class Promoting(Job):
     def __init__(self, site, world, names, *, is_forced, with_groups=True):
         super().__init__(site, world)
         self.names, self.is_forced, self.with_groups = names, is_forced, with_groups
-        self.histories = {one: one.log.number for one in world.kafka.partitions()}
 
     async def command(self, source, target, schemas):
         audit = self.world.audit
@@ -207,6 +211,7 @@ class Promoting(Job):
             job = ForcedPromotionJob(target, PATIENCE_MS, self.tell)
             with self.explained(MirrorError):
                 await job.run(self.names)
+                self.check(self.world.figures.on_forced, self, job.result)
             self.check(audit.on_forced, self, job.result)
             return
         options = PromotionOptions(QUIET_MS, PATIENCE_MS, self.copy_options(), self.with_groups)

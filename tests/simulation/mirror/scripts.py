@@ -8,13 +8,16 @@ from tests.simulation.mirror.plan import Traits
 BEGIN_S = 2.0
 """The first copy is complete then."""
 BUSY = Traits(batches_per_s=15.0)
+WATCHED = Traits(is_watched=True)
+PROGRAMS = Traits(partitions=(1, 1), has_programs=True, is_watched=True)
 
 
 class Script(NamedTuple):
     name: str
     steps: str
     """With semicolons: the seconds after BEGIN_S, the kind, the node or who, the value."""
-    traits: Traits = Traits()
+    traits: Traits | None = Traits()
+    """None: the source is a Penstock cluster, see `sites`."""
     nodes: int = 1
 
     @property
@@ -90,5 +93,28 @@ SCRIPTS = (
         "0.75 broker_silent 2 0.62; 0.8 set_key 1 0; 0.8 burst 1 0.1; 2.55 kill 0 0",
         Traits(partitions=(1, 1), cleanings_per_s=10.0, tombstone_s=1.0),
     ),
+    Script("outputs wait behind a transaction", "0 open_transaction 1 1; 1 move 0 0; 1.8 lose_site 0 0.1", PROGRAMS),
+    Script("outputs go to a new topic", "0 hold_topics 0 0.6; 0 new_topic 0 0; 1.5 heal 1 0", PROGRAMS),
+    Script("a group is deleted", "0 idle 0 0; 0 delete_offsets 0 1; 1 heal 1 0", WATCHED),
+    Script(
+        "a transaction hangs",
+        "0 open_transaction 0 1; 0 burst 0 0.1; 0.5 inspect 0 0; 0.5 inspect 1 0; 0.5 inspect 2 0; 0.5 inspect 3 0; "
+        "0.5 inspect 4 0; 1 heal 1 0",
+        WATCHED,
+    ),
+    Script(
+        "a new topic is not copied yet", "0 hold_topics 0 0.6; 0 new_topic 0 0; 0.1 inspect 0 0; 1.5 heal 1 0", WATCHED
+    ),
+    Script(
+        "a dry run meets a gap",
+        "0 quiet 0 0; 0 kill 0 0.8; 0.1 burst 0 0.3; 0.2 delete_records 0 0.4; 0.3 inspect 3 0; 1 heal 1 0",
+    ),
+    Script(
+        "inputs are promoted before their outputs",
+        "0 quiet 0 0; 0 open_transaction 1 1; 0.6 promote 0 0.5; 1.5 heal 1 0",
+        PROGRAMS,
+    ),
+    Script("a site is lost", "-0.5 freeze_program 0 1; 0.2 cut_off 0 1; 0.5 lose_site 0 0", None),
+    Script("a planned switch", "-1 way_back 0 0", None),
 )
 SEEDS = {script.name: seed for seed, script in enumerate(SCRIPTS)}

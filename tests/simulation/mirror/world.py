@@ -4,6 +4,7 @@ import contextlib
 from dataclasses import replace
 from unittest import mock
 
+from penstock.client.cli.mirror import status
 from penstock.client.mirror import batches, copier, ends, move, partition, promotion, runner
 from penstock.client.mirror.errors import PromotionRefusedError
 from penstock.internal.v1.offsets_pb2 import COMMIT_ORIGIN_COPIED
@@ -12,6 +13,8 @@ from tests.simulation.cluster.world import World
 from tests.simulation.kernel.scheduler import START
 from tests.simulation.mirror.audit import Audit
 from tests.simulation.mirror.faults import MirrorFaults
+from tests.simulation.mirror.figures import FigureAudit
+from tests.simulation.mirror.inspections import Watching
 from tests.simulation.mirror.kafka_cluster import KafkaCluster
 from tests.simulation.mirror.programs import Movers, Promoting, RunningMirror
 
@@ -26,6 +29,8 @@ SMALL = (
     (copier, "LEAST_INTERVAL_MS", 400),
     (copier, "LEAST_FETCH_BYTES", 100),
     (partition, "APPEND_BYTES", 2_000),
+    (status, "POLL_S", 0.1),
+    (status, "say", lambda _: None),
     (batches, "RUN_BATCHES", 4),
 )
 """Times and limits of the product, made for some seconds and some hundred records."""
@@ -44,14 +49,16 @@ class MirrorWorld(World):
         self.audit.accepts_gaps = traits.accepts_gaps
         for moment in ("on_image", "on_extended", "on_progress"):
             getattr(self.checks, f"_{moment}").append(self._failing(getattr(self.audit, moment)))
+        self.figures = FigureAudit(self)
         self.faults = MirrorFaults(self)
         self.mirrors = [RunningMirror(self.workload._site(f"mirror{number}"), self) for number in (0, 1)]
         self.movers = Movers(self.workload._site("movers"), self)
+        self.watcher = Watching(self.workload._site("watcher"), self)
         self.jobs = []
         self.workload.hosts = lambda: [one.site.host for one in self._programs()]
 
     def _programs(self):
-        return *self.mirrors, self.movers, *self.jobs
+        return *self.mirrors, self.movers, self.watcher, *self.jobs
 
     def _failing(self, look):
         """A node must not catch what the audit raises."""
@@ -76,6 +83,8 @@ class MirrorWorld(World):
                 stack.enter_context(mock.patch.object(module, name, value))
             self._run_plan()
             self._await(self._still_running, "jobs do not end")
+            self._await(self.figures.behind_wrongly, "the figures are wrong")
+            self.kafka.end_all()
             self._await(self._behind, "the mirror has not caught up")
             self._promote_all()
             self._await(self._unwritten, "not writable")
@@ -89,6 +98,8 @@ class MirrorWorld(World):
             self.start(machine)
         self.kafka.start()
         self.movers.start()
+        if self.traits.is_watched:
+            self.watcher.start()
         self._start_mirror()
         self._watch(0, 0)
         for action in self.plan:
@@ -114,7 +125,7 @@ class MirrorWorld(World):
         for source in self.kafka.topics.values():
             if source.name not in self.audit.topics:
                 return f"{source.name} is not here"
-        following = [topic for topic in self.audit.topics.values() if topic.setting and not topic.is_closing]
+        following = [topic for topic in self.audit.topics.values() if topic.is_followed]
         return next(filter(None, map(self._topic_behind, following)), None)
 
     def _topic_behind(self, topic):
@@ -134,18 +145,22 @@ class MirrorWorld(World):
             return f"{copy} has {copy.start} to {copy.end} of {log.start} to {log.end}: {progress}"
         for group in self.kafka.groups.values():
             there, here = group.offsets.get(copy.source), self.audit.offsets.get((group.group_id, copy))
-            if there is None or (here is not None and here.origin != COMMIT_ORIGIN_COPIED):
+            if (there is None and here is None) or (here is not None and here.origin != COMMIT_ORIGIN_COPIED):
                 continue
+            if there is None:
+                return f"{group.group_id} keeps the deleted offset {here.offset} in {copy}"
             wanted = min(there, log.end)
             if here is None or here.offset > wanted or (here.offset < wanted and not self._lacks_outputs()):
                 return f"{group.group_id} has {here and here.offset} of {there} in {copy}"
         return None
 
     def _lacks_outputs(self):
-        """Whether a stopped partition keeps offsets from rising (rule 78)."""
-        copies = (copy for topic in self.audit.topics.values() if topic.setting for copy in topic.copies)
-        stopped = (copy for copy in copies if copy.state and copy.state.state.progress.stop_cause)
-        return any(copy.name in self.kafka.topics for copy in stopped)
+        """Whether offsets may not rise (rule 78): a partition is stopped, a name taken, or a promotion broken off."""
+        for topic in (one for one in self.audit.topics.values() if one.name in self.kafka.topics):
+            is_stopped = any(copy.state and copy.state.state.progress.stop_cause for copy in topic.copies)
+            if topic.source.is_deleted or topic.is_closing or (topic.setting and is_stopped):
+                return True
+        return False
 
     # ---- promoting
 
