@@ -88,13 +88,14 @@ class Committer:
         if not self._store.environment.is_open:  # its descriptors may be those of other files by now
             raise CommitFailedError("the store is closed")
 
-    def _commit(self, writes: Sequence[Write]) -> list[Outcome]:
+    def _commit(self, writes: Sequence[Write], refused: StoreFullError | None = None) -> list[Outcome]:
+        """`refused`: the store is full. Appends fail, and writes that rely on them. Everything else is performed."""
         try:
-            return self._attempt(writes)
+            return self._attempt(writes, refused)
         except StoreFullError as error:
             full = error
-            if len(writes) > 1 and self._store.room.state is not DiskSpaceState.FULL:  # a smaller group may fit
-                return self._halved(writes, error)
+            if refused is not None or (len(writes) > 1 and self._store.room.state is not DiskSpaceState.FULL):
+                return self._halved(writes, error)  # a smaller group may fit
         except DamagedBlockError as error:
             self._store.environment.report_damage(error)
             return self._halved(writes, error)
@@ -104,7 +105,7 @@ class Committer:
             if len(writes) == 1:
                 _log.exception("a write failed unexpectedly, the node goes on: %s", type(writes[0]).__name__)
             return self._halved(writes, AppendFailedError(f"the write failed unexpectedly: {error!r}"))
-        return self._without_appends(writes, full)
+        return self._commit(writes, full)
 
     def _attempt(self, writes: Sequence[Write], refused: StoreFullError | None = None) -> list[Outcome]:
         """`refused`: the error with which appends fail."""
@@ -145,13 +146,6 @@ class Committer:
             group.publish(journal.last)
         self._failed = frozenset(group.failed)
         return outcomes
-
-    def _without_appends(self, writes: Sequence[Write], error: StoreFullError) -> list[Outcome]:
-        """The store is full. Appends fail, and writes that rely on them. Everything else is performed."""
-        try:
-            return self._attempt(writes, refused=error)
-        except StoreFullError as still:
-            return self._halved(writes, still)
 
     def _halved(self, writes: Sequence[Write], error: StorageError) -> list[Outcome]:
         """Try both halves in order. A write that was tried alone has failed."""

@@ -3,6 +3,7 @@
 import random
 import re
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
 from unittest import mock
@@ -14,12 +15,16 @@ from penstock.node.partitions.repair.copier import NoCopyError
 from penstock.node.partitions.repair.service import RepairService
 from penstock.node.partitions.repair.sources import Mismatch, RepairedLog
 from penstock.storage import (
+    Append,
+    Committer,
     Compact,
     DamagedBlockError,
+    DamagedStoreError,
     Flush,
     MoveStart,
     Repair,
     StaleCompactionError,
+    StoreFullError,
     Truncate,
     compaction,
     repair,
@@ -35,7 +40,7 @@ from penstock.storage.segment_files import DENIED
 from tests.node.partitions.repair.replicas import History, Replica, table
 from tests.simulation.store.mutants import Mutant
 from tests.storage.old_format import turn_old
-from tests.storage.support import append, batch, commit, done, error_of, settle, use_small_limits
+from tests.storage.support import append, batch, commit, done, error_of, new_log, settle, use_small_limits
 
 Make = Callable[..., Replica]
 
@@ -176,6 +181,19 @@ async def test_the_batches_of_another_leader_are_not_taken(make: Make) -> None:
     assert isinstance(error_of(own.store, write), StaleCompactionError)
     assert isinstance(error_of(own.store, Truncate(own.log, 2, 6)), DamagedBlockError)
     assert own.log.state.log_end_offset == 12
+
+
+async def test_damage_costs_one_write_also_beside_an_append_that_finds_the_disk_full(make: Make) -> None:
+    own = make([batch(at, value=bytes(700)) for at in range(12)])
+    own.flip(own.blocks()[-1], in_heads=True)
+    own.store.environment.options = replace(own.store.environment.options, limit_bytes=1)
+    Committer(own.store).update_room()
+    reported: list[DamagedStoreError] = []
+    own.store.on_damage(reported.append)
+    other = new_log(own.store, 2)
+    outcomes = commit(own.store, Append(other, 0, (batch(0),)), Truncate(own.log, 0, 6))
+    assert [type(outcome.error) for outcome in outcomes] == [StoreFullError, DamagedBlockError]
+    assert {type(error) for error in reported} == {DamagedBlockError}
 
 
 async def test_a_compaction_that_has_read_the_log_before_a_repair_is_stale(make: Make, history: History) -> None:
