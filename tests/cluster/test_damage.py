@@ -143,14 +143,16 @@ async def test_records_without_a_copy_are_reported_over_a_restart_until_they_are
     assert [one["new"] for one in settings if one["name"] == "given_up" and one["new"]] == [[[7, 7]]]
 
 
-async def test_offsets_that_are_given_up_are_gone_at_once_and_not_at_the_next_start(
-    start_cluster: Callable[..., DevCluster],
-) -> None:
-    alone = start_cluster(nodes=1, store_check_interval_ms=0, offsets_topic_partitions=1, **CALM)
-    group, offsets = "group-with-a-gap", {TopicPartition("read", 0): 0}
+async def test_coordinators_go_on_and_write_again_what_is_given_up(start_cluster: Callable[..., DevCluster]) -> None:
+    topics = {"offsets_topic_partitions": 1, "transactions_topic_partitions": 1}
+    alone = start_cluster(nodes=1, store_check_interval_ms=0, **topics, **CALM)
+    name, offsets = "name-with-a-gap", {TopicPartition("read", 0): 0}
+    internal = ("__offsets", "__transactions")
     async with Admin(alone.bootstrap) as admin:
         await admin.create_topic("read", partitions=1)
-        await admin.alter_offsets(group, offsets)
+        await admin.alter_offsets(name, offsets)
+    async with Producer(alone.bootstrap, transactional_id=name):
+        pass  # it has got its producer id
     alone.stop()
     config = load(alone.node_dir(1) / "node.toml")
     with closing(HostPlatform().open_store(config)[0]) as store:
@@ -159,16 +161,32 @@ async def test_offsets_that_are_given_up_are_gone_at_once_and_not_at_the_next_st
     alone.start()
     await asyncio.to_thread(alone.wait_serving)
     async with Admin(alone.bootstrap) as admin:
-        assert (await admin.group_offsets(group)).keys() == offsets.keys()  # the coordinator has read them
+
+        async def known() -> tuple[object, object]:
+            return await admin.group_offsets(name), await admin.describe_transaction(name)
+
+        async def leader_epochs() -> list[int]:
+            return [(await admin.describe_topic(each)).partitions[0].leader_epoch for each in internal]
+
+        async def log_ends() -> list[int]:
+            return [(await admin.list_offsets(each))[0].offset for each in internal]
+
+        before, epochs, ends = await known(), await leader_epochs(), await log_ends()
         with (config.store_dir / "data.mdb").open("r+b", buffering=0) as file:
-            for found in re.finditer(group.encode(), file.read(written)):
+            for found in re.finditer(name.encode(), file.read(written)):
                 os.pwrite(file.fileno(), b"G", found.start())
+        assert (await admin.check_store(1)).damaged
 
-        async def is_given_up() -> bool:
-            return bool((await admin.check_store(1)).damaged and await admin.give_up_records("__offsets", 0))
+        async def are_written_again() -> bool:
+            return all(now > end for now, end in zip(await log_ends(), ends, strict=True))
 
-        async def are_gone() -> bool:
-            return not await admin.group_offsets(group)
-
-        await until(is_given_up)
-        await until(are_gone)
+        await until(are_written_again)  # before any operator acts
+        for each in internal:
+            assert await admin.give_up_records(each, 0)
+        await healthy(alone)
+        assert await leader_epochs() == epochs
+    alone.stop()
+    alone.start()
+    await asyncio.to_thread(alone.wait_serving)
+    async with Admin(alone.bootstrap) as admin:
+        assert await known() == before

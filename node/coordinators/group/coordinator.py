@@ -397,6 +397,7 @@ class GroupCoordinator(BaseCoordinator):
             return
         self._committer.expire(now_ms)
         self._log.retry()
+        self._log.restate_after_gap(self.partition)
         self._staging.tick(now_ms)
         self.client_assigned.tick(now_ms, is_serving=self.membership.is_serving())
         if now_ms >= self._expire_ms and (self._expiring is None or self._expiring.done()):

@@ -15,7 +15,7 @@ Loop thread only.
 import asyncio
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 
@@ -42,11 +42,15 @@ LOG_LOST = {Reason.OUTCOME_UNKNOWN, Reason.NOT_LEADER, Reason.STALE_LEADER_EPOCH
 Record = TypeVar("Record")
 
 
-class CoordinatorStateTable(Protocol[Record]):  # type: ignore[misc]  # it only takes records, and is used as invariant
+class CoordinatorStateTable(Protocol[Record]):
     """The state that results from replaying the log of a partition."""
 
     def apply(self, record: Record) -> None:
         """Apply the next record of the log."""
+        ...
+
+    def records(self) -> Iterator[Record]:
+        """Yield the records that restore this table. It may change meanwhile: each is current when it is yielded."""
         ...
 
 
@@ -90,18 +94,45 @@ class CoordinatorBatchBuilder(ABC, Generic[Record]):
 
     def has_room(self) -> bool:
         """Return whether another write may be added."""
-        return self.size < BATCH_BYTES and len(self.records) < BATCH_RECORDS
+        return self.size < BATCH_BYTES and len(self.keys) < BATCH_RECORDS
 
     def add_write(self, write: CoordinatorLogWrite[Record]) -> None:
         """Add the records of a write."""
         self.writes.append(write)
         for record in write.build(self):
-            key, value = self.encode_record(record)
+            self.add_to_log(record)
             self.records.append(record)
-            self.keys.append(key)
-            self.values.append(value)
-            self.size += len(key) + len(value or b"")
             self.on_record(record)
+
+    def add_to_log(self, record: Record) -> None:
+        """Add a record that the log gets, and the table does not."""
+        key, value = self.encode_record(record)
+        self.keys.append(key)
+        self.values.append(value)
+        self.size += len(key) + len(value or b"")
+
+
+class _Restatement(Generic[Record]):
+    """The write of a whole table, a batch at a time. The table does not apply it, since it may be ahead by then."""
+
+    starts_batch = True
+
+    def __init__(self, records: Iterator[Record], log: "CoordinatorLogWriter[Record]", partition: Partition) -> None:
+        self._records, self._log, self._partition = records, log, partition
+        self._has_more = True
+
+    def build(self, view: CoordinatorBatchBuilder[Record]) -> Sequence[Record]:
+        while view.has_room() and (record := next(self._records, None)) is not None:
+            view.add_to_log(record)
+        self._has_more = not view.has_room()
+        return []
+
+    def on_result(self, error: PenstockError | None) -> bool:
+        if error is not None:  # the next tick begins again
+            self._partition.has_new_gap = True
+        elif self._has_more:
+            self._log.submit_internal(self)
+        return False
 
 
 class CoordinatorLogWriter(Generic[Record]):
@@ -145,6 +176,12 @@ class CoordinatorLogWriter(Generic[Record]):
         else:
             self._enqueue(write)
 
+    def restate_after_gap(self, partition: Partition) -> None:
+        """Write the table again if records of the log were lost, so that the next coordinator lacks none (rule 77)."""
+        if partition.has_new_gap:
+            partition.has_new_gap = False
+            self.submit_internal(_Restatement(self._table.records(), self, partition))
+
     def _enqueue(self, write: CoordinatorLogWrite[Record]) -> None:
         self._queue.append(write)
         if not self._busy and not self._to_retry:
@@ -173,9 +210,9 @@ class CoordinatorLogWriter(Generic[Record]):
         self._queue.extendleft(reversed(self._to_retry))
         self._to_retry.clear()
         batch = self._new_batch()
-        while self._queue and batch.has_room() and not (batch.records and self._queue[0].starts_batch):
+        while self._queue and batch.has_room() and not (batch.keys and self._queue[0].starts_batch):
             batch.add_write(self._queue.popleft())
-        if not batch.records:
+        if not batch.keys:
             self._busy = False
             self._report(batch.writes, None)
             return

@@ -425,8 +425,9 @@ class TransactionCoordinator(BaseCoordinator):
 
     def tick(self, now_ms: int) -> None:
         """Called every few hundred ms. `now_ms`: monotonic time."""
-        if self.state is not CoordinatorState.ACTIVE:
+        if self.state is not CoordinatorState.ACTIVE or self._log is None:
             return
+        self._log.restate_after_gap(self.partition)
         self._act(self._core.tick(now_ms))
         wall_ms = self._dependencies.wall.trusted_ms()
         if wall_ms is None:  # rule 30

@@ -152,6 +152,10 @@ class TransactionStateTable:
     def __iter__(self) -> Iterator[tuple[str, TransactionMetadata]]:
         return iter(self._states.items())
 
+    def records(self) -> Iterator[TransactionStateRecord]:
+        """See CoordinatorStateTable."""
+        return (TransactionStateRecord(name, self._states[name]) for name in list(self._states) if name in self._states)
+
     def get(self, transactional_id: str) -> TransactionMetadata | None:
         """Return the state of an id, or None."""
         return self._states.get(transactional_id)

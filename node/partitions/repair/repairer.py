@@ -23,7 +23,7 @@ from penstock.node.partitions.replicas import ReplicaLogStore, ReplicaManager
 from penstock.node.process.clock import monotonic_ms, wait_with_timeout
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import OFFSETS_TOPIC, TRANSACTIONS_TOPIC, MetadataImage
+from penstock.raft.metadata.image import TRANSACTIONS_TOPIC, MetadataImage
 from penstock.storage import DamagedBlockError, Log, PartitionKey, StorageError
 from penstock.storage.blocks import FIRST_SEGMENT
 from penstock.storage.lmdb_pages import joined
@@ -261,7 +261,9 @@ class Repairer:
         damaged.repaired = None
         self.counts.repaired += len(repaired)
         self.counts.copied_bytes += copier.copied_bytes
-        _log_round(partition, copier, repaired, [each for each in damaged.known if each not in before])
+        failed = [each for each in damaged.known if each not in before]
+        _log_round(partition, copier, repaired, failed)
+        partition.has_new_gap |= any(each.is_lost for each in failed)  # its coordinator may end before an operator acts
         await self._get_past(partition, log, damaged, copier)
         return bool(repaired)
 
@@ -363,8 +365,6 @@ class Repairer:
                     self.counts.given_up += end - start
                     partition.has_new_gap = True
                     LOG.warning("partition %s: offsets %d to %d were given up", partition.name, start, end - 1)
-                if lost and partition.topic_name in {OFFSETS_TOPIC, TRANSACTIONS_TOPIC}:  # a new coordinator reads them
-                    partition.give_up(partition.leader_epoch)
         return list(_joined(lost))
 
 

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass, field
 from itertools import islice
 from types import MappingProxyType
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias, TypeVar
 
 from penstock.node.coordinators.group.offsets.mirror_state import MirrorState, MirrorStateRecord
 from penstock.node.coordinators.group.offsets.records import (
@@ -30,6 +30,12 @@ GENERATIONS_KEPT = 100
 
 _Entries: TypeAlias = dict[str, dict[int, StagedTransactionOffsets]]
 _NOTHING_STAGED: Mapping[int, StagedTransactionOffsets] = MappingProxyType({})
+_Key, _Value = TypeVar("_Key"), TypeVar("_Value")
+
+
+def _current(entries: Mapping[_Key, _Value]) -> Iterator[tuple[_Key, _Value]]:
+    """Yield the items of a mapping that may change meanwhile, each as it is then. New keys are left out."""
+    return ((key, entries[key]) for key in list(entries) if key in entries)
 
 
 class OpenGroupTransaction(NamedTuple):
@@ -62,6 +68,12 @@ class StagedOffsetTable:
         if staged is not None:
             entries = self._fences if staged.ended else self._open
             entries.setdefault(group_id, {})[producer_id] = staged
+
+    def records(self) -> Iterator[StagedOffsetsRecord]:
+        """See CoordinatorStateTable."""
+        for entries in (self._open, self._fences):
+            for group_id, in_group in _current(entries):
+                yield from (StagedOffsetsRecord(group_id, *entry) for entry in _current(in_group))
 
     def of_producer(self, group_id: str, producer_id: int) -> StagedTransactionOffsets | None:
         """Return a producer's entry, or None."""
@@ -191,6 +203,15 @@ class CommittedOffsetTable:
             del readers[group_id]
         if not readers:
             del self._groups_by_topic[topic_id]
+
+    def records(self) -> Iterator[OffsetsRecord]:
+        """See CoordinatorStateTable. The history of rebalances is left out, as only the log has it."""
+        yield from self.staged.records()
+        for group_id, group in _current(self._groups):
+            yield from (OffsetCommitRecord(group_id, *commit) for commit in _current(group.commits))
+        yield from (record for _, record in _current(self.client_assigned))
+        for topic_id, states in _current(self.mirrors):
+            yield from (MirrorStateRecord(GroupPartition(topic_id, index), state) for index, state in _current(states))
 
     def committed(self, group_id: str, partition: GroupPartition) -> OffsetCommitValue | None:
         """Return a committed offset, or None."""

@@ -17,6 +17,7 @@ class PlayedPartition:
         self.name = f"{key.partition} of '__transactions'"
         self.leader_epoch = leader_epoch
         self.log_start_offset = 0
+        self.has_new_gap = False
         self.batches: list[LogBatch] = []
         self.under_way: deque[tuple[AppendRequest, Done]] = deque()
         self.commits_at_once = True

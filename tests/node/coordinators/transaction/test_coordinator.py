@@ -5,9 +5,11 @@ from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any, cast
+from unittest import mock
 
 import pytest
 
+from penstock.node.coordinators.internal_log import log
 from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
 from penstock.node.coordinators.transaction import coordinator as coordinator_module
 from penstock.node.coordinators.transaction.coordinator import (
@@ -31,6 +33,7 @@ from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.storage import PartitionKey
 from penstock.v1 import transaction_service_pb2 as pb
 from tests.node.coordinators.transaction.played_partition import PlayedPartition
+from tests.simulation.store.mutants import Mutant
 
 TRANSACTIONS, ORDERS = bytes(15) + b"x", bytes(15) + b"o"
 KEY = PartitionKey(TRANSACTIONS, 3)
@@ -356,3 +359,78 @@ async def test_a_transaction_stays_open_for_as_long_as_the_node_allows() -> None
     node.coordinator.tick(node.coordinator.began_ms + 7_000_000)
     await node.end(transaction)
     assert node.told == [(transaction, P0, True)]
+
+
+# ---- records of the log are lost (rule 77)
+
+
+async def committing_with_a_gap() -> tuple[Node, TransactionKey]:
+    """A commit that P1 does not show yet, two more ids before it, and a log that has lost all of them."""
+    node = await Node().active()
+    for name in ("one", "other"):
+        await node.coordinator.init(pb.InitTransactionsRequest(transactional_id=name, instance_id="a"))
+    first = await node.init()
+    await node.coordinator.ask(first, P1)
+    node.refuses[P1] = PenstockError(Reason.LEADER_NOT_AVAILABLE, "its node is down")
+    ending = asyncio.ensure_future(node.end(first))
+    await until(lambda: bool(node.told))
+    ending.cancel()
+    partition = node.partition
+    partition.batches = [one._replace(header=one.header._replace(record_count=0)) for one in partition.batches]
+    partition.has_new_gap = True
+    return node, first
+
+
+async def tick(node: Node, now_ms: int) -> None:
+    """Tick, and let the loop do all that follows from it."""
+    node.coordinator.tick(now_ms)
+    for _ in range(20):
+        await asyncio.sleep(0)
+
+
+async def test_a_decision_whose_record_is_lost_reaches_the_next_coordinator() -> None:
+    node, first = await committing_with_a_gap()
+    node.partition.refuses = PenstockError(Reason.NOT_ENOUGH_REPLICAS, "for a moment")
+    await tick(node, 0)
+    node.partition.refuses = None
+    with mock.patch.object(log, "BATCH_RECORDS", 2):
+        await tick(node, 0)
+    assert [one.header.record_count for one in node.partition.batches if one.header.record_count] == [2, 1]
+    node.coordinator.close(PenstockError(Reason.NOT_COORDINATOR, "moved"))
+    node.told.clear()
+    node.lead()
+    await node.active()
+    assert node.told == [(first, P1, True)]
+    assert len(node.coordinator.summaries()) == 3
+
+
+async def test_a_transaction_that_ends_while_it_is_written_again_stays_ended() -> None:
+    node, _ = await committing_with_a_gap()
+    node.partition.commits_at_once = False
+    await tick(node, 0)
+    node.refuses.clear()
+    await tick(node, monotonic_ms() + 60_000)
+    node.partition.commit()
+    assert not node.coordinator.unfinished()
+
+
+NOTICED = {
+    Mutant(
+        77,
+        "not written again after a refusal",
+        "a table is not written again once a batch of it was refused",
+        (log._Restatement, "on_result", "has_new_gap = True", "has_new_gap = False"),
+    ): test_a_decision_whose_record_is_lost_reaches_the_next_coordinator,
+    Mutant(
+        77,
+        "applied again",
+        "the table applies what was written again",
+        (log._Restatement, "build", "view.add_to_log(record)", "view.add_to_log(record); view.records.append(record)"),
+    ): test_a_transaction_that_ends_while_it_is_written_again_stays_ended,
+}
+
+
+@pytest.mark.parametrize("mutant", NOTICED, ids=lambda mutant: mutant.name)
+async def test_a_mutant_is_noticed(mutant: Mutant) -> None:
+    with mutant.apply(), pytest.raises(AssertionError):
+        await NOTICED[mutant]()

@@ -5,12 +5,17 @@ from collections.abc import Iterable
 from hypothesis import given
 from hypothesis import strategies as st
 
+from penstock.node.coordinators.group.client_assigned.core import SavedClassicGroup
+from penstock.node.coordinators.group.offsets.mirror_state import MirrorState, MirrorStateRecord
 from penstock.node.coordinators.group.offsets.records import (
+    ClientAssignedGroupRecord,
     OffsetCommitRecord,
     OffsetCommitValue,
     OffsetsRecord,
     RebalanceHistoryEntry,
     RebalanceRecord,
+    StagedOffsetsRecord,
+    StagedTransactionOffsets,
 )
 from penstock.node.coordinators.group.offsets.table import GENERATIONS_KEPT, CommittedOffsetTable, is_stale
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupMemberInfo, GroupPartition
@@ -54,6 +59,28 @@ def test_the_table_is_the_last_value_of_each_key(records: list[OffsetCommitRecor
         assert table.tombstones_of_topics({topic_id}) == [
             OffsetCommitRecord(group, p, None) for group, p in sorted(left)
         ]
+
+
+def test_the_table_gives_its_records_of_every_kind() -> None:
+    partition = GroupPartition(ONE, 0)
+    records: list[OffsetsRecord] = [
+        StagedOffsetsRecord("a", 1, StagedTransactionOffsets(0, ((partition, OffsetCommitValue(9)),))),
+        StagedOffsetsRecord("a", 2, StagedTransactionOffsets(3, ended=True)),
+        committed("a", ONE, 0, 5),
+        ClientAssignedGroupRecord("b", SavedClassicGroup(1, "consumer", "range", "", ()), 7),
+        MirrorStateRecord(partition, MirrorState(source_epoch=4)),
+    ]
+    assert list(table_of(records).records()) == records
+
+
+def test_a_record_that_the_table_gives_is_never_outdated() -> None:
+    table = table_of(committed(group_id, ONE, index, 5) for group_id in "ab" for index in range(3))
+    records = table.records()
+    assert next(records) == committed("a", ONE, 0, 5)
+    deleted = [OffsetCommitRecord("a", GroupPartition(ONE, 1), None), *table.tombstones_of_group("b")]
+    for record in (*deleted, committed("a", ONE, 2, 6), committed("c", ONE, 0, 1)):
+        table.apply(record)
+    assert list(records) == [committed("a", ONE, 2, 6)]
 
 
 def test_a_deleted_group_leaves_nothing() -> None:
