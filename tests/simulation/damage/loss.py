@@ -24,7 +24,7 @@ class SkippingReader(ClientProcess):
         super().__init__(site)
         self._topics = topics
         self.read, self.skipped = {}, {}
-        """Offsets, by topic and partition."""
+        """By topic and partition: key and value by offset, and offsets."""
 
     async def work(self):
         for name, count in self._topics.counts.items():
@@ -33,7 +33,7 @@ class SkippingReader(ClientProcess):
                     await self.pause(0.1)
 
     async def _read(self, name, index):
-        read, skipped = self.read[name, index], self.skipped[name, index] = set(), set()
+        read, skipped = self.read[name, index], self.skipped[name, index] = {}, set()
         consumer = Consumer(self.site.bootstrap)
         consumer._dependencies = self.dependencies()
         await consumer.open()
@@ -45,7 +45,7 @@ class SkippingReader(ClientProcess):
             await asyncio.sleep(0.5)  # the consumer fetches ahead, up to the loss
             while consumer.position(partition) < end:
                 try:
-                    read.update(record.offset for record in await consumer.poll(1_000, timeout=1.0))
+                    read.update((one.offset, (one.key, one.value)) for one in await consumer.poll(1_000, timeout=1.0))
                 except PenstockError as error:
                     if error.reason is not Reason.RECORDS_LOST:
                         raise
@@ -88,8 +88,13 @@ class LossWorld(DamageWorld):
         for key, end in ends.items():
             place, lost = (self.checks.image.topics[key.topic_id].name, key.partition), self._lost.get(key, set())
             read, skipped = reader.read[place], reader.skipped[place]
-            # A leader may still have lost records in its tail cache, and serve them.
-            if not set(range(end)) <= read | skipped or end - 1 not in read:
+            batches = self.checks.truth(key).batches
+            truth = {one.offset: (one.key, one.value) for batch in batches for one in records_of(batch)}
+            if wrong := sorted(offset for offset, record in read.items() if record != truth.get(offset)):
+                raise Violation(f"ReadersGetWhatWasCommitted: {place}: other records at {wrong}")
+            if self.options.tail_cache_bytes > 1:  # a leader may still have lost records there, and serve them
+                lost = lost - read.keys()
+            if not lost <= skipped or not set(range(end)) <= read.keys() | skipped or end - 1 not in read:
                 raise Violation(f"ReadersAreTold: {place}: lost are {sorted(lost)}, named {sorted(skipped)}")
         self.scheduler.run_until(self.scheduler.now + LEFT_ALONE_S)
         if (left := self.lost()) != self._lost:

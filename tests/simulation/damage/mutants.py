@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.node.cluster.vitals import conditions
+from penstock.node.partitions import Partition
 from penstock.node.partitions.repair.copier import RangeCopier
 from penstock.node.partitions.repair.repairer import Repairer
 from penstock.node.partitions.replication.leader import LeaderCore
@@ -30,6 +31,25 @@ def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
         return next((seed for seed in seeds if run(seed).failure is not None), None)
 
 
+ANOTHER_RECORD = Mutant(
+    77,
+    "another record for a lost one",
+    "a leader answers a read of a lost offset with a later record",
+    (
+        Partition,
+        "read",
+        "    except LogDroppedError:",
+        """\
+    except PenstockError as error:
+        if error.reason is not Reason.RECORDS_LOST or request.offset < int(error.metadata["start_offset"]):
+            raise
+        later = await self.read(request._replace(offset=int(error.metadata["end_offset"])))
+        other = next(each for each in later if each.base_offset == each.last_offset)
+        return [other._replace(base_offset=request.offset, last_offset=request.offset)]
+    except LogDroppedError:""",
+    ),
+    first_seed=3,
+)
 MUTANTS = [
     Mutant(
         73,
@@ -76,6 +96,7 @@ MUTANTS = [
         (ConsumerFetcher, "_recover", "cursor.has_data", "False"),
         first_seed=3,
     ),
+    ANOTHER_RECORD,
     Mutant(
         77,
         "healthy with damage",
