@@ -58,7 +58,8 @@ def test_the_code_that_a_rule_names_exists(rule: int) -> None:
 
 def test_the_tests_and_mutants_that_rules_name_exist() -> None:
     tests = "".join(text for path, text in texts().items() if path.name.startswith("test_"))
-    mutants = "".join(path.read_text() for path in [*MUTANTS, *ROOT.glob("tests/node/partitions/repair/*.py")])
+    beside_tests = [*ROOT.glob("tests/node/partitions/repair/*.py"), *ROOT.glob("tests/node/coordinators/*/*.py")]
+    mutants = "".join(path.read_text() for path in [*MUTANTS, *beside_tests])
     missing = []
     for rule in SECTIONS:
         parts = parts_of(rule)
