@@ -82,7 +82,24 @@ class LossWorld(DamageWorld):
         self.checks.count("losses" if self._lost else "worlds without their loss")
         for client in self.workload.clients:
             client.finish()
-        self._run_client(ProbingClient(self.workload._site("probe3"), self.workload.topics))
+        probe = self.start_client(ProbingClient(self.workload._site("probe3"), self.workload.topics))
+
+        def unwritten():
+            is_waiting = probe.left and set(probe.left) <= set(self._short_of_replicas())
+            return None if probe.done or is_waiting else f"client {probe.name}"
+
+        self._await(unwritten, "not going on beside the loss")
+        if probe.done:  # otherwise a new leader cannot tell readers where its log ends (rule 12)
+            self._read_around_the_loss()
+        self.scheduler.run_until(self.scheduler.now + LEFT_ALONE_S)
+        if (left := self.lost()) != self._lost:
+            raise Violation(f"OnlyOperatorsGiveUp: lost were {self._lost}, now {left}")
+        for key, lost in self._lost.items():
+            self._give_up(key, lost)
+        self._await(lambda: None if probe.done else f"client {probe.name}", "not going on after giving up")
+        self._finish()
+
+    def _read_around_the_loss(self):
         ends = {key: self.checks.truth(key).end for key in self.checks.partitions()}
         reader = self._run_client(SkippingReader(self.workload._site("skipper"), self.workload.topics))
         for key, end in ends.items():
@@ -96,12 +113,15 @@ class LossWorld(DamageWorld):
                 lost = lost - read.keys()
             if not lost <= skipped or not set(range(end)) <= read.keys() | skipped or end - 1 not in read:
                 raise Violation(f"ReadersAreTold: {place}: lost are {sorted(lost)}, named {sorted(skipped)}")
-        self.scheduler.run_until(self.scheduler.now + LEFT_ALONE_S)
-        if (left := self.lost()) != self._lost:
-            raise Violation(f"OnlyOperatorsGiveUp: lost were {self._lost}, now {left}")
-        for key, lost in self._lost.items():
-            self._give_up(key, lost)
-        self._finish()
+
+    def _short_of_replicas(self):
+        """Yield the places whose writes need a replica that must be copied anew, and cannot get past the loss."""
+        brokers = [machine.broker for machine in self.machines.values() if machine.broker is not None]
+        for key in self._lost:
+            topic, replicas = self.checks.image.topics[key.topic_id], [each.replicas.find(key) for each in brokers]
+            blocked = sum(replica is not None and replica.shell.blocked_cut is not None for replica in replicas)
+            if len(self.checks.partition(key).replicas) - blocked < topic.config.min_insync_replicas:
+                yield topic.name, key.partition
 
     def _run_client(self, client):
         self.start_client(client)
