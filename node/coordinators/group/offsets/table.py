@@ -30,7 +30,8 @@ GENERATIONS_KEPT = 100
 
 _Entries: TypeAlias = dict[str, dict[int, StagedTransactionOffsets]]
 _NOTHING_STAGED: Mapping[int, StagedTransactionOffsets] = MappingProxyType({})
-_Key, _Value = TypeVar("_Key"), TypeVar("_Value")
+_Key = TypeVar("_Key")
+_Value = TypeVar("_Value")
 
 
 def _current(entries: Mapping[_Key, _Value]) -> Iterator[tuple[_Key, _Value]]:
