@@ -243,6 +243,10 @@ class PromotionJob:
             _refuse([f"{growth}: stop its producers there" for growth in _growth(first, ends)])
         return ends
 
+    async def _check_quiet(self, ends: Ends) -> None:
+        present = await self._source_ends(self._topics.values())
+        _refuse([f"{growth}: stop its producers there" for growth in _growth(ends, present)])
+
     async def _describe(self, topics: Collection[TargetTopic]) -> SourceCluster:
         origins = {topic.name: topic.setting.origin for topic in topics}
         cluster = await self._source.describe({origin.topic for origin in origins.values()}.__contains__)
@@ -358,6 +362,7 @@ class PromotionJob:
         try:
             groups, here = await self._read_groups()
             if any(rises(one, here.get(one.group_id, {})) for one in groups):
+                await self._check_quiet(ends)  # the barrier leaves these topics out
                 await self._persist(
                     OutputBarrier(source, target, ignored=self._topics).look,
                     "the outputs of groups that read these topics may not be here",
@@ -409,8 +414,7 @@ class PromotionJob:
         """Make sure that the source still ends where the copies do, with their history. Return what has failed."""
         if self._schemas is not None:
             await self._schemas.wait()
-        last = await self._source_ends(self._topics.values())
-        _refuse([f"{growth}: stop its producers there" for growth in _growth(ends, last)])
+        await self._check_quiet(ends)
         copies = await compare_partitions(self._source, self._target, self._topics.values())
         if why := _not_compared(copies, ends):
             return why

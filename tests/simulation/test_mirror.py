@@ -106,6 +106,10 @@ def test_rule_78_no_input_lacks_its_output(script):
     assert shows(script, "outputs before their offsets")
 
 
+def test_rule_78_a_promotion_copies_no_offsets_once_its_own_topics_have_grown():
+    assert shows("a program wakes during a promotion", "refused promotions")
+
+
 def test_rule_78_a_deletion_is_copied():
     assert shows("a group is deleted", "offsets deleted here")
 

@@ -114,6 +114,12 @@ SCRIPTS = (
         "0 quiet 0 0; 0 open_transaction 1 1; 0.6 promote 0 0.5; 1.5 heal 1 0",
         PROGRAMS,
     ),
+    Script(
+        "a program wakes during a promotion",
+        "-1.9 hang 0 1; 0 quiet 0 0; 0 quiet 1 0; 0 hang 0 0.45; 0.7 promote 0 0.9; 0.7 strike_job 37 0.5; "
+        "1.3 resume 1 0; 1.3 throttle 0 1; 2.5 heal 1 0",
+        PROGRAMS,
+    ),
     Script("a site is lost", "-0.5 freeze_program 0 1; 0.2 cut_off 0 1; 0.5 lose_site 0 0", None),
     Script("a planned switch", "-1 way_back 0 0", None),
 )
