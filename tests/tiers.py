@@ -227,6 +227,7 @@ FIRST = (
     "simulation/test_runner.py",
     "storage/test_copying.py",
     "storage/test_damage.py",
+    "suites/second_site/test_suite.py",
 )
 """Files that take longest. They begin first, so that no process of a run is left alone with one at the end."""
 SECOND = ("benchmarks/", "chaos/", "client/cli/", "cluster/", "console/", "deploy/", "floods/", "kafka/", "released/")

@@ -33,6 +33,7 @@ from tests.suites.churn import suite as churn
 from tests.suites.known import Comparison, Known, compare, parse
 from tests.suites.move import suite as move
 from tests.suites.results import Outcome, Result
+from tests.suites.second_site import suite as second_site
 
 LIST = Path(__file__).with_name("known-differences.txt")
 SUITES: dict[str, Callable[[], list[Result]]] = {
@@ -50,6 +51,7 @@ SUITES: dict[str, Callable[[], list[Result]]] = {
     "quix-streams": quix.run,
     "mirror-maker": mirror_maker.run,
     "kafka-move": move.run,
+    "second-site": second_site.run,
     "h2spec": grpc_judges.run_h2spec,
     "grpc-interop": grpc_judges.run_interop,
 }

@@ -78,7 +78,8 @@ class Program:
 class Harness(ExitStack):
     """The folder, programs and results of one suite. A wait fails as soon as a program ends by itself."""
 
-    def __init__(self, suite: str) -> None:
+    def __init__(self, suite: str | Path) -> None:
+        """`suite`: its name, or the absolute path of another folder."""
         super().__init__()
         self.folder = running.FOLDER / suite
         self.results: list[Result] = []
@@ -130,7 +131,7 @@ class Harness(ExitStack):
         self.check(test, [])
 
 
-def play(suite: str, scenario: Callable[[Harness], None]) -> list[Result]:
+def play(suite: str | Path, scenario: Callable[[Harness], None]) -> list[Result]:
     """Run a scenario until it ends or stalls, and return its results. Raises UnavailableError."""
     with Harness(suite) as harness:
         try:
