@@ -13,12 +13,11 @@ from penstock.client.mirror.source import (
     SourcePosition,
 )
 from penstock.client.mirror.target import MirrorTarget
-from penstock.client.mirror.topics import TargetTopic, TopicAction, TopicSelection, plan_topics
+from penstock.client.mirror.topics import TargetTopic, TopicSelection, copies_of, missing_topics, selections_of
 from penstock.client.records import TopicPartition
 
 CATCH_UP_MS = 300
 """A copy that keeps up reaches the source's ends in this time."""
-_NOT_HERE = frozenset({TopicAction.CREATE, TopicAction.WAIT, TopicAction.TAKEN})
 
 
 class PartitionCopy(NamedTuple):
@@ -68,6 +67,19 @@ async def compare_partitions(
     return found
 
 
+async def source_logs(
+    source: MirrorSource, cluster: SourceCluster, names: Iterable[str]
+) -> dict[TopicPartition, range | None]:
+    """Return the offsets that the partitions of these topics have at the source. None: its leader does not tell."""
+    positions = [
+        SourcePosition(TopicPartition(name, index), cluster.topics[name].topic_id, 0, None)
+        for name in names
+        for index in range(cluster.topics[name].partitions)
+    ]
+    reads = await source.inspect(positions) if positions else ()
+    return {one.position.partition: one.bounds and range(one.bounds.start, one.bounds.high_watermark) for one in reads}
+
+
 def with_distinct_origins(topics: Iterable[TargetTopic]) -> list[list[TargetTopic]]:
     """Split topics into as few lists as it takes for none to have two copies of the same topic."""
     lists: list[dict[str, TargetTopic]] = []
@@ -98,12 +110,12 @@ class OutputBarrier:
         selection: TopicSelection | None = None,
         ignored: Collection[str] = (),
     ) -> None:
-        """`selection`: topics that it wants count before they are here. `ignored`: copies that are complete."""
+        """Topics count before they are here if `selection` or a mirror wants them. `ignored`: complete copies."""
         self.copies: dict[TopicPartition, PartitionCopy] = {}
         """Those of `own`, at the last look."""
         self._source = source
         self._target = target
-        self._selection = selection or TopicSelection(excluded=("*",))
+        self._selections = [selection] if selection else []
         self._ignored = ignored
         self._ends: dict[TopicPartition, int] = {}
         """By the names here: the first high watermark that the source has told."""
@@ -117,16 +129,13 @@ class OutputBarrier:
         mirrored = {name: one for name, one in present.items() if one.mirror and name not in self._ignored}
         mine = {one.name: one for one in own if one.name in mirrored and mirrored[one.name].topic_id == one.topic_id}
         origins = {one.setting.origin.topic for one in mirrored.values()}
-        cluster = await self._source.outline(lambda name: name in origins or self._selection.wants(name))
-        plans = plan_topics(cluster, present, self._selection)
-        reasons = [f"topic {plan.name} is not copied" for plan in plans if plan.action in _NOT_HERE]
-        existing = [
-            topic
-            for topic in (mirrored | mine).values()
-            if topic.setting.origin.cluster_id == cluster.cluster_id and topic.setting.origin.topic in cluster.topics
-        ]
+        known = [*self._selections, *selections_of(present.values())]
+        cluster = await self._source.outline(lambda name: name in origins or any(one.wants(name) for one in known))
+        chosen = [*self._selections, *selections_of(copies_of(cluster, present.values()))]
+        logs = await source_logs(self._source, cluster, missing_topics(cluster, present, chosen))
+        reasons = [f"topic {at.topic} is not copied" for at, log in sorted(logs.items()) if log is None or log]
         self.copies = {}
-        for topics in with_distinct_origins(existing):
+        for topics in with_distinct_origins(copies_of(cluster, (mirrored | mine).values())):
             copies = await compare_partitions(self._source, self._target, topics)
             self.copies |= {at: copy for at, copy in copies.items() if copy.topic.name in mine}
             reasons += [why for topic in topics for why in self._lacking(topic, cluster, copies)]

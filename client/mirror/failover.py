@@ -7,15 +7,13 @@ import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from penstock.client.admin.topic_config import config_of
 from penstock.client.backup.concurrency import for_each
 from penstock.client.errors import error_of
 from penstock.client.mirror.errors import MirrorError
-from penstock.client.mirror.groups import TargetOffsets, raise_to_starts
-from penstock.client.mirror.penstock_source import PenstockSource
+from penstock.client.mirror.groups import TargetOffsets, not_followed, raise_to_starts
 from penstock.client.mirror.promotion import TOPICS_AT_ONCE, close_topic, mirrored_topics
 from penstock.client.mirror.queues import first_jobs, read_queues
-from penstock.client.mirror.retention import expiring_offsets, retention_findings
+from penstock.client.mirror.retention import expiring_here, retention_findings
 from penstock.client.mirror.target import REQUEST_ITEMS, MirrorTarget
 from penstock.client.mirror.topics import GroupSelection, TargetTopic
 from penstock.client.records import TopicPartition
@@ -90,7 +88,7 @@ class ForcedPromotionJob:
             await for_each(topics, self._take, TOPICS_AT_ONCE)
             await self._ask_ends()
         await self._describe()
-        await self._note_expiry()
+        await self._note_groups()
         if not validate_only:
             if errors := await raise_to_starts(self._target, self._topics, self._starts):
                 self.result.notes.append(f"groups may have offsets below the starts of logs: {errors[0].message}")
@@ -141,28 +139,29 @@ class ForcedPromotionJob:
                 elif error_of(result.error).reason is Reason.MIRROR_FENCED:
                     raise MirrorError(f"another promotion has taken topic {partition.topic}")
 
-    async def _note_expiry(self) -> None:
-        """Say what retention is going to delete. Nothing may hold up a forced promotion."""
-        copies, topics = PenstockSource(self._target), self._topics.values()
+    async def _note_groups(self) -> None:
+        """Say which groups were not followed, and what retention deletes. Nothing may hold up a forced promotion."""
+        topics = self._topics.values()
         try:
             async with asyncio.timeout(EXPIRY_MS / 1000):
-                cluster = await copies.describe(self._topics.__contains__)
-                configs = {one.name: config_of(one.config) for one in topics if one.name in cluster.topics}
-                expiring = await expiring_offsets(copies, cluster, configs, self._target.clock.wall_ms())
-                here = await TargetOffsets(self._target, GroupSelection()).read(topics) if expiring else {}
+                expiring = await expiring_here(self._target, topics)
+                here = await TargetOffsets(self._target, GroupSelection()).read(topics)
                 _, queues = await read_queues(self._target, GroupSelection(), {at.topic: at.topic for at in expiring})
         except (MirrorError, PenstockError, TimeoutError) as error:
-            self.result.notes.append(f"what retention is going to delete is not known: {str(error) or 'no answer'}")
+            why = str(error) or "no answer"
+            self.result.notes.append(f"where groups are, and what retention is going to delete, is not known: {why}")
             return
-        finally:
-            await copies.close()
         names = {one.setting.origin.topic: one.name for one in topics}
         readers = {
             group_id: {TopicPartition(names[at.topic], at.partition): one.offset for at, one in offsets.items()}
             for group_id, offsets in here.items()
         }
         found = retention_findings(expiring, readers | first_jobs(queues), {})
-        self.result.notes += [*found.unread, *found.deleted]
+        self.result.notes += [
+            *(f"{one}. To keep them, raise its retention here first" for one in found.unread),
+            *found.deleted,
+        ]
+        self.result.notes += not_followed(here)
 
     async def _describe(self) -> None:
         try:

@@ -7,10 +7,12 @@ from typing import NamedTuple
 from penstock.client.mirror.ends import OutputBarrier, PartitionCopy
 from penstock.client.mirror.groups import (
     KEPT_ORIGINS,
+    OLD_NODES,
     Offsets,
     TargetOffsets,
     copy_groups,
     fitting,
+    is_origin_unknown,
     may_pass,
     read_groups,
     set_back,
@@ -26,6 +28,10 @@ from penstock.v1.group_service_pb2 import OFFSET_ORIGIN_FINAL
 RENEW_MS = 600_000
 """An offset that has not changed is copied again after so long, or it would expire here."""
 TOLERATED_ROUNDS = 3
+RUNS_TWICE = (
+    "it has moved or committed here, but has members or other offsets at the source. "
+    "Move it again, delete it on the side where it is not needed, or use --exclude-group"
+)
 
 
 class _Waiting(NamedTuple):
@@ -55,6 +61,8 @@ class GroupOffsetFollower:
         self._here = TargetOffsets(target, groups)
         self._tokens: set[str] = set()
         self._waiting: _Waiting | None = None
+        self._stopped: dict[str, dict[TopicPartition, int]] = {}
+        """Where groups stood at the source when they were moved, or first seen to have committed here."""
         self._renew_ms = NEVER_MS
         self._failed_rounds = 0
 
@@ -70,7 +78,8 @@ class GroupOffsetFollower:
         self._tokens, here = tokens, await self._here.read(topics)
         groups, crowded = fitting(await read_groups(self._source, self._groups, topics, here), here, self._here.room)
         changed = _changes(groups, here, renews=renews)
-        self.moved = [one.group_id for one in groups if _goes_on(one, here.get(one.group_id, {}))]
+        self.moved = [one.group_id for one in groups if self._goes_on(one, here.get(one.group_id, {}))]
+        self._stopped = {one.group_id: self._stopped[one.group_id] for one in groups if one.group_id in self._stopped}
         waiting = self._wait(groups, now_ms)
         why = await waiting.barrier.settle(topics) if changed or self.moved else ""
         copies, safe = waiting.barrier.copies, {} if why else waiting.offsets
@@ -78,12 +87,25 @@ class GroupOffsetFollower:
         errors = await self._copy(_changes(allowed, here, renews=renews), copies)
         refused = [f"group {name!r} is left out: {one.message}" for name, one in errors.items() if not may_pass(one)]
         self.left_out = [*set_back(groups, here, copies), *filter(None, [crowded]), *sorted(refused)]
+        self.left_out += [f"offsets of group {group_id!r} are not copied: {RUNS_TWICE}" for group_id in self.moved]
+        self.left_out += [OLD_NODES] if is_origin_unknown(here) else []
         if not why:
             self._waiting = None
         if not self._failed_rounds:
             self._renew_ms = now_ms + RENEW_MS if renews else self._renew_ms
             self.complete_ms = self.complete_ms if why else waiting.read_ms
         return why if waiting.read_ms < now_ms else ""
+
+    def _goes_on(self, group: SourceGroup, here: Offsets) -> bool:
+        """Return whether a group that has moved or committed here has members at the source, or commits there."""
+        kept = {at: one for at, one in here.items() if one.origin in KEPT_ORIGINS}
+        if not kept:
+            self._stopped.pop(group.group_id, None)
+            return False
+        stopped = self._stopped.setdefault(group.group_id, {})
+        there = {at: group.offsets.get(at, NO_OFFSET).offset for at in kept}
+        stopped |= {at: one.offset for at, one in kept.items() if one.origin == OFFSET_ORIGIN_FINAL}
+        return group.members > 0 or any(0 <= offset != stopped.setdefault(at, offset) for at, offset in there.items())
 
     async def _copy(
         self, groups: Sequence[SourceGroup], copies: dict[TopicPartition, PartitionCopy]
@@ -122,13 +144,6 @@ def _changes(groups: Iterable[SourceGroup], here: Mapping[str, Offsets], *, rene
         }
         found += [replace(group, offsets=offsets)] if offsets else []
     return found
-
-
-def _goes_on(group: SourceGroup, here: Offsets) -> bool:
-    """Return whether a group that has moved has members or other offsets at the source."""
-    moved = {at: one.offset for at, one in here.items() if one.origin == OFFSET_ORIGIN_FINAL}
-    runs_twice = group.members > 0 and any(one.origin in KEPT_ORIGINS for one in here.values())
-    return runs_twice or any(group.offsets.get(at, NO_OFFSET).offset != offset for at, offset in moved.items())
 
 
 def _held_back(

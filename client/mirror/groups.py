@@ -33,6 +33,8 @@ from penstock.v1.group_service_pb2 import (
 GROUPS_AT_ONCE = 16
 COPIED_GROUPS = MAX_GROUPS * 9 // 10
 """With so many groups here, the others get room only from `move-group`, and from their own consumers."""
+NAMED_GROUPS = 10
+OLD_NODES = "until all nodes here are upgraded, offsets that the source deletes stay, and moved groups are not compared"
 KEPT_ORIGINS = frozenset({OFFSET_ORIGIN_HERE, OFFSET_ORIGIN_FINAL})
 
 Offsets: TypeAlias = Mapping[TopicPartition, CommittedOffset]
@@ -155,6 +157,23 @@ def set_back(
     for group_id, count in sorted((+skipped).items()):
         text = f"group {group_id!r} was set back at the source after its move, and would skip {count} offsets here"
         yield f"{text}. Stop it here and run `penstock mirror move-group` again, or delete it at the source"
+
+
+def not_followed(here: Mapping[str, Offsets]) -> Iterator[str]:
+    """Yield sentences about the groups whose offsets here may differ from the source's, however new the copy is."""
+    if kept := sorted(name for name, some in here.items() if any(one.origin in KEPT_ORIGINS for one in some.values())):
+        named = ", ".join(map(repr, kept[:NAMED_GROUPS])) + (
+            f" and {len(kept) - NAMED_GROUPS:,} more" * bool(kept[NAMED_GROUPS:])
+        )
+        text = f"these groups have moved or committed here, and keep those offsets: {named}"
+        yield f"{text}. One that has gone on at the source repeats or skips records here"
+    if is_origin_unknown(here):
+        yield OLD_NODES
+
+
+def is_origin_unknown(here: Mapping[str, Offsets]) -> bool:
+    """Return whether a coordinator here is too old to tell which offsets are copies."""
+    return any(not one.origin for some in here.values() for one in some.values())
 
 
 @dataclass(frozen=True, slots=True)

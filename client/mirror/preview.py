@@ -12,7 +12,7 @@ from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.groups import COPIED_GROUPS, fitting
 from penstock.client.mirror.partition import open_transaction
 from penstock.client.mirror.queues import QueueFollower, first_jobs
-from penstock.client.mirror.retention import expiring_offsets, retention_findings
+from penstock.client.mirror.retention import KEEP_UNREAD, expiring_offsets, retention_findings, still_reading
 from penstock.client.mirror.runner import TOPICS_AT_ONCE, MirrorOptions
 from penstock.client.mirror.schemas import SchemaPlan
 from penstock.client.mirror.source import (
@@ -263,11 +263,11 @@ class _PreviewJob:
         }
         call = expiring_offsets(self._source, self._cluster, configs, self._target.clock.wall_ms())
         expiring = await _or_say(call, result.notes, "what retention deletes is not known")
-        readers = {group.group_id: {at: one.offset for at, one in group.offsets.items()} for group in groups}
+        readers = still_reading(groups, expiring or {})
         names = {one.source_name: one.name for one in result.topics}
         found = retention_findings(expiring or {}, readers | first_jobs(self._queues.there), names)
         result.notes += found.deleted
-        result.obstacles += [f"{text}, as with --config; else use --exclude-group" for text in found.unread]
+        result.obstacles += [f"{text}. {KEEP_UNREAD}" for text in found.unread]
 
     async def add_schemas(self, schemas: SchemaPlanner) -> None:
         plan = self.result.schemas = await _or_say(schemas.plan(), self.result.obstacles, "schemas cannot be copied")

@@ -27,6 +27,7 @@ from penstock.client.mirror.groups import (
     copy_groups,
     fitting,
     may_pass,
+    not_followed,
     raise_to_starts,
     read_groups,
     rises,
@@ -34,9 +35,10 @@ from penstock.client.mirror.groups import (
 )
 from penstock.client.mirror.penstock_source import PenstockSource
 from penstock.client.mirror.queues import OLD_TARGET, QueueFollower, first_jobs
-from penstock.client.mirror.retention import expiring_offsets, retention_findings
+from penstock.client.mirror.retention import KEEP_UNREAD, expiring_here, retention_findings, still_reading
 from penstock.client.mirror.schema_barrier import SchemaBarrier
 from penstock.client.mirror.source import (
+    NO_OFFSET,
     MirrorSource,
     SchemaCopier,
     SourceBounds,
@@ -52,6 +54,7 @@ from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import MirrorSetting
 from penstock.protocol.reasons import Reason
+from penstock.v1.group_service_pb2 import OFFSET_ORIGIN_COPIED
 
 QUIET_MS = 10_000
 POLL_MS = 50
@@ -139,6 +142,8 @@ class PromotionJob:
         """Those that are not promoted yet."""
         self._taken: dict[str, None] = {}
         """Those of them to give back."""
+        self._expiring: list[str] = []
+        """The notes on retention, which a later look replaces."""
         self._positions: list[SourcePosition] = []
         """The ends of the copies with their source epochs, at the last look."""
 
@@ -165,7 +170,7 @@ class PromotionJob:
         ends = await self._source_ends(topics)
         await self._note_retention(topics)
         await self._follow_queues((), {one.setting.origin.topic: one.name for one in topics})
-        await self._persist(self._check_expiry, "what retention deletes is not known", "Try again")
+        await self._check_expiry()
         ends = await self._wait_for_quiet(topics, ends)
         if self._options.validate_only:
             copies = await compare_partitions(self._source, self._target, topics)
@@ -179,6 +184,7 @@ class PromotionJob:
             for topic in self._topics.values():
                 copier.hold(topic, cluster.topics[topic.setting.origin.topic])
             await self._copy_rest(copier, tasks, ends)
+        await self._check_expiry()  # the rest may be old too
         await self._check_tombstones([one for one in copier.partitions() if one.core.may_lack_tombstones])
         await self._follow_groups(ends)
         await self._follow_queues(self._topics.values(), {})
@@ -208,27 +214,30 @@ class PromotionJob:
                 self.result.notes.append(f"topic {topic.name} will delete records sooner than the source: {note}")
                 self._tell(self.result.notes[-1])
 
-    async def _check_expiry(self) -> str:
+    async def _check_expiry(self) -> None:
+        await self._persist(self._find_expiry, "what retention deletes is not known", "Try again")
+
+    async def _find_expiry(self) -> str:
         """Refuse if retention would delete what a group has not read. Return what has failed for now."""
         topics, selection = self._topics.values(), self._options.groups
         names = {one.setting.origin.topic: one.name for one in topics}
-        configs = {one.setting.origin.topic: config_of(one.config) for one in topics}
+        origins = {name: origin for origin, name in names.items()}
         readers = first_jobs(self._queues.there)
         try:
-            cluster = await self._describe(topics)
-            expiring = await expiring_offsets(self._source, cluster, configs, self._clock.wall_ms())
+            logs = await expiring_here(self._target, topics)
+            expiring = {TopicPartition(origins[at.topic], at.partition): one for at, one in logs.items()}
             if expiring and self._options.with_groups:
                 here = await TargetOffsets(self._target, selection).read(topics)
-                for group in await read_groups(self._source, selection, topics, {}):
-                    readers[group.group_id] = {at: one.offset for at, one in group.offsets.items()}
+                readers |= still_reading(await read_groups(self._source, selection, topics, {}), expiring)
                 for group_id, offsets in here.items():
                     kept = {at: one.offset for at, one in offsets.items() if one.origin in KEPT_ORIGINS}
                     readers.setdefault(group_id, {}).update(kept)
         except SourceUnavailableError as error:
             return str(error)
         found = retention_findings(expiring, readers, names)
-        _refuse([f"{text}; else leave the groups out with --exclude-group" for text in found.unread])
-        self.result.notes += found.deleted
+        _refuse([f"{text}. {KEEP_UNREAD}" for text in found.unread])
+        self.result.notes = [one for one in self.result.notes if one not in self._expiring] + found.deleted
+        self._expiring = found.deleted
         return ""
 
     async def _wait_for_quiet(self, topics: Sequence[TargetTopic], first: Ends) -> Ends:
@@ -366,13 +375,15 @@ class PromotionJob:
                 await self._persist(
                     OutputBarrier(source, target, ignored=self._topics).look,
                     "the outputs of groups that read these topics may not be here",
-                    "Promote that topic too, or move the groups first",
+                    "Let `penstock mirror run` copy it, or move the groups first, with --no-outputs",
                 )
             copies = await compare_partitions(source, target, topics)
         except SourceUnavailableError as error:
             return str(error)
         _refuse(list(set_back(groups, here, copies)))
+        kept = list(not_followed({one.group_id: here[one.group_id] for one in groups if _differs(one, here)}))
         if self._options.validate_only:
+            self.result.notes += kept
             return ""
         if why := _not_compared(copies, ends):
             return why
@@ -386,6 +397,7 @@ class PromotionJob:
         if why := await self._raise_offsets():
             return why
         self.result.groups = sorted({one.group_id for one in results if not one.is_kept and one.offset >= 0})
+        self.result.notes += kept
         self.result.notes += _still_at_source([one for one in groups if one.group_id in self.result.groups], ends)
         self.result.notes += _gone_on(groups, await TargetOffsets(target, self._options.groups).read(topics))
         return ""
@@ -540,6 +552,12 @@ def _growth(before: Mapping[TopicPartition, SourceBounds], after: Ends) -> Itera
             )
             changed.setdefault(partition.topic, f"{text} at the source")
     yield from changed.values()
+
+
+def _differs(group: SourceGroup, here: Mapping[str, Offsets]) -> bool:
+    """Return whether the group has an offset here that is no copy, and is above the one that it has at the source."""
+    others = ((at, one) for at, one in here.get(group.group_id, {}).items() if one.origin != OFFSET_ORIGIN_COPIED)
+    return any(one.offset > group.offsets.get(at, NO_OFFSET).offset for at, one in others)
 
 
 def _gone_on(groups: Sequence[SourceGroup], here: Mapping[str, Offsets]) -> Iterator[str]:

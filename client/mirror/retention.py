@@ -4,16 +4,22 @@ Kafka deletes whole segments, and so keeps records for longer than its settings 
 """
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from penstock.client.admin.descriptions import TopicConfig
-from penstock.client.mirror.source import MirrorSource, SourceCluster, SourcePosition
+from penstock.client.admin.topic_config import config_of
+from penstock.client.mirror.ends import source_logs
+from penstock.client.mirror.penstock_source import PenstockSource
+from penstock.client.mirror.source import MirrorSource, SourceCluster, SourceGroup
+from penstock.client.mirror.target import MirrorTarget
+from penstock.client.mirror.topics import TargetTopic
 from penstock.client.records import TopicPartition
 
 HEAD_START_MS = 600_000
 """Programs need time to start. What retention deletes in so long counts too, but at most a tenth of its time."""
 NAMED_GROUPS = 3
+KEEP_UNREAD = "To keep them, raise the retention at the source, or with --config of `run`; else use --exclude-group"
 
 
 class RetentionFindings(NamedTuple):
@@ -34,23 +40,40 @@ async def expiring_offsets(
         for name, config in configs.items()
         if "delete" in config.cleanup_policy and (config.retention_ms or config.retention_bytes)
     }
-    positions = [
-        SourcePosition(TopicPartition(name, index), cluster.topics[name].topic_id, 0, None)
-        for name in limited
-        for index in range(cluster.topics[name].partitions)
-    ]
-    reads = await source.inspect(positions) if positions else ()
-    logs = {one.position.partition: range(one.bounds.start, one.bounds.high_watermark) for one in reads if one.bounds}
+    logs = {at: log for at, log in (await source_logs(source, cluster, limited)).items() if log}
     counts = dict.fromkeys(logs, 0)
     for limit_ms in sorted({config.retention_ms for config in limited.values() if config.retention_ms}):
-        some = [at for at, log in logs.items() if log and limited[at.topic].retention_ms == limit_ms]
+        some = [at for at in logs if limited[at.topic].retention_ms == limit_ms]
         time_ms = max(0, now_ms - limit_ms + min(HEAD_START_MS, limit_ms // 10))
         kept = await source.offsets_at(some, time_ms) if some else {}
         counts |= {at: max(0, kept.get(at, logs[at].stop) - logs[at].start) for at in some}
-    sized = [at for at, log in logs.items() if log and limited[at.topic].retention_bytes]
+    sized = [at for at in logs if limited[at.topic].retention_bytes]
     for at, size in (await source.sizes(sized) if sized else {}).items():
         counts[at] = max(counts[at], len(logs[at]) * (size - (limited[at.topic].retention_bytes or 0)) // max(1, size))
     return {at: logs[at][:count] for at, count in counts.items() if count}
+
+
+async def expiring_here(target: MirrorTarget, topics: Collection[TargetTopic]) -> dict[TopicPartition, range]:
+    """Return the same for copies, by their names here. Records without a time age from when they were copied."""
+    copies = PenstockSource(target)
+    try:
+        cluster = await copies.describe({one.name for one in topics}.__contains__)
+        configs = {one.name: config_of(one.config) for one in topics if one.name in cluster.topics}
+        return await expiring_offsets(copies, cluster, configs, target.clock.wall_ms())
+    finally:
+        await copies.close()
+
+
+def still_reading(
+    groups: Iterable[SourceGroup], expiring: Mapping[TopicPartition, range]
+) -> dict[str, dict[TopicPartition, int]]:
+    """Return the offsets of the source's groups, but for those that retention has passed there already."""
+    return {
+        group.group_id: {
+            at: one.offset for at, one in group.offsets.items() if at in expiring and one.offset in expiring[at]
+        }
+        for group in groups
+    }
 
 
 def retention_findings(
@@ -73,8 +96,7 @@ def retention_findings(
         if groups := unread.get(name):
             named = ", ".join(f"{group!r} ({missed:,})" for group, missed in groups.most_common(NAMED_GROUPS))
             more = f" and {len(groups) - NAMED_GROUPS:,} more" if len(groups) > NAMED_GROUPS else ""
-            advice = "To keep them, raise the topic's retention first"
-            found.unread.append(f"{text}, and these groups have not read them: {named}{more}. {advice}")
+            found.unread.append(f"{text}, and these groups have not read them: {named}{more}")
         else:
             found.deleted.append(text)
     return found

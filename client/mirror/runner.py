@@ -12,12 +12,13 @@ from itertools import count
 from penstock.client.backup.concurrency import for_each
 from penstock.client.errors import is_retriable, is_unknown
 from penstock.client.mirror.copier import CopyOptions, HeldTopic, RecordCopier
+from penstock.client.mirror.ends import source_logs
 from penstock.client.mirror.errors import FINAL_ERRORS, MirrorError, MirrorReplacedError, SourceUnavailableError
 from penstock.client.mirror.group_follower import GroupOffsetFollower
 from penstock.client.mirror.partition import NEVER_MS, MirrorCoverage, PartitionStop
 from penstock.client.mirror.queues import QueueFollower
 from penstock.client.mirror.schema_barrier import SchemaBarrier
-from penstock.client.mirror.source import MirrorSource, SchemaCopier, SourceTopic
+from penstock.client.mirror.source import MirrorSource, SchemaCopier, SourceCluster, SourceTopic
 from penstock.client.mirror.target import MirrorTarget
 from penstock.client.mirror.topics import (
     GroupSelection,
@@ -31,6 +32,7 @@ from penstock.client.mirror.topics import (
     replication_factor_of,
 )
 from penstock.client.mirror.waiting import BackgroundTasks, background_tasks
+from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
 from penstock.protocol.reasons import Reason
@@ -142,6 +144,8 @@ class MirrorRunner:
         self._coverage = MirrorCoverage(offsets_ms=NEVER_MS if options.with_groups else None)
         self._partitions: dict[str, int] = {}
         """By the names at the source: how many partitions the wanted topics had at the last complete look."""
+        self._promoted: dict[TopicPartition, int] = {}
+        """Where the source's logs of promoted topics ended when this process first saw them."""
         self._left_out: dict[str, Sequence[str]] = {}
         """Sentences, by the kind of thing."""
 
@@ -237,7 +241,17 @@ class MirrorRunner:
             self._leave_out("topics", [*(plan.note for plan in plans if plan.action in _LEFT_OUT), *refused])
             self._partitions = {name: one.partitions for name, one in cluster.topics.items()}
             self._coverage.topics_ms = max(self._coverage.topics_ms, began_ms)
+        await self._watch_promoted(cluster, plans)
         return not passing and all(plan.action is not TopicAction.PROMOTING for plan in plans)
+
+    async def _watch_promoted(self, cluster: SourceCluster, plans: Sequence[TopicPlan]) -> None:
+        """Nothing copies what the source still takes for a topic that was promoted, as in a drill."""
+        names = [one.source.name for one in plans if one.action is TopicAction.SKIP and one.source and one.present]
+        logs = await source_logs(self._source, cluster, names)
+        self._promoted = {at: self._promoted.get(at, log.stop) for at, log in logs.items() if log is not None}
+        grown = sorted({at.topic for at, log in logs.items() if log is not None and log.stop > self._promoted[at]})
+        advice = "Stop its producers there and use --exclude; after a drill, delete it here"
+        self._leave_out("promoted", [f"topic {name} is promoted, but grows at the source. {advice}" for name in grown])
 
     async def _notice_topics(self, copier: RecordCopier, tasks: BackgroundTasks) -> None:
         """Ask for new topics and partitions along with each sample: the lag counts their records too."""
@@ -359,9 +373,6 @@ class MirrorRunner:
             self._coverage.offsets_ms = min(follower.complete_ms, queues.complete_ms)
             self._leave_out("groups", left_out := follower.left_out + queues.left_out)
             self._messages.say("left out", "", "\n".join(left_out))
-            for group_id in follower.moved:
-                why = "it has moved, but has members or other offsets at the source. Move it again, or delete it here"
-                self._messages.say("group", group_id, f"offsets of group {group_id!r} are not copied: {why}")
             for partition in copier.partitions():
                 partition.core.offsets_trouble = trouble
             await self._target.clock.sleep_ms(OFFSETS_MS)

@@ -1,7 +1,9 @@
 """Which topics are mirrored, under which names and with which settings, and what must be done for each. Pure."""
 
+import contextlib
+import json
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from fnmatch import fnmatchcase
@@ -12,7 +14,7 @@ from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.partition import PartitionStop, stop_of
 from penstock.client.mirror.source import SourceCluster, SourceTopic
 from penstock.protocol.limits import DEFAULT_DELETE_RETENTION_MS, topic_name_problem
-from penstock.protocol.mirror_setting import PROMOTED_FROM, MirrorOrigin, MirrorSetting
+from penstock.protocol.mirror_setting import CHOSEN_TOPICS, MIRROR_ENTRIES, PROMOTED_FROM, MirrorOrigin, MirrorSetting
 from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.v1 import common_pb2, mirror_service_pb2
 from penstock.v1 import topic_service_pb2 as pb
@@ -21,7 +23,7 @@ _OWN_SETTINGS = ("mirror", "restoring")
 _COMPACTING = frozenset({common_pb2.CLEANUP_POLICY_COMPACT, common_pb2.CLEANUP_POLICY_COMPACT_AND_DELETE})
 _WILDCARDS = frozenset("*?[")
 ORIGIN_CHARACTERS = 450
-"""A promoted topic keeps so much of the text that names its origin."""
+"""A promoted topic keeps so much of the text that names its origin. A longer choice of topics is not kept."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,6 +201,35 @@ def uncopied_topics(cluster: SourceCluster, present: Mapping[str, TargetTopic]) 
     )
 
 
+def copies_of(cluster: SourceCluster, topics: Iterable[TargetTopic]) -> list[TargetTopic]:
+    """Return those of the topics that are mirrored from a topic which this cluster has."""
+    origins = ((one, one.setting.origin) for one in topics if one.mirror)
+    return [
+        one for one, origin in origins if origin.cluster_id == cluster.cluster_id and origin.topic in cluster.topics
+    ]
+
+
+def selections_of(topics: Iterable[TargetTopic]) -> list[TopicSelection]:
+    """Return which topics the mirrors of these copies were last told to copy."""
+    found = []
+    for entry in sorted({one for topic in topics for one in topic.explicit if one.startswith(CHOSEN_TOPICS)}):
+        with contextlib.suppress(ValueError, TypeError, MirrorError):  # anybody who alters the topic may have set it
+            patterns, excluded, renamed = (list(map(str, one)) for one in json.loads(entry.partition("=")[2]))
+            found.append(TopicSelection(patterns, excluded, {name: name for name in renamed}))
+    return found
+
+
+def missing_topics(
+    cluster: SourceCluster, present: Mapping[str, TargetTopic], selections: Sequence[TopicSelection]
+) -> list[str]:
+    """Return the topics of the source that one of the selections wants, and that were never copied."""
+    return [
+        name
+        for name in uncopied_topics(cluster, present)
+        if any(one.wants(name) and not _is_unasked(cluster.topics[name], one) for one in selections)
+    ]
+
+
 def _is_unasked(source: SourceTopic, selection: TopicSelection) -> bool:
     return source.is_of_service and not selection.asks_for(source.name)
 
@@ -214,7 +245,8 @@ def _plan_new(name: str, source: SourceTopic, selection: TopicSelection) -> Topi
 
 def _name_taken(name: str, origin: MirrorOrigin | None) -> str:
     other = "another topic" if origin is None else f"a copy of topic {origin.topic} of cluster {origin.cluster_id}"
-    return f"topic {name} is left out: {other} has its name here. Delete that, or use --rename or --exclude"
+    advice = "If that one is in use or was promoted, use --exclude or --rename; if it is empty, delete it"
+    return f"topic {name} is left out: {other} has its name here. {advice}"
 
 
 def stop_of_topic(cluster: SourceCluster, origin: MirrorOrigin) -> PartitionStop | None:
@@ -247,7 +279,9 @@ def config_of(source: SourceTopic, selection: TopicSelection, replication_factor
     """Return the settings of a copy, without `mirror`."""
     config, changes = pb.TopicConfig(), config_message(selection.config)
     config.CopyFrom(source.config)
-    config.explicit[:] = [one for one in config.explicit if not one.startswith(PROMOTED_FROM)]
+    config.explicit[:] = [one for one in config.explicit if not one.startswith(MIRROR_ENTRIES)]
+    if len(chosen := json.dumps([selection.patterns, selection.excluded, [*selection.renames]])) <= ORIGIN_CHARACTERS:
+        config.explicit.append(CHOSEN_TOPICS + chosen)
     if config.HasField("min_insync_replicas"):
         config.min_insync_replicas = min(config.min_insync_replicas, replication_factor)
     for name in (*(changed.name for changed, _ in changes.ListFields()), *names_of_none(selection.config)):

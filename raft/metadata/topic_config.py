@@ -13,7 +13,7 @@ from typing import Any
 from penstock.protocol.limits import (
     MAX_DURATION_MS,
 )
-from penstock.protocol.mirror_setting import PROMOTED_FROM, MirrorSetting
+from penstock.protocol.mirror_setting import MIRROR_ENTRIES, MirrorSetting
 from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting
 from penstock.raft.metadata.topic_config_fields import TopicConfigFields
 from penstock.v1 import common_pb2 as common
@@ -44,7 +44,7 @@ class TopicConfig(TopicConfigFields):
     @property
     def foreign(self) -> dict[str, str]:
         """What programs for Kafka have set that has no effect here."""
-        kept = (one for one in self.explicit if "=" in one and not one.startswith(PROMOTED_FROM))
+        kept = (one for one in self.explicit if "=" in one and not one.startswith(MIRROR_ENTRIES))
         return dict(sorted(one.split("=", 1) for one in kept))
 
     @property

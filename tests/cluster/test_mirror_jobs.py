@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import random
 import re
 from dataclasses import dataclass, field, replace
@@ -77,8 +78,8 @@ class Sites:
             await source.close()
 
     @contextlib.asynccontextmanager
-    async def mirror(self, *, accepts_gap=False, schemas=None, groups=(), **selection):
-        topics, records = TopicSelection([self.name], **selection), CopyOptions(accepts_gap=accepts_gap)
+    async def mirror(self, *, accepts_gap=False, schemas=None, groups=(), patterns=(), **selection):
+        topics, records = TopicSelection([self.name, *patterns], **selection), CopyOptions(accepts_gap=accepts_gap)
         options = MirrorOptions(topics, records, groups=GroupSelection(groups))
         async with self.source() as source:
             runner = MirrorRunner(source, self.target, options, self.told.append, schemas)
@@ -733,6 +734,64 @@ async def test_a_taken_name_is_in_the_way_and_a_promoted_topic_is_not(sites):
     with pytest.raises(MirrorError, match="another topic has its name here"):
         async with sites.mirror():
             pass
+
+
+@pytest.mark.parametrize("obstacle", ["taken", "new"])
+async def test_rule_78_a_move_and_a_promotion_wait_for_a_topic_that_the_mirror_wants(sites, obstacle):
+    group, output, unwanted = sites.name, f"{sites.name}-out", f"{sites.name}-other"
+    await sites.write(3)
+    for admin in (sites.admin, sites.target) if obstacle == "taken" else ():
+        await admin.create_topic(output, 1)
+    await sites.admin.alter_offsets(group, {TopicPartition(sites.name, 0): 1})
+    async with sites.mirror(patterns=[f"{sites.name}-ou?"]):
+        await sites.reaches(3)
+        await sites.has_offset(group, 1)  # an empty topic has no outputs
+    for name in (unwanted, *([output] if obstacle == "new" else [])):
+        await sites.admin.create_topic(name, 1)
+    await sites.producer.send_and_wait(unwanted, b"of no interest")
+    await sites.move(group, 0)
+    await sites.producer.send_and_wait(output, b"result")
+    await sites.admin.alter_offsets(f"{group}-later", {TopicPartition(sites.name, 0): 3})
+    with pytest.raises(MirrorError, match=f"topic {output} is not copied"):
+        await sites.move(f"{group}-later", 0)
+    with pytest.raises(PromotionRefusedError, match=f"topic {output} is not copied"):
+        await sites.promote(patience_ms=0, validate_only=True)
+
+
+@pytest.mark.parametrize("how", ["moved", "committed"])
+async def test_rule_79_a_group_that_is_no_longer_followed_is_named(sites, how):
+    group, partition, offsets = sites.name, TopicPartition(sites.name, 0), itertools.cycle(range(2, 8))
+    await sites.write(9)
+    await sites.admin.alter_offsets(group, {partition: 1})
+    async with sites.mirror():
+        await sites.has_offset(group, 1)
+        await (sites.move(group) if how == "moved" else sites.target.alter_offsets(group, {partition: 9}))
+
+        async def goes_on_and_is_named():
+            await sites.admin.alter_offsets(group, {partition: next(offsets)})
+            return f"group '{group}' are not copied" in (await sites.status()).partitions[0].progress.left_out
+
+        await until(goes_on_and_is_named)
+        assert f"keep those offsets: '{group}'" in "".join((await sites.force()).notes)
+        if how == "committed":
+            assert f"keep those offsets: '{group}'" in "".join((await sites.promote(validate_only=True)).notes)
+        await sites.target.delete_group(group)
+        await sites.leaves_out("")
+
+
+async def test_rule_79_a_promoted_topic_that_grows_at_the_source_is_named(sites):
+    drilled = f"{sites.name}-drilled"
+    await sites.admin.create_topic(drilled, 1)
+    async with sites.mirror(renames={drilled: drilled}):
+        await ForcedPromotionJob(sites.target, 30_000, sites.told.append).run([drilled])
+
+        async def grows_and_is_named():
+            await sites.producer.send_and_wait(drilled, b"not copied")
+            return "is promoted, but grows at the source" in (await sites.status()).problem
+
+        await until(grows_and_is_named)
+        await sites.target.delete_topic(drilled)
+        await sites.leaves_out("")
 
 
 async def test_groups_that_do_not_fit_are_in_the_way_and_patterns_choose(sites, monkeypatch):

@@ -34,7 +34,7 @@ from penstock.client.mirror.promotion import QUIET_MS, Promotion, PromotionJob, 
 from penstock.client.mirror.schemas import release_schemas
 from penstock.client.mirror.source import MirrorSource
 from penstock.client.mirror.target import MirrorTarget
-from penstock.client.mirror.topics import TargetTopic, uncopied_topics
+from penstock.client.mirror.topics import TargetTopic, copies_of, missing_topics, selections_of, uncopied_topics
 from penstock.protocol.errors import PenstockError
 
 LONGEST_QUIET_S = 3_600
@@ -159,7 +159,10 @@ async def _note_uncopied(source: MirrorSource, present: Mapping[str, TargetTopic
     cluster = await source.outline(lambda _: True)
     names = uncopied_topics(cluster, present)
     taken = [name for name in names if name in present and not cluster.topics[name].is_of_service]
-    if absent := [name for name in names if name not in present]:
+    wanted = missing_topics(cluster, present, selections_of(copies_of(cluster, present.values())))
+    if wanted := [name for name in wanted if name not in present]:
+        result.late.append(f"the source also has {_some(wanted, 'topic')}, of which there is no copy here yet")
+    if absent := [name for name in names if name not in present and name not in wanted]:
         result.notes.append(f"the source also has {_some(absent, 'topic')}, of which there is no copy here")
     if taken:
         result.late.append(f"the source also has {_some(taken, 'topic')}: what has that name here is no copy of it")

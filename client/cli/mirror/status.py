@@ -63,6 +63,8 @@ def status(
     async def once(target: MirrorTarget) -> int:
         has_caught_up = await _wait(target, names, settings.timeout) if wait else True
         mirrors = await target.list_mirrors(names, include_partitions=partitions or wait)
+        if not (partitions or wait) and any(one.status == pb.MIRROR_STATUS_INCOMPLETE for one in mirrors):
+            mirrors = await target.list_mirrors(names, include_partitions=True)  # these tell what is left out
         for name in sorted(set(names) - {one.name for one in mirrors}):
             await target.describe_topic(name)  # it may not exist
             raise MirrorError(f"topic {name} is not mirrored: it was promoted, or is no copy")

@@ -9,6 +9,9 @@ from urllib.parse import parse_qsl, urlencode
 COPYING, CLOSING = "copying", "closing"
 PROMOTED_FROM = "mirror.promoted.from="
 """How the entry of TopicConfig.explicit begins by which a promoted topic remembers its origin."""
+CHOSEN_TOPICS = "mirror.chosen.topics="
+"""The same for the entry by which a mirrored topic remembers which topics its mirror copies."""
+MIRROR_ENTRIES = (PROMOTED_FROM, CHOSEN_TOPICS)
 
 
 @dataclass(frozen=True, slots=True)
