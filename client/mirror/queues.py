@@ -90,6 +90,8 @@ class QueueFollower:
         self.complete_ms = NEVER_MS
         """The jobs that were finished then are finished here, but for the queues in `left_out`."""
         self.left_out, self.there = list[str](), Queues()
+        self.only_here: list[str] = []
+        """Queues that the source does not have, and that read a copy or have lost their topics."""
         self._source, self._target, self._selection, self._topics = source, target, own, topics
         self._waiting: tuple[int, OutputBarrier, Queues] | None = None
         self._refusals, self._troubles, self._tokens = set[str](), list[str](), dict[str, str]()
@@ -121,6 +123,8 @@ class QueueFollower:
         """The oldest progress goes on waiting for its outputs, as offsets do. Return when that was read."""
         listed, self.there = await read_queues(source.admin, self._selection, {one: one for one in names})
         existing, found = await read_queues(self._target, self._selection, {new: old for old, new in names.items()})
+        others = (one for one in existing.values() if one.name not in listed)
+        self.only_here = [one.name for one in others if not one.topics or {*names.values()} & {*one.topics}]
         places = {(one.setting.origin.topic_id, index) for one in topics for index in range(one.partitions)}
         there = _only(self.there, lambda one: not topics or (one.topic_id, one.partition) in places)
         here = _only(found, lambda one: not one.source.endswith(one.topic_id))  # otherwise its state is its own

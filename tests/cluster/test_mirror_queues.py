@@ -120,7 +120,9 @@ async def test_on_the_way_back_an_old_queue_takes_the_progress_unless_it_has_giv
     there, here = queues
     await sites.target.create_topic(sites.name, 1)
     await sites.target.create_queue(sites.name, [sites.name], max_deliveries=2)
+    await sites.target.create_queue(f"{sites.name}-old", [sites.name])
     await sites.target.delete_topic(sites.name)
+    assert f"queue '{sites.name}-old' is only here" in "".join((await sites.preview()).notes)
     await sites.write(5)
     await there.settle(await there.take_exactly(3, lease=HOUR))
     async with sites.mirror():

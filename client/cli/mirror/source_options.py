@@ -65,7 +65,7 @@ _OPTIONS: dict[str, Any] = {
         "--command-config", "FILE", "Kafka's properties for TLS and SASL, as for Kafka's tools."
     ),
     "unverified": Annotated[
-        bool, typer.Option("--unverified", help="Accept Kafka before 3.1, which cannot show that it has lost records.")
+        bool, typer.Option("--unverified", help="Accept Kafka before 3.1, which may not show that it has lost records.")
     ],
     "schema_registry": _text_option("--schema-registry", "URL", "Copy the schemas of this registry."),
     "from_": _text_option("--from", "HOST:PORT,...", f"The source is this Penstock cluster. Default: ${PREFIX}FROM."),

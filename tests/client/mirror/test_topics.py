@@ -90,6 +90,7 @@ def test_wrong_choices_are_refused_at_once(selection):
 def test_the_operators_settings_replace_those_of_the_source():
     source = source_topic("t", retention_ms=1500, delete_retention_ms=1500, min_insync_replicas=3, retention_bytes=9)
     config = config_of(source, TopicSelection(config={"retention.ms": "-1", "delete.retention.ms": 2000}), 2)
+    assert config.explicit.pop() == "mirror.chosen.topics=[[], [], []]"
     assert config == config_message({"delete_retention_ms": 2000, "min_insync_replicas": 2, "retention_bytes": 9})
     resets = list(resets_for(config, TargetTopic("t", b"x", 1, 2, "", ["segment.ms=5", "retention_time"])))
     assert {"retention_time", "segment.ms="} <= set(resets)

@@ -227,7 +227,7 @@ MUTANTS = [
         "78",
         "offsets wait only for topics that are here already",
         ("outputs go to a new topic", "OutputsFirst"),
-        (ends, "_NOT_HERE", frozenset()),
+        (ends, "missing_topics", lambda *_: []),
     ),
     _mutant(
         "a move does not wait",
