@@ -104,7 +104,8 @@ SCRIPTS = (
     ),
     Script(
         "a new topic is not copied yet",
-        "0 hold_topics 0 0.6; 0 new_topic 0 0; 0.1 inspect 0 0; 1.7 open_transaction 0 1; 2.3 inspect 4 0; 2.5 heal 1 0",
+        "0 hold_topics 0 0.6; 0 new_topic 0 0; 0.1 inspect 0 0; 1.7 open_transaction 0 1; 2.3 inspect 4 0; "
+        "2.5 heal 1 0",
         WATCHED,
     ),
     Script(
