@@ -5,6 +5,7 @@ from dataclasses import replace
 from unittest import mock
 
 from penstock.client.network import addressee
+from tests.simulation.cluster import world as every_world
 from tests.simulation.cluster.checks import Checks
 from tests.simulation.cluster.copying import COPIES, SOURCE, CountingClient
 from tests.simulation.cluster.faults import Faults
@@ -19,6 +20,8 @@ NAME = "penstock"
 """The only host that programs are given."""
 FIRST_NODE = 11
 """Hosts are named by the ids of their nodes."""
+OF_TWO_SITES = (addressee, "GONE_AFTER_S", 0.5), (every_world, "EVENTS_PER_S", 3 * every_world.EVENTS_PER_S)
+"""Clients follow the name soon. Two clusters and their programs make more events than one."""
 
 
 class FirstSite(World):
@@ -69,7 +72,8 @@ class SitesWorld(World):
 
     def _begin(self, kind, host=""):
         site = self.workload._site(host or f"job{len(self._processes)}")
-        process = kind(replace(site, bootstrap=f"{NAME}:{CLIENT_PORT}"), self)
+        rng = self.scheduler.rng(f"process {len(self._processes)}")  # a successor on its host draws other ids
+        process = kind(replace(site, bootstrap=f"{NAME}:{CLIENT_PORT}", rng=rng), self)
         self._processes.append(process)
         process.start()
         return process
@@ -81,7 +85,7 @@ class SitesWorld(World):
 
     def _run(self):
         with contextlib.ExitStack() as stack:
-            for module, name, value in (*SMALL, (addressee, "GONE_AFTER_S", 0.5)):
+            for module, name, value in (*SMALL, *OF_TWO_SITES):
                 stack.enter_context(mock.patch.object(module, name, value))
             self._set_up()
             began = self.scheduler.now
