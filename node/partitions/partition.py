@@ -101,7 +101,7 @@ class Partition:
         self._trims = 0
         """Number of trims in progress."""
         self.has_new_gap = False
-        """Records were found lost or given up here (rule 77). The partition's coordinator resets this."""
+        """Records could not be repaired, or were given up here (rule 77). The partition's coordinator resets this."""
         self.is_waiting = False
         """Whether something waited for an answer when `expire` was called last."""
         self.count_in(NodeCounters())

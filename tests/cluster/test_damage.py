@@ -190,3 +190,38 @@ async def test_coordinators_go_on_and_write_again_what_is_given_up(start_cluster
     await asyncio.to_thread(alone.wait_serving)
     async with Admin(alone.bootstrap) as admin:
         assert await known() == before
+
+
+async def test_a_coordinator_writes_its_state_again_while_a_replica_is_down(
+    start_cluster: Callable[..., DevCluster],
+) -> None:
+    cluster = start_cluster(store_check_interval_ms=0, transactions_topic_partitions=1, **CALM)
+    name, written = "name-with-a-gap", {}
+    await healthy(cluster)
+    async with Producer(cluster.bootstrap, transactional_id=name):
+        pass  # it has got its producer id
+    await asyncio.to_thread(cluster.stop, [3])
+    async with Producer(cluster.bootstrap, transactional_id=name):
+        pass  # node 3 has left the ISR, so one of the others leads after the restart
+    cluster.stop()
+    for node_id in (1, 2):
+        config = load(cluster.node_dir(node_id) / "node.toml")
+        with closing(HostPlatform().open_store(config)[0]) as store:
+            settle(store)
+            written[config.store_dir / "data.mdb"] = store.environment.paged_bytes()
+    cluster.start([1, 2])
+    await asyncio.to_thread(cluster.wait_serving, [1, 2])
+    async with Admin(cluster.bootstrap) as admin:
+        await admin.describe_transaction(name)  # the coordinator has read its log
+        (before,) = await admin.list_offsets("__transactions")
+        for path, size in written.items():
+            with path.open("r+b", buffering=0) as file:
+                for found in re.finditer(name.encode(), file.read(size)):
+                    os.pwrite(file.fileno(), b"G", found.start())
+        for node_id in (1, 2):
+            assert (await admin.check_store(node_id)).damaged
+
+        async def is_written_again() -> bool:
+            return (await admin.list_offsets("__transactions"))[0].offset > before.offset
+
+        await until(is_written_again)

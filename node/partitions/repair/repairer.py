@@ -263,7 +263,7 @@ class Repairer:
         self.counts.copied_bytes += copier.copied_bytes
         failed = [each for each in damaged.known if each not in before]
         _log_round(partition, copier, repaired, failed)
-        partition.has_new_gap |= any(each.is_lost for each in failed)  # its coordinator may end before an operator acts
+        partition.has_new_gap |= bool(failed)  # its coordinator may end before an operator acts
         await self._get_past(partition, log, damaged, copier)
         return bool(repaired)
 
