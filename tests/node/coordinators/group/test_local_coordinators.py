@@ -99,6 +99,7 @@ class PlayedPartition:
         self.log_start_offset = 0
         self.high_watermark = 0
         self.end_is_known = True
+        self.has_new_gap = False
         self.refuses: PenstockError | None = None
         self.batches: list[LogBatch] = []
         self.watchers: list[Callable[[], None]] = []
