@@ -99,7 +99,8 @@ class ForcedPromotionJob:
         self._topics[topic.name] = await close_topic(self._target, topic)
 
     async def _open(self, topic: TargetTopic) -> None:
-        await self._target.set_mirror(topic, None)
+        ends = [self._ends.get(TopicPartition(topic.name, index)) for index in range(topic.partitions)]
+        await self._target.set_mirror(topic if None in ends else topic.ending_at(filter(None, ends)), None)
         self.result.promoted.append(topic.name)
 
     async def _ask_ends(self) -> None:

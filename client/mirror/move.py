@@ -101,7 +101,7 @@ async def _move(
 async def _stopped_group(source: MirrorSource, group_id: str) -> SourceGroup:
     found = await source.groups([group_id])
     if not found:
-        raise MirrorError(f"the source has no consumer group {group_id!r}")
+        raise MirrorError(f"the source has no consumer group {group_id!r}. A queue moves with `promote`")
     group = found[0]
     if group.members:
         raise _NotYetError(f"it has {group.members} member{'s' * (group.members > 1)} at the source; stop them")

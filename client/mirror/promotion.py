@@ -189,6 +189,10 @@ class PromotionJob:
         await self._follow_groups(ends)
         await self._follow_queues(self._topics.values(), {})
         self.result.groups += () if self._queues.left_out else sorted(self._queues.there)
+        self.result.notes += [
+            f"queue {name!r} has had workers at the source just now: what they finish from now on comes again here"
+            for name in self._queues.working
+        ]
         await self._persist(lambda: self._look_last(ends), "the copies cannot be compared", "Try again")
         self.result.notes += _skipped(copier.partitions())
         await for_each(list(self._topics.values()), lambda topic: self._open(topic, ends), TOPICS_AT_ONCE)
@@ -438,12 +442,11 @@ class PromotionJob:
         return ""
 
     async def _open(self, topic: TargetTopic, ends: Ends) -> None:
-        await self._target.set_mirror(topic, None)
-        del self._topics[topic.name], self._taken[topic.name]
         origin = topic.setting.origin.topic
-        self.result.ends[topic.name] = [
-            ends[TopicPartition(origin, index)].high_watermark for index in range(topic.partitions)
-        ]
+        reached = [ends[TopicPartition(origin, index)].high_watermark for index in range(topic.partitions)]
+        await self._target.set_mirror(topic.ending_at(reached), None)
+        del self._topics[topic.name], self._taken[topic.name]
+        self.result.ends[topic.name] = reached
 
     async def _give_back(self) -> None:
         """If this fails, the topics stay closed until the next promotion."""

@@ -1,13 +1,14 @@
 """Keeps the queues of a Penstock source up to date here: their settings, and which jobs are finished (rule 80)."""
 
 import contextlib
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import asdict, replace
+from itertools import pairwise
 
 from penstock.client.admin.queues import QueueSummary
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.queue_plan import LOG_START, PAGE_JOBS, pages_of
+from penstock.client.backup.queue_plan import LOG_START, pages_of
 from penstock.client.errors import UnknownQueueError
 from penstock.client.mirror.ends import OutputBarrier
 from penstock.client.mirror.errors import MirrorError
@@ -57,17 +58,28 @@ def first_jobs(queues: Queues) -> dict[str, dict[TopicPartition, int]]:
 
 
 def held_back(newest: Progress, other: Progress, ends: Mapping[TopicPartition, int]) -> Progress:
-    """Return what is finished in both, and below `ends`. Dying jobs are open, and a partition fits in one page."""
+    """Return what is finished in both, and below `ends`. Dying jobs are open."""
     found = {at: pb.QueuePartitionState(partition=at.partition, source=one.source) for at, one in newest.items()}
     for at, state in found.items():
         one, former = newest[at], other.get(at, pb.QueuePartitionState(cursor=LOG_START))
         jobs = {job.offset: job for job in (*former.jobs, *one.jobs)}
-        state.cursor = min(one.cursor, former.cursor, ends.get(at, one.cursor), *sorted(jobs)[PAGE_JOBS:][:1])
+        state.cursor = min(one.cursor, former.cursor, ends.get(at, one.cursor))
         state.floor = min(one.floor, former.floor, max(0, state.cursor))
         state.jobs.extend(jobs[offset] for offset in sorted(jobs) if offset < state.cursor)
         for job in state.jobs:
             job.ClearField("give_up_reason")
     return found
+
+
+def copy_pages(states: Iterable[pb.QueuePartitionState]) -> list[pb.QueueStatePage]:
+    """Return pages that are safe without those after them: a cursor goes only as far as the jobs that it comes with."""
+    pages = list(pages_of(states, ()))
+    for page, following in pairwise(pages):
+        if following.partitions[0].continued:
+            last = page.partitions[-1]
+            last.cursor = following.partitions[0].jobs[0].offset
+            last.floor = min(last.floor, last.cursor)
+    return pages
 
 
 def _only(queues: Queues, keeps: Callable[[pb.QueuePartitionState], bool]) -> Queues:
@@ -82,7 +94,7 @@ def _origins(topic: TargetTopic) -> list[str]:
 
 
 class QueueFollower:
-    """The copier of all chosen queues. It raises no error of either cluster, and copies nothing from Kafka."""
+    """The copier of the chosen queues of another Penstock cluster. It raises no error of either side."""
 
     def __init__(
         self, source: MirrorSource, target: MirrorTarget, own: GroupSelection, topics: TopicSelection | None = None
@@ -90,6 +102,8 @@ class QueueFollower:
         self.complete_ms = NEVER_MS
         """The jobs that were finished then are finished here, but for the queues in `left_out`."""
         self.left_out, self.there = list[str](), Queues()
+        self.working: list[str] = []
+        """Queues that have workers at the source."""
         self.only_here: list[str] = []
         """Queues that the source does not have, and that read a copy or have lost their topics."""
         self._source, self._target, self._selection, self._topics = source, target, own, topics
@@ -102,12 +116,17 @@ class QueueFollower:
         self._tokens = {one.name: one.setting.token for one in topics}
         names = planned or {one.setting.origin.topic: one.name for one in topics}
         with self._noting("queues are left out"):
-            if isinstance(self._source, PenstockSource) and names:
+            if isinstance(self._source, PenstockSource) and names and not await self._is_target():
                 read_ms = await self._follow(self._source, names, topics, read_ms)
             self.left_out = []
         self.left_out = sorted(self._refusals) or self.left_out
         self.complete_ms = self.complete_ms if self._troubles else read_ms
         return "".join(self._troubles[:1])
+
+    async def _is_target(self) -> bool:
+        """Within one cluster, a queue would follow itself."""
+        here = await self._target.describe_cluster()
+        return (await self._source.outline(lambda _: False)).cluster_id == f"{here.cluster_id}/{here.cluster_uuid}"
 
     @contextlib.contextmanager
     def _noting(self, what: str) -> Iterator[None]:
@@ -123,6 +142,7 @@ class QueueFollower:
         """The oldest progress goes on waiting for its outputs, as offsets do. Return when that was read."""
         listed, self.there = await read_queues(source.admin, self._selection, {one: one for one in names})
         existing, found = await read_queues(self._target, self._selection, {new: old for old, new in names.items()})
+        self.working = sorted(name for name in self.there if listed[name].workers)
         others = (one for one in existing.values() if one.name not in listed)
         self.only_here = [one.name for one in others if not one.topics or {*names.values()} & {*one.topics}]
         places = {(one.setting.origin.topic_id, index) for one in topics for index in range(one.partitions)}
@@ -146,13 +166,23 @@ class QueueFollower:
                 if gone := {names[at.topic] for at in copy if at in ends} - {names[at.topic] for at in progress}:
                     await self._drop(source.admin, existing[name], gone, is_listed=name in listed)
                 if progress:
-                    await self._copy(listed[name], existing.get(name), {} if wanted == copy else wanted, copies)
+                    read = set(existing[name].topics if name in existing else ())
+                    if own := sorted(read - {*copies.values()}):
+                        raise PenstockError(Reason.QUEUE_EXISTS, f"another queue of its name reads topic {own[0]} here")
+                    is_live = any(not present[topic].mirror for topic in read if topic in present)
+                    changed = {} if wanted == copy else wanted
+                    await self._copy(listed[name], existing.get(name), changed, copies, is_live=is_live)
 
         await for_each(sorted(here | there), follow, GROUPS_AT_ONCE)
         return read_ms
 
-    async def _copy(self, queue: QueueSummary, here: QueueSummary | None, progress: Progress, names: Names) -> None:
-        """The progress comes first: a queue that is in use here refuses it, and a new one must not begin at the end."""
+    async def _copy(
+        self, queue: QueueSummary, here: QueueSummary | None, progress: Progress, names: Names, *, is_live: bool
+    ) -> None:
+        """The progress comes first: a queue that is in use here refuses it, and a new one must not begin at the end.
+
+        `is_live`: it reads a promoted topic too, so its settings are this cluster's.
+        """
         name, letters, only = queue.name, queue.settings.dead_letter_topic or "", not self._tokens
         settings = replace(queue.settings, dead_letter_topic=names.get(letters, letters) or None)
         if here is None:
@@ -160,14 +190,16 @@ class QueueFollower:
                 await self._target.copy_queue_state(pb.CopyQueueStateRequest(queue=name))
             at_start = replace(settings, start="earliest", start_duration_ms=None)
             await self._target.create_queue(name, validate_only=only, **asdict(at_start))
+        elif here.error is not None:  # its topics are not known
+            raise here.error
         elif here.settings.ordered != settings.ordered:
             raise PenstockError(Reason.QUEUE_EXISTS, "it is ordered on one side only: delete it here")
         for at, one in progress.items():
             one.topic = names[at.topic]
-        for page in pages_of((one for one in progress.values() if one.topic), ()) if here or not only else ():
+        for page in copy_pages(one for one in progress.values() if one.topic) if here or not only else ():
             request = pb.CopyQueueStateRequest(queue=name, state=page, tokens=self._tokens, validate_only=only)
             await self._target.copy_queue_state(request)
-        if here.settings != settings if here else not only:
+        if (here.settings != settings and not is_live) if here else not only:
             changes = {key: one for key, one in asdict(settings).items() if key != "ordered"}
             changes["dead_letter_topic"] = settings.dead_letter_topic or ""
             await self._target.alter_queue(name, validate_only=only, **changes)

@@ -32,7 +32,6 @@ from penstock.client.mirror.topics import (
     replication_factor_of,
 )
 from penstock.client.mirror.waiting import BackgroundTasks, background_tasks
-from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.mirror_setting import MirrorOrigin, MirrorSetting
 from penstock.protocol.reasons import Reason
@@ -144,8 +143,6 @@ class MirrorRunner:
         self._coverage = MirrorCoverage(offsets_ms=NEVER_MS if options.with_groups else None)
         self._partitions: dict[str, int] = {}
         """By the names at the source: how many partitions the wanted topics had at the last complete look."""
-        self._promoted: dict[TopicPartition, int] = {}
-        """Where the source's logs of promoted topics ended when this process first saw them."""
         self._left_out: dict[str, Sequence[str]] = {}
         """Sentences, by the kind of thing."""
 
@@ -246,12 +243,16 @@ class MirrorRunner:
 
     async def _watch_promoted(self, cluster: SourceCluster, plans: Sequence[TopicPlan]) -> None:
         """Nothing copies what the source still takes for a topic that was promoted, as in a drill."""
-        names = [one.source.name for one in plans if one.action is TopicAction.SKIP and one.source and one.present]
-        logs = await source_logs(self._source, cluster, names)
-        self._promoted = {at: self._promoted.get(at, log.stop) for at, log in logs.items() if log is not None}
-        grown = sorted({at.topic for at, log in logs.items() if log is not None and log.stop > self._promoted[at]})
-        advice = "Stop its producers there and use --exclude; after a drill, delete it here"
-        self._leave_out("promoted", [f"topic {name} is promoted, but grows at the source. {advice}" for name in grown])
+        ends = {
+            one.source.name: offsets
+            for one in plans
+            if one.action is TopicAction.SKIP and one.source and one.present
+            if (offsets := one.present.promoted_offsets) is not None
+        }
+        for at, log in (await source_logs(self._source, cluster, ends)).items():
+            ends[at.topic] -= 0 if log is None else log.stop
+        text = "is promoted, but the source has further records. Use --exclude; after a drill, delete it here"
+        self._leave_out("promoted", [f"topic {name} {text}" for name, left in ends.items() if left < 0])
 
     async def _notice_topics(self, copier: RecordCopier, tasks: BackgroundTasks) -> None:
         """Ask for new topics and partitions along with each sample: the lag counts their records too."""

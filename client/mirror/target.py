@@ -16,7 +16,7 @@ from penstock.client.network.retry import CallRetryPolicy
 from penstock.client.records import TopicPartition
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.errors import PenstockError
-from penstock.protocol.mirror_setting import CHOSEN_TOPICS, MirrorSetting
+from penstock.protocol.mirror_setting import CHOSEN_TOPICS, PROMOTED_AT, MirrorSetting
 from penstock.protocol.reasons import Reason
 from penstock.protocol.topology import ClusterTopology
 from penstock.v1 import group_service_pb2 as group_pb
@@ -95,6 +95,7 @@ class MirrorTarget(BackupAdmin):
         else:
             request.reset.extend(["mirror", CHOSEN_TOPICS])
             request.config.explicit.append(promoted_from(topic.setting.origin))
+            request.config.explicit.extend(one for one in topic.explicit if one.startswith(PROMOTED_AT))
         try:
             return await self._alter(request)
         except PenstockError as error:

@@ -4,7 +4,7 @@ import contextlib
 import json
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from fnmatch import fnmatchcase
 
@@ -14,7 +14,14 @@ from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.partition import PartitionStop, stop_of
 from penstock.client.mirror.source import SourceCluster, SourceTopic
 from penstock.protocol.limits import DEFAULT_DELETE_RETENTION_MS, topic_name_problem
-from penstock.protocol.mirror_setting import CHOSEN_TOPICS, MIRROR_ENTRIES, PROMOTED_FROM, MirrorOrigin, MirrorSetting
+from penstock.protocol.mirror_setting import (
+    CHOSEN_TOPICS,
+    MIRROR_ENTRIES,
+    PROMOTED_AT,
+    PROMOTED_FROM,
+    MirrorOrigin,
+    MirrorSetting,
+)
 from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.v1 import common_pb2, mirror_service_pb2
 from penstock.v1 import topic_service_pb2 as pb
@@ -67,6 +74,12 @@ class TopicSelection:
             if problem := topic_name_problem(name):
                 raise MirrorError(problem)
 
+    @property
+    def entry(self) -> str:
+        """The entry of TopicConfig.explicit by which copies remember the choice. Empty: it is too long."""
+        chosen = json.dumps([self.patterns, self.excluded, [*self.renames]])
+        return CHOSEN_TOPICS + chosen if len(chosen) <= ORIGIN_CHARACTERS else ""
+
     def wants(self, name: str) -> bool:
         """Return whether a topic of the source is to be copied."""
         return name in self.renames or _is_chosen(name, self.patterns, self.excluded)
@@ -112,6 +125,16 @@ class TargetTopic:
     def setting(self) -> MirrorSetting:
         """Raises ValueError if the topic is not mirrored."""
         return MirrorSetting.parse(self.mirror)
+
+    @property
+    def promoted_offsets(self) -> int | None:
+        """The sum of its partitions' ends at its promotion, if it has had one that knew them."""
+        texts = (one.removeprefix(PROMOTED_AT) for one in self.explicit if one.startswith(PROMOTED_AT))
+        return next((int(text) for text in texts if text.isdecimal()), None)
+
+    def ending_at(self, ends: Iterable[int]) -> "TargetTopic":
+        """Return the topic with the entry by which its promotion remembers these ends."""
+        return replace(self, explicit=(*self.explicit, f"{PROMOTED_AT}{sum(ends)}"))
 
     def is_promoted_from(self, cluster_id: str, source: SourceTopic) -> bool:
         """Return whether it was a copy of that topic until its promotion."""
@@ -280,8 +303,7 @@ def config_of(source: SourceTopic, selection: TopicSelection, replication_factor
     config, changes = pb.TopicConfig(), config_message(selection.config)
     config.CopyFrom(source.config)
     config.explicit[:] = [one for one in config.explicit if not one.startswith(MIRROR_ENTRIES)]
-    if len(chosen := json.dumps([selection.patterns, selection.excluded, [*selection.renames]])) <= ORIGIN_CHARACTERS:
-        config.explicit.append(CHOSEN_TOPICS + chosen)
+    config.explicit.extend(filter(None, [selection.entry]))
     if config.HasField("min_insync_replicas"):
         config.min_insync_replicas = min(config.min_insync_replicas, replication_factor)
     for name in (*(changed.name for changed, _ in changes.ListFields()), *names_of_none(selection.config)):

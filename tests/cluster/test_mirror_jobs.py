@@ -784,12 +784,9 @@ async def test_rule_79_a_promoted_topic_that_grows_at_the_source_is_named(sites)
     await sites.admin.create_topic(drilled, 1)
     async with sites.mirror(renames={drilled: drilled}):
         await ForcedPromotionJob(sites.target, 30_000, sites.told.append).run([drilled])
-
-        async def grows_and_is_named():
-            await sites.producer.send_and_wait(drilled, b"not copied")
-            return "is promoted, but grows at the source" in (await sites.status()).problem
-
-        await until(grows_and_is_named)
+    await sites.producer.send_and_wait(drilled, b"while no mirror runs")
+    async with sites.mirror(renames={drilled: drilled}):
+        await sites.leaves_out("is promoted, but the source has further records")
         await sites.target.delete_topic(drilled)
         await sites.leaves_out("")
 

@@ -11,6 +11,7 @@ from penstock.client.mirror.errors import PromotionRefusedError
 from penstock.client.mirror.queues import OLD_TARGET
 from penstock.client.network.failures import UnknownCallError
 from penstock.protocol.reasons import Reason
+from penstock.v1.mirror_service_pb2 import MIRROR_STATUS_FOLLOWING
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.cluster import test_mirror_jobs
 from tests.cluster.queueing import AGAIN, GIVE_UP, RawQueue, seconds
@@ -148,3 +149,35 @@ async def test_a_target_without_the_call_gets_no_queue_and_says_so(sites, monkey
         await sites.leaves_out(OLD_TARGET)
     assert (await sites.promote()).notes == [OLD_TARGET]
     await has_settings(sites, None)
+
+
+async def test_a_queue_of_the_same_name_that_reads_another_topic_keeps_its_settings(sites):
+    await sites.admin.create_queue(sites.name, [sites.name], max_deliveries=3)
+    await sites.target.create_topic(f"{sites.name}-own", 1)
+    settings = await sites.target.create_queue(sites.name, [f"{sites.name}-own"], max_deliveries=20)
+    assert "another queue of its name reads" in (await sites.preview()).obstacles[0]
+    async with sites.mirror():
+        await sites.leaves_out("another queue of its name reads")
+    await has_settings(sites, settings)
+
+
+async def test_within_one_cluster_a_queue_does_not_follow_itself(sites):
+    await sites.target.create_topic(sites.name, 1)
+    await sites.target.create_queue(sites.name, [sites.name])
+    async with replace(sites, admin=sites.target).mirror(renames={sites.name: f"{sites.name}-copy"}):
+
+        async def has_followed():
+            (copy,) = await sites.target.list_mirrors([f"{sites.name}-copy"], include_partitions=True)
+            return copy.status == MIRROR_STATUS_FOLLOWING and copy.partitions[0].progress.offsets_have_caught_up
+
+        await until(has_followed)
+    assert (await sites.target.describe_queue(sites.name)).summary.topics == (sites.name,)
+
+
+async def test_a_promotion_names_a_queue_that_has_workers_at_the_source(sites, queues):
+    await sites.write(2)
+    await queues[0].take_exactly(1, lease=HOUR)
+    async with sites.mirror():
+        await sites.reaches(2)
+    await queues[0].take_exactly(1, lease=HOUR)
+    assert f"queue '{sites.name}' has had workers at the source" in "".join((await sites.promote()).notes)

@@ -31,6 +31,10 @@ Memory = Annotated[
     str | None, typer.Option("--memory", metavar="BYTES", help="For records on their way, as 1G. Default: 256Mi.")
 ]
 
+LONG_CHOICE = (
+    "the choice of topics is too long to be remembered, so `move-group` and `promote` will not wait for outputs in "
+    "topics that have no copy. Use fewer patterns, or make sure that `penstock mirror status --wait` succeeds first"
+)
 Groups = Annotated[
     list[str] | None,
     typer.Option("--group", metavar="PATTERN", help="Only these groups and queues. Repeatable. Default: all."),
@@ -105,6 +109,8 @@ def run(  # noqa: PLR0913  the options of the command
             chosen = replace(options, topics=_within_one_cluster(selection)) if source.is_target else options
             if schemas and await lacks_registry(source, target):
                 say(NO_REGISTRY)
+            if not selection.entry:
+                say(LONG_CHOICE)
             if settings.dry_run:
                 preview = await preview_mirror(source.records, target, chosen, source.schemas, with_acls=acls)
                 show_preview(settings, preview, source_options)

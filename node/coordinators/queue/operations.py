@@ -323,7 +323,7 @@ def restore_state(page: v1.QueueStatePage, queue: Queue, *, is_copy: bool = Fals
     topics = {name: topic_named(image, name) for name in {one.topic: None for one in page.partitions}}
     queue.check_room(list(topics.values()))
     for state in page.partitions:
-        _check_state(state, topics[state.topic], queue)
+        _check_state(state, topics[state.topic], queue, is_copy=is_copy)
     jobs = sum(len(state.jobs) for state in page.partitions)
     if jobs > STATE_PAGE_JOBS:
         raise PenstockError(Reason.INVALID_ARGUMENT, f"the page has {jobs} jobs, the limit is {STATE_PAGE_JOBS}")
@@ -334,6 +334,8 @@ def restore_state(page: v1.QueueStatePage, queue: Queue, *, is_copy: bool = Fals
             Reason.QUEUE_LIMIT, f"queue {queue.info.name!r}, or its node, would have too many open jobs"
         )
     for state in page.partitions:
+        if is_copy and state.continued:
+            queue.partitions[topics[state.topic].topic_id][state.partition].extend(state.cursor, state.floor)
         _restore_partition(state, topics[state.topic], queue)
     for one in page.retried:
         if one.topic in image.topic_ids and one.partition < len(image.topics[image.topic_ids[one.topic]].partitions):
@@ -341,12 +343,16 @@ def restore_state(page: v1.QueueStatePage, queue: Queue, *, is_copy: bool = Fals
             queue.retried[place], queue.changed_retried[place] = max(0, one.offset), None
 
 
-def _check_state(state: v1.QueuePartitionState, topic: TopicInfo, queue: Queue) -> None:
+def _check_state(state: v1.QueuePartitionState, topic: TopicInfo, queue: Queue, *, is_copy: bool) -> None:
     check_partition(topic, state.partition)
     cursor, offsets = state.cursor, [job.offset for job in state.jobs]
     if state.continued:
         known = queue.partitions.get(topic.topic_id)
-        cursor = LOG_START if known is None else min(cursor, known[state.partition].cursor)
+        reached = LOG_START if known is None else known[state.partition].cursor
+        if not is_copy:
+            cursor = min(cursor, reached)
+        elif known is None or reached not in {*offsets[:1], cursor}:  # the page begins there, or is a repetition
+            raise PenstockError(Reason.MIRROR_FENCED, "the page does not continue the state that is here")
     is_sound = (
         cursor >= LOG_START
         and 0 <= state.floor <= max(0, state.cursor)

@@ -709,6 +709,12 @@ class QueuePartition:
         self.queue.dirty[self] = None
         self.forget_contents()
 
+    def extend(self, cursor: int, floor: int) -> None:
+        """Move on in the step that adds a further page of a mirror's open jobs (rule 80)."""
+        self.cursor, self.floor = cursor, floor
+        self.queue.dirty[self] = None
+        self.forget_contents()
+
     def clear(self, cursor: int = LOG_START) -> None:
         """Begin anew at an offset, without entries and totals."""
         for parcel in [parcel for parcel in self.queue.parcels if parcel.source is self]:

@@ -9,9 +9,11 @@ from urllib.parse import parse_qsl, urlencode
 COPYING, CLOSING = "copying", "closing"
 PROMOTED_FROM = "mirror.promoted.from="
 """How the entry of TopicConfig.explicit begins by which a promoted topic remembers its origin."""
+PROMOTED_AT = "mirror.promoted.at="
+"""The same for the sum of its partitions' ends at the promotion."""
 CHOSEN_TOPICS = "mirror.chosen.topics="
 """The same for the entry by which a mirrored topic remembers which topics its mirror copies."""
-MIRROR_ENTRIES = (PROMOTED_FROM, CHOSEN_TOPICS)
+MIRROR_ENTRIES = (PROMOTED_FROM, PROMOTED_AT, CHOSEN_TOPICS)
 
 
 @dataclass(frozen=True, slots=True)

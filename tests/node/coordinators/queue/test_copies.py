@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from penstock.client.backup.queue_plan import PAGE_JOBS, pages_of
-from penstock.client.mirror.queues import first_jobs, held_back
+from penstock.client.mirror.queues import copy_pages, first_jobs, held_back
 from penstock.client.records import TopicPartition
 from penstock.node.coordinators.queue import operations
 from penstock.node.coordinators.queue.operations import copy_state
@@ -85,11 +85,22 @@ def test_rule_80_a_job_is_finished_only_if_it_is_in_both_states_and_in_the_copy(
     assert first_jobs({"a": progress(9, 3), "b": progress(-1)}) == {"a": {AT: 3}, "b": {AT: 0}}
 
 
-def test_open_jobs_beyond_a_page_hold_the_cursor_back():
-    stand, many = Stand(5 * PAGE_JOBS), progress(5 * PAGE_JOBS, *range(0, 4 * PAGE_JOBS, 2))
+def test_rule_80_each_page_moves_the_cursor_only_as_far_as_its_jobs():
+    jobs = range(0, 5 * PAGE_JOBS, 2)
+    stand, many = Stand(6 * PAGE_JOBS), progress(6 * PAGE_JOBS, *jobs)
     mirror(stand, "one")
-    copy(stand, held_back(many, many, {}))
-    assert (stand.partition.cursor, list(stand.partition.entries)) == (2 * PAGE_JOBS, list(range(0, 2 * PAGE_JOBS, 2)))
+    many[AT].topic = "mails"
+    first, second, third = copy_pages(many.values())
+
+    def after(page):
+        stand.operate(partial(copy_state, CopyQueueStateRequest(queue=QUEUE, state=page, tokens={"mails": "one"})))
+        stand.replace_coordinator()
+        assert list(stand.partition.entries) == [one for one in jobs if one < stand.partition.cursor]
+        return stand.partition.cursor // PAGE_JOBS
+
+    assert [after(page) for page in (first, second, second, first)] == [2, 4, 4, 2]
+    assert refusal(after, third) is Reason.MIRROR_FENCED
+    assert [after(page) for page in (second, third)] == [4, 6]
 
 
 MUTANTS = {
