@@ -12,7 +12,7 @@ from penstock.client.errors import error_of
 from penstock.client.mirror.errors import MirrorError
 from penstock.client.mirror.groups import TargetOffsets, not_followed, raise_to_starts
 from penstock.client.mirror.promotion import TOPICS_AT_ONCE, close_topic, mirrored_topics
-from penstock.client.mirror.queues import first_jobs, read_queues
+from penstock.client.mirror.queues import cut_short, first_jobs, read_queues
 from penstock.client.mirror.retention import expiring_here, retention_findings
 from penstock.client.mirror.target import REQUEST_ITEMS, MirrorTarget
 from penstock.client.mirror.topics import GroupSelection, TargetTopic
@@ -147,7 +147,7 @@ class ForcedPromotionJob:
             async with asyncio.timeout(EXPIRY_MS / 1000):
                 expiring = await expiring_here(self._target, topics)
                 here = await TargetOffsets(self._target, GroupSelection()).read(topics)
-                _, queues = await read_queues(self._target, GroupSelection(), {at.topic: at.topic for at in expiring})
+                _, queues = await read_queues(self._target, GroupSelection(), {name: name for name in self._topics})
         except (MirrorError, PenstockError, TimeoutError) as error:
             why = str(error) or "no answer"
             self.result.notes.append(f"where groups are, and what retention is going to delete, is not known: {why}")
@@ -162,7 +162,7 @@ class ForcedPromotionJob:
             *(f"{one}. To keep them, raise its retention here first" for one in found.unread),
             *found.deleted,
         ]
-        self.result.notes += not_followed(here)
+        self.result.notes += [*not_followed(here), *cut_short(queues)]
 
     async def _describe(self) -> None:
         try:

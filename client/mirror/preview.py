@@ -250,10 +250,7 @@ class _PreviewJob:
         why = await self._queues.follow((), {one.source_name: one.name for one in result.topics})
         result.obstacles += filter(None, [*self._queues.left_out, why])
         result.groups = sorted([*(one.group_id for one in groups), *self._queues.there])
-        result.notes += [
-            f"queue {name!r} is only here. If it reads a copy, it gives all of its jobs: delete it if it is old"
-            for name in self._queues.only_here
-        ]
+        result.notes += self._queues.notes
         result.obstacles += filter(None, [fitting(groups, here, COPIED_GROUPS - len(here))[1]])
         return groups
 

@@ -367,7 +367,8 @@ class PromotionJob:
         if self._options.with_groups:
             await self._persist(lambda: self._queues.follow(topics, planned), "queues are not copied", "Try again")
             _refuse([f"{one}. --exclude-group leaves it out" for one in self._queues.left_out if one != OLD_TARGET])
-            self.result.notes += [one for one in self._queues.left_out if one not in self.result.notes]
+            notes = (*self._queues.left_out, *self._queues.notes)
+            self.result.notes += [one for one in notes if one not in self.result.notes]
 
     async def _copy_groups(self, ends: Ends) -> str:
         """Return what has failed for now. The offsets are not final: the mirror goes on with them after a refusal."""

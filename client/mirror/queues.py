@@ -8,7 +8,7 @@ from itertools import pairwise
 from penstock.client.admin.queues import QueueSummary
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.queue_plan import LOG_START, pages_of
+from penstock.client.backup.queue_plan import LOG_START, PAGE_JOBS, pages_of
 from penstock.client.errors import UnknownQueueError
 from penstock.client.mirror.ends import OutputBarrier
 from penstock.client.mirror.errors import MirrorError
@@ -26,6 +26,8 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 
 OLD_TARGET = "queues do not follow until all nodes of this cluster are upgraded"
+ONLY_HERE = "is only here. If it reads a copy, it gives all of its jobs: delete it if it is old"
+SAME_CLUSTER = "does not follow within one cluster. In the copy it begins where its setting `start` says"
 Names = Mapping[str, str]
 Listing = dict[str, QueueSummary]
 Progress = dict[TopicPartition, pb.QueuePartitionState]  # of one queue, by the names of its topics at the source
@@ -71,6 +73,18 @@ def held_back(newest: Progress, other: Progress, ends: Mapping[TopicPartition, i
     return found
 
 
+def first_page(progress: Progress) -> Progress:
+    """Return the progress up to each partition's first page of open jobs, which one call replaces at once."""
+    cuts = {at: one.jobs[PAGE_JOBS].offset for at, one in progress.items() if len(one.jobs) > PAGE_JOBS}
+    return held_back(progress, progress, cuts) if cuts else progress
+
+
+def cut_short(queues: Queues) -> Iterator[str]:
+    """Yield a sentence for each queue here that may have only the first page of its open jobs."""
+    for name in sorted(name for name, some in queues.items() if any(len(at.jobs) == PAGE_JOBS for at in some.values())):
+        yield f"queue {name!r} gives all jobs again that lie behind the first {PAGE_JOBS:,} open ones of a partition"
+
+
 def copy_pages(states: Iterable[pb.QueuePartitionState]) -> list[pb.QueueStatePage]:
     """Return pages that are safe without those after them: a cursor goes only as far as the jobs that it comes with."""
     pages = list(pages_of(states, ()))
@@ -99,13 +113,14 @@ class QueueFollower:
     def __init__(
         self, source: MirrorSource, target: MirrorTarget, own: GroupSelection, topics: TopicSelection | None = None
     ) -> None:
+        """`topics`: those of a running mirror. Without them it copies for a promotion, and so all open jobs."""
         self.complete_ms = NEVER_MS
         """The jobs that were finished then are finished here, but for the queues in `left_out`."""
         self.left_out, self.there = list[str](), Queues()
         self.working: list[str] = []
         """Queues that have workers at the source."""
-        self.only_here: list[str] = []
-        """Queues that the source does not have, and that read a copy or have lost their topics."""
+        self.notes: list[str] = []
+        """Sentences about queues that do not follow, and hold nothing up."""
         self._source, self._target, self._selection, self._topics = source, target, own, topics
         self._waiting: tuple[int, OutputBarrier, Queues] | None = None
         self._refusals, self._troubles, self._tokens = set[str](), list[str](), dict[str, str]()
@@ -116,8 +131,12 @@ class QueueFollower:
         self._tokens = {one.name: one.setting.token for one in topics}
         names = planned or {one.setting.origin.topic: one.name for one in topics}
         with self._noting("queues are left out"):
-            if isinstance(self._source, PenstockSource) and names and not await self._is_target():
-                read_ms = await self._follow(self._source, names, topics, read_ms)
+            if isinstance(self._source, PenstockSource) and names:
+                if await self._is_target():
+                    _, found = await read_queues(self._target, self._selection, {one: one for one in names})
+                    self.notes = [f"queue {name!r} {SAME_CLUSTER}" for name in sorted(found)]
+                else:
+                    read_ms = await self._follow(self._source, names, topics, read_ms)
             self.left_out = []
         self.left_out = sorted(self._refusals) or self.left_out
         self.complete_ms = self.complete_ms if self._troubles else read_ms
@@ -144,9 +163,11 @@ class QueueFollower:
         existing, found = await read_queues(self._target, self._selection, {new: old for old, new in names.items()})
         self.working = sorted(name for name in self.there if listed[name].workers)
         others = (one for one in existing.values() if one.name not in listed)
-        self.only_here = [one.name for one in others if not one.topics or {*names.values()} & {*one.topics}]
+        old = (one.name for one in others if not one.topics or {*names.values()} & {*one.topics})
+        self.notes = [f"queue {name!r} {ONLY_HERE}" for name in old]
         places = {(one.setting.origin.topic_id, index) for one in topics for index in range(one.partitions)}
         there = _only(self.there, lambda one: not topics or (one.topic_id, one.partition) in places)
+        there = {name: first_page(one) if self._topics else one for name, one in there.items()}
         here = _only(found, lambda one: not one.source.endswith(one.topic_id))  # otherwise its state is its own
         read_ms, barrier, oldest = self._waiting or (now_ms, OutputBarrier(source, self._target, self._topics), there)
         waiting = {name: held_back(there[name], one, {}) for name, one in oldest.items() if name in there}
@@ -167,11 +188,12 @@ class QueueFollower:
                     await self._drop(source.admin, existing[name], gone, is_listed=name in listed)
                 if progress:
                     read = set(existing[name].topics if name in existing else ())
-                    if own := sorted(read - {*copies.values()}):
+                    promoted = {topic for topic in read & {*copies.values()} if not present[topic].mirror}
+                    followed = {*map(copies.get, listed[name].topics), *(names[at.topic] for at in (*copy, *progress))}
+                    if own := sorted(read - promoted - followed):
                         raise PenstockError(Reason.QUEUE_EXISTS, f"another queue of its name reads topic {own[0]} here")
-                    is_live = any(not present[topic].mirror for topic in read if topic in present)
                     changed = {} if wanted == copy else wanted
-                    await self._copy(listed[name], existing.get(name), changed, copies, is_live=is_live)
+                    await self._copy(listed[name], existing.get(name), changed, copies, is_live=bool(promoted))
 
         await for_each(sorted(here | there), follow, GROUPS_AT_ONCE)
         return read_ms

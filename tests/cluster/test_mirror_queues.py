@@ -161,10 +161,34 @@ async def test_a_queue_of_the_same_name_that_reads_another_topic_keeps_its_setti
     await has_settings(sites, settings)
 
 
+async def test_a_queue_of_the_same_name_that_reads_another_copy_keeps_its_settings(sites):
+    other = f"{sites.name}-other"
+    await sites.admin.create_topic(other, 1)
+    async with sites.mirror(renames={other: other}):
+        settings = await sites.target.create_queue(sites.name, [other], max_deliveries=20)
+        await sites.admin.create_queue(sites.name, [sites.name], max_deliveries=3)
+        await sites.leaves_out(f"another queue of its name reads topic {other}")
+    await has_settings(sites, settings)
+
+
+async def test_a_promotion_copies_open_jobs_beyond_the_first_page(sites, queues, monkeypatch):
+    for module in ("mirror.queues", "backup.queue_plan"):
+        monkeypatch.setattr(f"penstock.client.{module}.PAGE_JOBS", 2)
+    there, here = queues
+    await sites.write(9)
+    await there.settle((await there.take_exactly(8, lease=HOUR))[5:])
+    async with sites.mirror():
+        await has_progress(here, 2, 0, 1)
+    assert "gives all jobs again" in "".join((await sites.force()).notes)
+    await sites.promote()
+    assert await offsets(here, 6) == [0, 1, 2, 3, 4, 8]
+
+
 async def test_within_one_cluster_a_queue_does_not_follow_itself(sites):
     await sites.target.create_topic(sites.name, 1)
     await sites.target.create_queue(sites.name, [sites.name])
-    async with replace(sites, admin=sites.target).mirror(renames={sites.name: f"{sites.name}-copy"}):
+    one, renames = replace(sites, admin=sites.target), {sites.name: f"{sites.name}-copy"}
+    async with one.mirror(renames=renames):
 
         async def has_followed():
             (copy,) = await sites.target.list_mirrors([f"{sites.name}-copy"], include_partitions=True)
@@ -172,6 +196,7 @@ async def test_within_one_cluster_a_queue_does_not_follow_itself(sites):
 
         await until(has_followed)
     assert (await sites.target.describe_queue(sites.name)).summary.topics == (sites.name,)
+    assert "does not follow within one cluster" in "".join((await one.preview(renames=renames)).notes)
 
 
 async def test_a_promotion_names_a_queue_that_has_workers_at_the_source(sites, queues):

@@ -327,7 +327,10 @@ def restore_state(page: v1.QueueStatePage, queue: Queue, *, is_copy: bool = Fals
     jobs = sum(len(state.jobs) for state in page.partitions)
     if jobs > STATE_PAGE_JOBS:
         raise PenstockError(Reason.INVALID_ARGUMENT, f"the page has {jobs} jobs, the limit is {STATE_PAGE_JOBS}")
-    if jobs and (
+    for state in (one for one in page.partitions if not one.continued):  # it replaces these
+        known = queue.partitions.get(topics[state.topic].topic_id)
+        jobs -= 0 if known is None else len(known[state.partition].entries)
+    if jobs > 0 and (
         queue.context.open_jobs + jobs > MAX_OPEN_JOBS or coordinator.open_jobs + jobs > coordinator.open_limit
     ):
         raise PenstockError(

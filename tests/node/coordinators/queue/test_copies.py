@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from penstock.client.backup.queue_plan import PAGE_JOBS, pages_of
-from penstock.client.mirror.queues import copy_pages, first_jobs, held_back
+from penstock.client.mirror.queues import copy_pages, cut_short, first_jobs, first_page, held_back
 from penstock.client.records import TopicPartition
 from penstock.node.coordinators.queue import operations
 from penstock.node.coordinators.queue.operations import copy_state
@@ -101,6 +101,22 @@ def test_rule_80_each_page_moves_the_cursor_only_as_far_as_its_jobs():
     assert [after(page) for page in (first, second, second, first)] == [2, 4, 4, 2]
     assert refusal(after, third) is Reason.MIRROR_FENCED
     assert [after(page) for page in (second, third)] == [4, 6]
+
+
+def test_a_running_mirror_copies_one_page_and_a_forced_promotion_says_so():
+    many = progress(5 * PAGE_JOBS, *range(0, 4 * PAGE_JOBS, 2))
+    assert first_page(many) == progress(2 * PAGE_JOBS, *range(0, 2 * PAGE_JOBS, 2))
+    (sentence,) = cut_short({"cut": first_page(many), "whole": many, "short": first_page(progress(9, 3))})
+    assert sentence.startswith("queue 'cut' gives all jobs again")
+
+
+def test_the_jobs_that_a_page_replaces_do_not_count_against_the_limit(monkeypatch):
+    monkeypatch.setattr(operations, "MAX_OPEN_JOBS", 3)
+    stand = Stand(10)
+    mirror(stand, "one")
+    copy(stand, progress(8, 1, 2, 3))
+    copy(stand, progress(9, 2, 3, 8))
+    assert refusal(copy, stand, progress(10, 2, 3, 8, 9)) is Reason.QUEUE_LIMIT
 
 
 MUTANTS = {
