@@ -380,7 +380,7 @@ class PromotionJob:
                 await self._persist(
                     OutputBarrier(source, target, ignored=self._topics).look,
                     "the outputs of groups that read these topics may not be here",
-                    "Let `penstock mirror run` copy it, or move the groups first, with --no-outputs",
+                    "Let `penstock mirror run` copy or --exclude it, or move the groups first, with --no-outputs",
                 )
             copies = await compare_partitions(source, target, topics)
         except SourceUnavailableError as error:

@@ -143,6 +143,12 @@ def test_a_deliberate_bug_is_caught(mutant):
     assert mutants.caught(mutant, [mutant.first_seed]) is not None
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [9050, 9054, 9089, 9097])
+def test_worlds_that_have_failed(seed):
+    assert facts_of(seed)
+
+
 def test_drawn_worlds():
     assert len(SCRIPTS) <= FIRST_DRAWN
     facts = {fact for seed in range(FIRST_DRAWN, FIRST_DRAWN + 4) for fact in facts_of(seed)}

@@ -226,11 +226,14 @@ class World:
     def _watch(self, events: int, acked_before: int) -> None:
         """A process that goes round in circles makes events without end."""
         made = self.scheduler.events - events
-        acked = sum(sent.outcome is Outcome.ACKED for sent in self.workload.history.sent)
+        acked = self._acked_records()
         for_work = EVENTS_PER_COPIER * len(self.workload.copiers) + EVENTS_PER_RECORD * (acked - acked_before)
         if made > EVENTS_PER_S + for_work:
             self.fail(Violation(f"spinning: {made} events in a second"))
         self.scheduler.after(1.0, self._watch, self.scheduler.events, acked)
+
+    def _acked_records(self) -> int:
+        return sum(sent.outcome is Outcome.ACKED for sent in self.workload.history.sent)
 
     def _why_not(self) -> str | None:
         if not self.workload.is_done:

@@ -67,7 +67,7 @@ class FigureAudit:
         claims = []
         for one in result.partitions:
             copy = self._audit.topics[one.partition.topic].copies[one.partition.partition]
-            if (one.end or 0) > copy.end:
+            if (one.end or 0) > copy.end and not copy.has_own_records:  # another promotion may overtake a dry run
                 copy.breach("TrueEnd", f"it is said to end at {one.end}, and ends at {copy.end}")
             claims.append(Claim(copy, one.complete_ms, one.offsets_ms, one.left_out))
         self._check_claims(job.began, claims)

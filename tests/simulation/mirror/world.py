@@ -6,6 +6,7 @@ from unittest import mock
 
 from penstock.client.cli.mirror import status
 from penstock.client.mirror import batches, copier, ends, move, partition, promotion, runner
+from penstock.client.mirror.check import cursor
 from penstock.client.mirror.errors import PromotionRefusedError
 from penstock.internal.v1.offsets_pb2 import COMMIT_ORIGIN_COPIED
 from tests.simulation.cluster.checks import Violation
@@ -29,6 +30,7 @@ SMALL = (
     (copier, "LEAST_INTERVAL_MS", 400),
     (copier, "LEAST_FETCH_BYTES", 100),
     (partition, "APPEND_BYTES", 2_000),
+    (cursor, "PATIENCE_S", 5.0),
     (status, "POLL_S", 0.1),
     (status, "say", lambda _: None),
     (batches, "RUN_BATCHES", 4),
@@ -116,6 +118,9 @@ class MirrorWorld(World):
         elif not self.mirrors[0].incarnation:
             self.mirrors[0].start()
 
+    def _acked_records(self):
+        return super()._acked_records() + sum(copy.end for one in self.audit.topics.values() for copy in one.copies)
+
     def _still_running(self):
         return next((job.name for job in self.jobs if job.is_running), None) or self.checks.converged()
 
@@ -170,12 +175,18 @@ class MirrorWorld(World):
         for _ in range(ATTEMPTS + 1):
             left = [topic for topic in self.audit.topics.values() if topic.setting]
             forced = [one for one in left if one.name in refused and any(map(self._has_obstacle, one.copies))]
+            forced = [one for one in left if one.name in refused] if self._has_taken_name() else forced
             jobs = [self.begin(Promoting, [topic.name], is_forced=topic in forced) for topic in left]
             self._await(self._still_promoting, "a promotion does not end")
             refused |= {job.names[0]: None for job in jobs if isinstance(job.error, PromotionRefusedError)}
             if not any(topic.setting for topic in left):
                 return
         raise Violation(f"liveness: not promoted: {[job.error for job in jobs]}")
+
+    def _has_taken_name(self):
+        """A promoted topic stands in the way of the one that the source has made again. Outputs may be in that."""
+        promoted = (one for one in self.audit.topics.values() if not one.setting)
+        return any(one.source.is_deleted and one.name in self.kafka.topics for one in promoted)
 
     def _still_promoting(self):
         return next((job.name for job in self.jobs if job.is_running), None)
