@@ -7,7 +7,7 @@ from typing import NamedTuple
 import grpc
 
 from penstock.client import Admin, Consumer, PenstockError, Producer, TopicExistsError, TransactionAbortedError
-from penstock.client.errors import error_of
+from penstock.client.errors import InvalidRequestError, error_of
 from penstock.protocol import batch
 from penstock.protocol.reasons import Reason
 from penstock.v1 import cluster_service_pb2, producer_service_pb2
@@ -84,7 +84,7 @@ class Growing(Program):
 
     async def work(self):
         async with self.client(Admin, timeout_ms=1_000) as admin:
-            with self.explained():
+            with self.explained(), contextlib.suppress(InvalidRequestError):  # it may have the partition already
                 await admin.add_partitions(SOURCE, PARTITIONS + 1)
 
 
