@@ -1,5 +1,7 @@
 """What people see of mirrored topics in the console."""
 
+import re
+
 import pytest
 from playwright.sync_api import expect
 
@@ -13,6 +15,7 @@ pytestmark = pytest.mark.long
 expect.set_options(timeout=WAIT_MS)
 MARKUP = "<img src=x onerror=alert(1)>&a=b"
 FOLLOWS = {"end_offset": 1_000, "source_end_offset": 2_234, "behind_ms": 2_500, "has_caught_up": True}
+AGE = re.compile(r"^([2-9]|\d\d) s$|^\d+ min$")  # the age of the report is added
 
 
 def mirrored(site, name, *states, cluster="east"):
@@ -39,14 +42,14 @@ def test_from_the_list_to_a_stopped_partition_and_to_the_promoted_topic(keeper, 
     expect(keeper.get_by_role("link", name="Mirrors")).to_be_visible()
     keeper.keyboard.type("gm")
     rows = keeper.get_by_role("table", name="Mirrors").locator("tbody tr")
-    expect(rows.nth(0).locator("td")).to_have_text(["bills", f"bills in {MARKUP}", "stopped", "1,234", "2 s", MARKUP])
-    expect(rows.nth(1).locator("td")).to_have_text(["orders", "orders in east", "following", "1,234", "2 s", ""])
+    expect(rows.nth(0).locator("td")).to_have_text(["bills", f"bills in {MARKUP}", "stopped", "1,234", AGE, MARKUP])
+    expect(rows.nth(1).locator("td")).to_have_text(["orders", "orders in east", "following", "1,234", AGE, ""])
     expect(rows.nth(2).locator("td")).to_contain_text(["not running", "–", "–", "penstock mirror run"])  # noqa: RUF001
 
     keeper.get_by_role("link", name="bills").click()
     expect(keeper.get_by_role("alert")).to_have_text(MARKUP)
     rows = keeper.get_by_role("table", name="Partitions of bills").locator("tbody tr")
-    expect(rows.nth(0).locator("td")).to_contain_text(["0", "has caught up", "1,000", "2,234", "1,234", "2 s"])
+    expect(rows.nth(0).locator("td")).to_contain_text(["0", "has caught up", "1,000", "2,234", "1,234", AGE])
     expect(rows.nth(1).locator("td")).to_contain_text(["stopped: gap", "records below offset 7"])
     expect(rows.nth(2)).to_contain_text("no report")
 

@@ -26,7 +26,7 @@ const COLUMNS = [
   figure("End here", (one) => one.end_offset),
   figure("End at the source", (one) => one.source_end_offset),
   figure("Records behind", (one) => Math.max(0, one.source_end_offset - Math.max(one.end_offset, one.source_start_offset))),
-  figure("Time behind", (one) => one.behind_ms, duration),
+  figure("Time behind", (one) => Number(one.behind_ms) + Number(one.age_ms), duration),
   figure("Reported", (one) => one.age_ms, (ms) => (ms < 1_000 ? "now" : `${duration(ms)} ago`)),
   { name: "Notes", class: "wide anywhere", cell: (row) => notesOf(row).map((text) => h("div", {}, h("bdi", {}, text))) },
 ];
