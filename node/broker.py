@@ -318,7 +318,7 @@ class Broker:
         )
         self._others = MetadataPropagationWaiter(config.node_id, self._view, self._peers.to)
         self._client.until_usable = NewPartitionWaiter(self._view, self._locator, self._others).until_usable
-        self._locator.counters = self._replicas.counters
+        self._locator.counters, self._locator.rack = self._replicas.counters, config.rack
         self._locator.owners = self._transactions.owners
         stack.push_async_callback(self._locator.late_schemas.close)
         self._publisher = PublishHandler(config.node_id, self._locator, self._new_forwarder(writing), limits)
@@ -362,6 +362,7 @@ class Broker:
         self._repairer = Repairer(self._replicas, self._store, lambda: self._view.image, channels.present)
         stack.push_async_callback(self._repairer.close)
         self._replicas.until_repaired = self._repairer.until_repaired
+        self._replicas.on_damage = self._repairer.on_damage
         self._compactor.on_damage = partial(self._on_damage, asyncio.get_running_loop())
         self._store.on_damage(self._compactor.on_damage)
         timing = (self._platform.scrub_file(self.config), self.config.limits.store_check_interval_ms)

@@ -12,6 +12,7 @@ from itertools import islice
 from time import perf_counter
 from typing import Protocol, TypeVar
 
+from penstock.node.partitions.follower_reads import FollowerReader
 from penstock.node.partitions.participant import Ended, PartitionTransactionManager
 from penstock.node.partitions.producer_state import ProducerStateManager
 from penstock.node.partitions.replication.events import NO_EPOCH, NO_LEADER, AppendRefusal
@@ -92,6 +93,7 @@ class Partition:
         self._watchers: dict[object, Callable[[], None]] = {}
         self.shell = ReplicaShell(key, dependencies, self)
         """The replica itself. Used by ReplicaManager and the streams, not by the API."""
+        self._follower_reader = FollowerReader(self.shell)
         self._producers = ProducerStateManager(self._load_producer, self._load_end)
         self._in_sync: OffsetWaitQueue[PendingAppend] = OffsetWaitQueue()
         self._local: OffsetWaitQueue[PendingAppend] = OffsetWaitQueue()
@@ -153,7 +155,10 @@ class Partition:
 
     @property
     def last_stable_offset(self) -> int:
-        """First offset of an undecided transaction, or else the high watermark (rule 38). Known to the leader only."""
+        """First offset of an undecided transaction, or else the high watermark (rule 38). The leader decides it."""
+        follower = None if self.shell.core is None else self.shell.core.follower
+        if follower is not None:
+            return max(follower.leader_stable or 0, self.log_start_offset)
         return max(self._participant.last_stable_offset, self.log_start_offset)
 
     @property
@@ -219,8 +224,11 @@ class Partition:
 
         Batches that the reader does not get are empty (see `transactions.visible`). Recent batches come from the tail
         cache, older ones are read from the store in a thread. Raises OFFSET_BELOW_START, OFFSET_ABOVE_END, DIVERGED,
-        NOT_LEADER, STALE_LEADER_EPOCH; for damaged batches LEADER_NOT_AVAILABLE or RECORDS_LOST.
+        NOT_LEADER, STALE_LEADER_EPOCH; for damaged batches LEADER_NOT_AVAILABLE or RECORDS_LOST. A follower raises only
+        NOT_LEADER.
         """
+        if request.from_follower and not self.is_leader:
+            return await self._follower_reader.read(request)
         end = self._readable_end(request)
         if end is None:
             return []
@@ -255,7 +263,10 @@ class Partition:
 
     def check_position(self, request: PartitionReadRequest) -> None:
         """Raise what `read` would raise for a position, without reading."""
-        self._readable_end(request)
+        if request.from_follower and not self.is_leader:
+            self._follower_reader.readable_end(request)
+        else:
+            self._readable_end(request)
 
     def _readable_end(self, request: PartitionReadRequest) -> int | None:
         """Return the offset at which this read must end. None: there is nothing to read yet."""

@@ -138,8 +138,7 @@ class ReplicaManager:
         """The registration under which the replicas act."""
         self.unfit: frozenset[int] = frozenset()
         """Other nodes that cannot work, as long as this one can. The broker keeps them current."""
-        self.lag_max_ms = options.replica_lag_max_ms
-        self.credit_bytes = options.replication_credit_bytes
+        self.lag_max_ms, self.credit_bytes = options.replica_lag_max_ms, options.replication_credit_bytes
         self.tail_budget = TailCacheBudget(options.tail_cache_bytes)
         self._copy_pace = ReassignmentThrottle(options.copy_bytes_per_second)
         self.submit = submit
@@ -147,7 +146,8 @@ class ReplicaManager:
         self.registrar: TransactionRegistrar = NoOpTransactionRegistrar()
         """How leaders reach the coordinators of transactions. The broker sets it when it has them."""
         self.until_repaired: Callable[[DamagedBlockError], Awaitable[None]] = _unrepaired
-        """See ReplicaDependencies. The broker sets it when it has the repairer."""
+        self.on_damage: Callable[[DamagedBlockError], None] = lambda _: None
+        """See ReplicaDependencies. The broker sets both when it has the repairer."""
         self.searches = asyncio.Semaphore(SEARCHES)
         self.counters = NodeCounters()
         self.source = ReplicationServer(self)

@@ -72,6 +72,8 @@ class PartitionReadRequest(NamedTuple):
     isolation: int
     leader_epoch: int | None = None
     last_fetched_epoch: int | None = None
+    from_follower: bool = False
+    """The replica may serve it as a follower too."""
 
 
 class TimestampAndOffset(NamedTuple):

@@ -18,6 +18,8 @@ OTHER_TOPICS = "(other)"
 
 GRPC, KAFKA = "grpc", "kafka"
 """Protocols."""
+SAME_RACK, OTHER_RACK, UNKNOWN_RACK = "same", "other", "unknown"
+"""Where a consumer is, as seen from this node."""
 
 
 class TopicTrafficCounters:
@@ -71,6 +73,8 @@ class NodeCounters:
         """By protocol, call and reason."""
         self.running: Counter[tuple[str, str]] = Counter()
         """Requests that are not answered yet, by protocol and call."""
+        self.sent_bytes = dict.fromkeys((SAME_RACK, OTHER_RACK, UNKNOWN_RACK), 0)
+        """Of the batches sent to consumers, by where these are."""
         self.restarts: Counter[str] = Counter()
         """Coordinators that were started again after an unexpected error, by the internal topic that they use."""
         self.faults: dict[tuple[str, int], deque[int]] = {}

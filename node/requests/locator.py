@@ -8,7 +8,7 @@ from typing import Protocol
 from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
 from penstock.node.coordinators.transaction.owners import NO_OWNERS
 from penstock.node.partitions import Partition
-from penstock.node.process.counters import NodeCounters
+from penstock.node.process.counters import OTHER_RACK, SAME_RACK, UNKNOWN_RACK, NodeCounters
 from penstock.node.requests.schema_barrier import (
     UnknownSchemaBarrier,
 )
@@ -60,6 +60,8 @@ class PartitionLocator:
         self.late_schemas = UnknownSchemaBarrier(barrier)
         self.counters = NodeCounters()
         """Where those who use it count errors. The broker sets the node's."""
+        self.rack = ""
+        """Of this node. The broker sets it."""
         self.owners = NO_OWNERS
         """Of producer ids. The broker sets the node's."""
 
@@ -76,6 +78,17 @@ class PartitionLocator:
         """Return this node's replica if it leads. Raises UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER and others."""
         self.check_serving()
         return self.leading(topic_id, index)
+
+    def replica_of(self, topic_id: bytes, index: int) -> Partition:
+        """Do the same as `leader_of`, but return this node's replica in any role."""
+        self.check_serving()
+        return self._replicas.find(PartitionKey(topic_id, index)) or self.leading(topic_id, index)
+
+    def locality_of(self, rack: str) -> str:
+        """Return where a consumer that names this rack is. Followers serve only those in SAME_RACK."""
+        if not rack or not self.rack:
+            return UNKNOWN_RACK
+        return SAME_RACK if rack == self.rack else OTHER_RACK
 
     def leading(self, topic_id: bytes, index: int) -> Partition:
         """Do the same as `leader_of`, after a call of `check_serving`."""

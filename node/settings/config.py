@@ -212,6 +212,8 @@ class NodeConfig:
     grpc_library: str = "nghttp2"
     listeners: Mapping[str, NamedListener] = field(default_factory=dict)
     """Further ports for clients in other networks, by name. No other listener has one of their port numbers."""
+    kafka_read_from_followers: bool = False
+    """Whether a leader sends Kafka's consumers to a follower in the rack that they name."""
 
     def listen_addresses(self) -> dict[str, Endpoint]:
         """Return all addresses at which the node listens, by their keys, such as `listen.client`."""
@@ -439,6 +441,7 @@ def _build(reader: _ConfigFileReader) -> NodeConfig:
         kafka_listen=listen.get("kafka"),
         kafka_advertise=advertise.get("kafka"),
         kafka_auto_create_topics=kafka.get("auto_create_topics", False),
+        kafka_read_from_followers=kafka.get("read_from_followers", False),
         schemas_listen=listen.get("schemas"),
         metrics_listen=listen.get("metrics"),
         console_listen=listen.get("console"),

@@ -108,6 +108,13 @@ KEYS = (
         "every node.",
     ),
     ConfigKey(
+        "kafka.read_from_followers",
+        bool,
+        "`false`",
+        "Send Kafka's consumers to [a replica in their `client.rack`](docs/operations/nearest-replica.md); the same on "
+        "every node.",
+    ),
+    ConfigKey(
         "security.tls",
         dict,
         "none",

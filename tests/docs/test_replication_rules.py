@@ -33,7 +33,7 @@ def parts_of(rule: int) -> dict[str, str]:
 def test_the_overview_lists_every_rule_once_in_order() -> None:
     rows = re.findall(r"^\| \[(\d+)\]\(\S+#rule-(\d+)-\S+\) \|", PAGE, re.MULTILINE)
     assert rows == [(str(rule), str(rule)) for rule in sorted(SECTIONS)]
-    assert sorted(SECTIONS) == list(range(1, 84))
+    assert sorted(SECTIONS) == list(range(1, 93))
 
 
 @pytest.mark.parametrize("rule", sorted(SECTIONS))
@@ -61,6 +61,7 @@ def test_the_tests_and_mutants_that_rules_name_exist() -> None:
     beside_tests = [*ROOT.glob("tests/node/partitions/repair/*.py"), *ROOT.glob("tests/node/coordinators/*/*.py")]
     beside_tests.append(ROOT / "tests/simulation/test_finished_records.py")
     beside_tests.append(ROOT / "tests/node/cluster/controller/test_restarts.py")
+    beside_tests.append(ROOT / "tests/node/partitions/followers/mutants.py")
     mutants = "".join(path.read_text() for path in [*MUTANTS, *beside_tests])
     missing = []
     for rule in SECTIONS:

@@ -205,6 +205,12 @@ def _topics(counters: NodeCounters) -> Iterator[Metric]:
     for what, text in texts.items():
         rows = [((name,), getattr(counted, what)) for name, counted in topics]
         yield counter(f"penstock_topic_{what}", text, _TOPIC, rows)
+    yield counter(
+        "penstock_rack_sent_bytes",
+        "Bytes of the batches sent to consumers in this node's rack, in another one, or in an unknown one",
+        ("consumer_rack",),
+        [((where,), size) for where, size in counters.sent_bytes.items()],
+    )
 
 
 def _requests(counters: NodeCounters) -> Iterator[Metric]:

@@ -279,6 +279,7 @@ class ReplicaFetcher:
             node_id=self._dependencies.node_id,
             leader_node_id=self.leader,
             stream_number=self._stream_number,
+            serves_consumers=True,
         )
         window = self._dependencies.credit_bytes
         request = pb.ReplicateRequest(
@@ -354,16 +355,19 @@ class ReplicaFetcher:
                 known[0].on_batches(self, known[1], batches, cold=cold)
             else:  # the replica has left the session
                 self.return_credit(size_of(batches), cold=cold)
-        for number, mark, start, passed, announced in pushed.progress:
+        for number, mark, start, passed, announced, stable in pushed.progress:
             if (known := slots.get(number)) is None:
                 continue
             replica, session = known
-            follower = None if replica.core is None else replica.core.follower
+            if replica.core is None or (follower := replica.core.follower) is None:
+                continue
             try:
-                if follower is not None and (outputs := follower.on_progress(session, mark, start, passed, announced)):
+                if outputs := follower.on_progress(session, mark, start, passed, announced, stable):
                     replica.perform(outputs)
             except InvariantViolationError:
                 replica.stop_broken()
+            if replica.has_readers:
+                replica.wake_readers()
         if whole is not None:
             self._take_orders(whole)
 

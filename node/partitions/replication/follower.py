@@ -17,6 +17,7 @@ use `min` and `max` (ADR 57).
 
 from collections.abc import Sequence
 from enum import Enum
+from typing import NamedTuple
 
 from penstock.node.partitions.replication.epochs import LeaderEpochCache, LogBounds
 from penstock.node.partitions.replication.events import (
@@ -44,6 +45,13 @@ class FollowerState(Enum):
     FETCHING = "fetching"
 
 
+class ReadableEnds(NamedTuple):
+    """The offsets below which a follower serves consumers, for each isolation."""
+
+    last_stable_offset: int
+    high_watermark: int
+
+
 class FollowerCore:
     """The state machine of a partition's follower in one leader epoch.
 
@@ -67,6 +75,8 @@ class FollowerCore:
         """Every replica has the records below this offset, according to the leader in this session (rule 19)."""
         self._leader_start = -1
         """The leader's log start in this session. May be above our high watermark while we are behind."""
+        self.leader_stable: int | None = None
+        """The leader's last stable offset at `_leader_mark`. None: it has not told one in this session."""
         self._asked_start = -1
         self._accepted_start = 0
         """The log start that the leader has announced in this session (rule 22)."""
@@ -88,6 +98,7 @@ class FollowerCore:
         """The stream to the leader is up, and `session` is this partition's new session in it."""
         self.session, self._fetching = session, None
         self._leader_mark = self._leader_start = -1
+        self.leader_stable = None
         self.passed_offset = self._accepted_start = 0
         return self._open_if_drained()
 
@@ -117,6 +128,28 @@ class FollowerCore:
         session = self.session
         self.disconnect()
         return [CloseReplicaSession(session, retry=True, at_once=at_once)]
+
+    # ---- consumers
+
+    def readable(self) -> ReadableEnds | None:
+        """Return how far consumers may read here. None: only the leader may serve them.
+
+        Both offsets are the leader's, from the present session (rules 84, 86). The store must have all that is
+        committed, so that it knows every abort below the last stable offset (rule 85).
+        """
+        if self._fetching is None or self.leader_stable is None or self._log.durable_end < self._leader_mark:
+            return None
+        return ReadableEnds(self.leader_stable, self._leader_mark)
+
+    def has_position(self, offset: int, leader_epoch: int | None, last_fetched_epoch: int | None) -> bool:
+        """Return whether a consumer's position is certainly in this log. If not, the leader judges it (rule 88)."""
+        log = self._log
+        if leader_epoch not in {None, self.leader_epoch}:
+            return False
+        if not max(self._leader_start, log.log_start_offset) <= offset <= log.log_end_offset:
+            return False
+        found = None if last_fetched_epoch is None else log.epochs.end_for_consumer(last_fetched_epoch)
+        return found is None or (found.leader_epoch == last_fetched_epoch and offset <= found.end_offset)
 
     # ---- fetching
 
@@ -166,6 +199,7 @@ class FollowerCore:
         log_start_offset: int,
         passed_offset: int = 0,
         announced_start: int = 0,
+        last_stable_offset: int | None = None,
     ) -> Outputs:
         """The leader reported its high watermark, the log start, and the offset that every replica has passed.
 
@@ -177,7 +211,7 @@ class FollowerCore:
             self._leader_mark = high_watermark
         if log_start_offset > self._leader_start:
             self._leader_start = log_start_offset
-        self.passed_offset = passed_offset
+        self.passed_offset, self.leader_stable = passed_offset, last_stable_offset
         outputs = self._follow_offsets()
         if announced_start > self._accepted_start and announced_start > self._log.log_start_offset:
             self._accepted_start = announced_start

@@ -304,6 +304,13 @@ class LeaderCore:
             return AppendRefusal.NOT_ENOUGH_REPLICAS
         return None
 
+    def may_serve(self, follower: int, offset: int) -> bool:
+        """Whether a follower is a working member of the ISR, and has the offset (rule 90)."""
+        progress = self._progress.get(follower)
+        if progress is None or follower not in self.isr or follower in self.unfit:
+            return False
+        return not (progress.unreachable or progress.is_late) and progress.log_start_offset <= offset <= progress.acked
+
     def next_push(self, follower: int, session: ReplicaSessionKey) -> int | None:
         """Return the first offset to send to this follower. None: the session is not aligned, or has ended."""
         progress = self._progress.get(follower)

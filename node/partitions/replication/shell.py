@@ -84,6 +84,11 @@ class FollowerSessionSender(Protocol):
     follower: int
     session: ReplicaSessionKey
 
+    @property
+    def serves_consumers(self) -> bool:
+        """Whether the follower's version serves consumers, and it was told how far they may read."""
+        ...
+
     def wake(self) -> None:
         """Check whether there is something to send."""
         ...
@@ -142,6 +147,8 @@ class ReplicaDependencies(Protocol[ReplicaT_contra]):
     registrar: TransactionRegistrar
     until_repaired: Callable[[DamagedBlockError], Awaitable[None]]
     """Waits a moment for the repair of damaged batches. Raises PenstockError if they cannot be read by then."""
+    on_damage: Callable[[DamagedBlockError], None]
+    """Has damaged batches repaired, without waiting for that."""
 
     def submit(self, write: Write) -> None:
         """Queue a write. Its outcome is reported to `on_appends` or `on_outcome`."""
@@ -194,6 +201,15 @@ class ReplicaListener(Protocol):
     @property
     def name(self) -> str:
         """How messages name the partition."""
+        ...
+
+    @property
+    def last_stable_offset(self) -> int:
+        """First offset of an undecided transaction, or else the high watermark."""
+        ...
+
+    def wake_readers(self) -> None:
+        """Let the readers that wait read again."""
         ...
 
     def advanced(self) -> None:
@@ -268,6 +284,8 @@ class ReplicaShell:
         """A rule of replication was broken. The replica does nothing more until the node restarts."""
         self.blocked_cut: int | None = None
         """Where the log is to be cut in this role, if a damaged block has prevented that."""
+        self.has_readers = False
+        """A consumer has read from this follower in its present role."""
         self.retention_pause = RetentionPause(dependencies.now_ms)
         self._dependencies = dependencies
         self._owner = owner
@@ -317,6 +335,7 @@ class ReplicaShell:
             self.stop_broken()
             return
         self.perform(outputs)
+        self.wake_readers()
         if self.is_quiescent and core.is_timed:
             self._wake()
 
@@ -558,6 +577,17 @@ class ReplicaShell:
         """The follower's address refuses connections."""
         self.run(lambda core: [] if core.leader is None else core.leader.on_unreachable(follower))
 
+    def stable_offset(self) -> int | None:
+        """Return the last stable offset for the followers. None: this leader does not know it yet (rules 12, 86)."""
+        leader = self.leading().leader
+        return self._owner.last_stable_offset if leader is not None and leader.end_is_known else None
+
+    def followers_that_serve(self, offset: int) -> list[int]:
+        """Return the followers that can serve a consumer at this offset, in the order of their ids (rule 90)."""
+        leader = self.leading().leader
+        connected = sorted(node for node, (slot, _) in self._slots.items() if slot.serves_consumers)
+        return [node for node in connected if leader is not None and leader.may_serve(node, offset)]
+
     def _to_slot(
         self,
         out: StartReplicating | SendDivergingEpoch | SendLogStartState | ResendLogStart | RefuseReplicaSession,
@@ -571,6 +601,21 @@ class ReplicaShell:
         for known in self._slots.values():
             known[0].advanced()
         self._owner.advanced()
+
+    # ---- consumers of this follower
+
+    def note_reader(self) -> None:
+        """A consumer reads from this follower. Until the role ends, new batches stay in the page cache."""
+        self.has_readers = self._log().is_cached = True
+
+    def note_damage(self, error: DamagedBlockError) -> None:
+        """A consumer of this follower has met damaged batches, which must be repaired."""
+        self._dependencies.on_damage(error)
+
+    def wake_readers(self) -> None:
+        """Let the consumers of this follower read again: there may be more, or it may serve no longer (rule 89)."""
+        if self.has_readers:
+            self._owner.wake_readers()
 
     # ---- this replica's leader
 
@@ -676,9 +721,11 @@ class ReplicaShell:
     def _leave(self, out: CloseReplicaSession) -> None:
         self._discard_portions()
         self._dependencies.leave(self, out.session, retry=out.retry, at_once=out.at_once)
+        self.wake_readers()
 
     def _ended(self, _: ReplicaRoleEnded) -> None:
         self._link, self._passed, self.blocked_cut = None, 0, None
+        self.has_readers = False
         view = None if self.core is None else self.core.view
         for follower, (slot, leader_epoch) in list(self._slots.items()):
             if self.failed or view is None or leader_epoch < view.leader_epoch:

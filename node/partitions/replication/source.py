@@ -61,9 +61,9 @@ READ_PAUSE_MS = 1_000
 REPAIR_PAUSE_MS = 250
 """The same, if it met a damaged block."""
 PROGRESS_DELAY_MS = 20
-"""How long a new high watermark waits for batches to travel with. Nobody depends on it arriving sooner: followers serve
-no reads, and a follower that becomes leader derives the high watermark from what its own followers hold."""
-_PASSED = 3  # its place in Reported
+"""How long a new high watermark waits for batches to travel with. Consumers at followers get records so much later. A
+follower that becomes leader derives the high watermark from what its own followers hold."""
+_PASSED, _STABLE = 3, 5  # their places in Reported
 Context = Any  # grpc.aio.ServicerContext; its published types lack EOF and bytes
 
 
@@ -230,6 +230,11 @@ class FollowerSession:
         """Sends a seed, and then ends the session."""
         self._stream = stream
 
+    @property
+    def serves_consumers(self) -> bool:
+        """Whether the follower's version serves consumers, and it was told how far they may read."""
+        return self._stream.serves_consumers and self.reported is not None and self.reported[_STABLE] is not None
+
     def wake(self) -> None:
         """Check whether there is something to send."""
         stream = self._stream
@@ -281,6 +286,7 @@ class FollowerStream:
         self.node_id = -1
         self.node_epoch = 0
         self.stream_number = 0
+        self.serves_consumers = False
         self._outbox: pb.ReplicateResponse | None = None
         self._dependencies = dependencies
         self._context = context
@@ -355,6 +361,7 @@ class FollowerStream:
             )
             await self._context.abort(grpc.StatusCode.FAILED_PRECONDITION, text)
         self.node_id, self.node_epoch, self.stream_number = hello.node_id, first.node_epoch, hello.stream_number
+        self.serves_consumers = hello.serves_consumers
         self._debt_bytes = first.hot_credit_bytes // DEBT_SHARE
         self.outbox.welcome.cluster_id = self._dependencies.cluster_id
         self.outbox.welcome.node_id = self._dependencies.node_id
@@ -501,8 +508,8 @@ class FollowerStream:
         progress, slots, follower = [], self._slots, self.node_id
         for slot in advanced:
             if (leader := slot.core.leader) is not None and slot.session.slot in slots:
-                reported = leader.report(follower, slot.session)
-                if reported is not None and reported != slot.reported:
+                offsets = leader.report(follower, slot.session)
+                if offsets is not None and (reported := (*offsets, slot.replica.stable_offset())) != slot.reported:
                     slot.reported = reported
                     progress.append(reported)
         return progress

@@ -37,8 +37,8 @@ Stored = tuple[int, int, int, int, object, bytes, int]
 """A batch in a message: a LogBatch, whose header is not sent."""
 Appended = tuple[int, bool, Sequence[Stored]]
 """The slot, whether the batches use cold credit, and the batches."""
-Reported = tuple[int, int, int, int, int]
-"""The slot, high watermark, log start, passed offset and announced start."""
+Reported = tuple[int, int, int, int, int, int | None]
+"""The slot, high watermark, log start, passed offset, announced start and last stable offset."""
 SeedProducers = tuple[tuple[int, ProducerState], ...]
 """By producer id."""
 
@@ -61,7 +61,7 @@ class ReplicateRequestFields(NamedTuple):
 
 
 _STORED = Form("base_offset last_offset leader_epoch append_time_ms _ batch timestamp_type")
-_REPORTED = Form("slot high_watermark log_start_offset passed_offset announced_start")
+_REPORTED = Form("slot high_watermark log_start_offset passed_offset announced_start last_stable_offset")
 _POSITION = Form(" ".join(FollowerPosition._fields), FollowerPosition, {"accepted_start": ANY_START})
 _FETCH = Form("slot position", absent={"position": FollowerPosition(0, 0, 0, 0, 0, ANY_START)}, position=_POSITION)
 RESPONSES = Codec(

@@ -18,7 +18,7 @@ from penstock.node.guard.quotas.throttling import paid
 from penstock.node.network.loop_grpc.budgeted_call import budgeted
 from penstock.node.partitions import Partition, PartitionReadRequest
 from penstock.node.partitions.batch_formats import BatchConversionCache
-from penstock.node.process.counters import GRPC
+from penstock.node.process.counters import GRPC, SAME_RACK, UNKNOWN_RACK
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.requests.offset_lookup import LocalOffsetLookup
 from penstock.node.services.rpc.readdressing import LISTENER, readdressed
@@ -151,6 +151,7 @@ class ConsumeStreamHandler:
         self._converted = converted
         self._meter = meter
         self._takes_kafka_batches = False
+        self._locality = UNKNOWN_RACK
         self._permissions, self._listener = PERMISSIONS.get(), LISTENER.get()
         self._locator = locator
         self._limits = limits
@@ -207,6 +208,7 @@ class ConsumeStreamHandler:
         self._isolation = request.start.isolation
         check_isolation(self._isolation)
         self._takes_kafka_batches = request.start.takes_kafka_batches
+        self._locality = self._locator.locality_of(request.start.rack)
         if request.start.max_response_bytes:
             self._response_bytes = min(request.start.max_response_bytes, MAX_MESSAGE_BYTES // 2)
 
@@ -245,7 +247,8 @@ class ConsumeStreamHandler:
             return
         try:
             self._check_permissions(position.topic_id)
-            assignment = ConsumePartitionCursor(position, self._locator.leader_of(*key))
+            find = self._locator.replica_of if self._locality == SAME_RACK else self._locator.leader_of
+            assignment = ConsumePartitionCursor(position, find(*key))
         except PenstockError as error:
             self._refuse(twin.ConsumedPartition(assignment_id=position.assignment_id), error)
             return
@@ -359,6 +362,7 @@ class ConsumeStreamHandler:
             self._records -= records
             assignment.partition.traffic.sent_records += records
             assignment.partition.traffic.sent_bytes += sent
+            self._locator.counters.sent_bytes[self._locality] += sent
             if batches and not records:  # what was left out took as long to read: let the client know how far it is
                 break
             if batches and room < len(batches[-1].payload):  # a further batch like it would be read in vain
@@ -386,6 +390,7 @@ class ConsumeStreamHandler:
                     isolation=self._isolation,
                     leader_epoch=assignment.leader_epoch,
                     last_fetched_epoch=assignment.last_epoch,
+                    from_follower=self._locality == SAME_RACK,
                 )
             )
             if not self._takes_kafka_batches:

@@ -72,21 +72,27 @@ class ConsumeStart(_message.Message):
     ISOLATION_FIELD_NUMBER: _builtins.int
     MAX_RESPONSE_BYTES_FIELD_NUMBER: _builtins.int
     TAKES_KAFKA_BATCHES_FIELD_NUMBER: _builtins.int
+    RACK_FIELD_NUMBER: _builtins.int
     isolation: _common_pb2.Isolation.ValueType
     max_response_bytes: _builtins.int
     """Upper bound of one response's size; 0: the node's default. One batch is sent whole even if it is larger."""
     takes_kafka_batches: _builtins.bool
     """The client reads StoredBatch.kafka_batch. Otherwise the node converts such batches, which takes it more time."""
+    rack: _builtins.str
+    """The client's rack. A node in this rack also serves the partitions that it follows. Whenever it cannot, it ends the
+    assignment with NOT_LEADER: go on at the leader then. docs/protocol/consuming.md.
+    """
     def __init__(
         self,
         *,
         isolation: _common_pb2.Isolation.ValueType = ...,
         max_response_bytes: _builtins.int = ...,
         takes_kafka_batches: _builtins.bool = ...,
+        rack: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["isolation", b"isolation", "max_response_bytes", b"max_response_bytes", "takes_kafka_batches", b"takes_kafka_batches"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["isolation", b"isolation", "max_response_bytes", b"max_response_bytes", "rack", b"rack", "takes_kafka_batches", b"takes_kafka_batches"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2,7 +2,7 @@
 
 A request waits until there is enough, its time is over, or another request comes behind it on the connection. Batches
 that gRPC producers wrote are converted once (`batch_formats`). Nothing is sent of aborted transactions, so a client is
-never told of any.
+never told of any. A consumer that names its rack may be sent to a follower there, and back (`fetch_redirects`).
 """
 
 import asyncio
@@ -25,6 +25,7 @@ from penstock.node.listeners.kafka.messages.fetch import (
     NodeEndpoint,
     PartitionData,
 )
+from penstock.node.listeners.kafka.records.fetch_redirects import RecentRedirects, followers_in
 from penstock.node.listeners.kafka.records.fetch_session import (
     FINAL_EPOCH,
     INITIAL_EPOCH,
@@ -47,7 +48,7 @@ from penstock.node.listeners.kafka.throttling import charge_fetched, fetch_bytes
 from penstock.node.listeners.kafka.topic_lookup import LeaderHint, code_for, endpoints, leader_after, topic_of
 from penstock.node.partitions import Partition, PartitionReadRequest
 from penstock.node.process.clock import loop_s
-from penstock.node.process.counters import TopicTrafficCounters
+from penstock.node.process.counters import OTHER_RACK, SAME_RACK, TopicTrafficCounters
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_TOPIC_NAME
 from penstock.protocol.reasons import Reason
@@ -69,6 +70,7 @@ MAX_REST_S = 5.0
 """After a request without room to wait, the connection rests: longer for each partition, since each costs time."""
 ISOLATIONS = {0: common.ISOLATION_READ_UNCOMMITTED, 1: common.ISOLATION_READ_COMMITTED}
 _SESSION = StateKey[FetchSession]()
+_REDIRECTS = StateKey[RecentRedirects]()
 
 
 class _DelayedFetch:
@@ -88,11 +90,12 @@ class _DelayedFetch:
         self._by_id = context.version >= IDS_SINCE
         self._services = context.services
         self._isolation = ISOLATIONS.get(request.isolation_level, common.ISOLATION_READ_COMMITTED)
+        self._locality = self._services.locator.locality_of(request.rack_id)
         self._room = MAX_RESPONSE_BYTES if room is None else room
         self._may_read = room is not None
         self._bytes = 0
         self._responses = context.connection.limits.responses
-        self._is_urgent = False  # an error must not wait
+        self._is_urgent = False  # an error or a redirect must not wait
         self._changed = asyncio.Event()
         self._ready: dict[FetchPartitionKey, None] = {}
         self._sent: dict[FetchPartitionKey, tuple[TopicTrafficCounters, int, int]] = {}
@@ -132,6 +135,7 @@ class _DelayedFetch:
         for traffic, records, size in self._sent.values():
             traffic.sent_records += records
             traffic.sent_bytes += size
+        self._services.locator.counters.sent_bytes[self._locality] += self._bytes
         charge_fetched(self._context, self._bytes)
 
     def _is_enough(self) -> bool:
@@ -159,7 +163,25 @@ class _DelayedFetch:
 
     def _partition(self, place: FetchPartitionKey) -> Partition:
         topic = topic_of(self._context, place.topic)
-        return self._services.locator.leader_of(topic.topic_id, place.partition)
+        locator = self._services.locator
+        find = locator.replica_of if self._locality == SAME_RACK else locator.leader_of
+        return find(topic.topic_id, place.partition)
+
+    def _nearer(self, leading: Partition, request: PartitionReadRequest) -> int | None:
+        """Return the follower in the consumer's rack to which this leader sends it, if any (rules 90, 91)."""
+        if self._locality != OTHER_RACK or not self._services.config.kafka_read_from_followers:
+            return None
+        followers = followers_in(self._request.rack_id, self._context.advertised, leading, request.offset)
+        if not followers:
+            return None
+        leading.check_position(request)
+        redirects, connection_id = (
+            self._services.state.get_or_create(_REDIRECTS, RecentRedirects),
+            self._context.connection.id,
+        )
+        if not redirects.allow(connection_id, leading.key, request.offset, loop_s()):
+            return None
+        return followers[(connection_id + leading.key.partition) % len(followers)]
 
     async def _read(self, places: Iterable[FetchPartitionKey]) -> None:
         """Read what these partitions have now, as far as there is room."""
@@ -187,11 +209,18 @@ class _DelayedFetch:
             self._isolation,
             epoch if epoch >= 0 else None,
             last_epoch if last_epoch >= 0 else None,
+            from_follower=self._locality == SAME_RACK,
         )
+        if place not in self.found and (follower := self._nearer(leading, request)) is not None:
+            self._is_urgent = True
+            ends = leading.high_watermark, leading.last_stable_offset, leading.log_start_offset
+            return PartitionData(place.partition, ErrorCode.NONE, *ends, preferred_read_replica=follower)
         buffers: list[bytes] = []
         records = 0
         if self._may_read and (self._bytes < self._room or not self._bytes):
             buffers, records = await self._buffers(leading, request)
+        if not buffers and not leading.is_leader:  # it may have read nothing, for lack of room
+            leading.check_position(request)
         size = sum(map(len, buffers))
         if self._bytes and self._bytes + size > self._room:  # one batch alone is sent even if it is too large (KIP-74)
             buffers, records, size = [], 0, 0
@@ -250,6 +279,9 @@ class _DelayedFetch:
         if leader is None:
             return data
         self.leaders.add(leader)
+        knows_leader = self._wanted[place].current_leader_epoch == leader.leader_epoch
+        if self._locality == SAME_RACK and knows_leader and leader.node_id != self._services.config.node_id:
+            return data._replace(error_code=ErrorCode.NONE, preferred_read_replica=leader.node_id)  # rule 92
         return data._replace(current_leader=LeaderIdAndEpoch(*leader))
 
 

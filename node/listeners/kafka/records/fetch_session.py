@@ -74,8 +74,8 @@ class FetchSession:
             shown = _ReportedOffsets(data.high_watermark, data.last_stable_offset, data.log_start_offset)
             if data.records:
                 self.wanted[place] = self.wanted.pop(place)
-            is_cut = data.diverging_epoch.end_offset >= 0
-            if data.records or data.error_code or is_cut or self._shown.get(place) != shown:
+            must_act = data.diverging_epoch.end_offset >= 0 or data.preferred_read_replica >= 0
+            if data.records or data.error_code or must_act or self._shown.get(place) != shown:
                 changes[place] = data
             if data.error_code:
                 self._shown.pop(place, None)  # the end of the error is a change again

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from penstock.internal.v1 import data_pb2 as penstock_dot_internal_dot_v1_dot_data__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n&penstock/internal/v1/replication.proto\x12\x14penstock.internal.v1\x1a\x1fpenstock/internal/v1/data.proto\"\x97\x02\n\x10ReplicateRequest\x12*\n\x05hello\x18\x01 \x01(\x0b\x32\x1b.penstock.internal.v1.Hello\x12\x12\n\nnode_epoch\x18\x02 \x01(\x04\x12\x32\n\x05opens\x18\x03 \x03(\x0b\x32#.penstock.internal.v1.OpenPartition\x12\x35\n\x07\x66\x65tches\x18\x04 \x03(\x0b\x32$.penstock.internal.v1.FetchPartition\x12\x0e\n\x06\x63loses\x18\x05 \x03(\r\x12\x18\n\x10hot_credit_bytes\x18\x06 \x01(\x04\x12\x19\n\x11\x63old_credit_bytes\x18\x07 \x01(\x04\x12\x13\n\x0bseed_credit\x18\x08 \x01(\r\"[\n\x05Hello\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\r\x12\x16\n\x0eleader_node_id\x18\x03 \x01(\r\x12\x15\n\rstream_number\x18\x04 \x01(\x04\"y\n\rOpenPartition\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x10\n\x08topic_id\x18\x02 \x01(\x0c\x12\x11\n\tpartition\x18\x03 \x01(\r\x12\x35\n\x08position\x18\x04 \x01(\x0b\x32#.penstock.internal.v1.FetchPosition\"\xb3\x01\n\rFetchPosition\x12\x14\n\x0cleader_epoch\x18\x01 \x01(\x05\x12\x14\n\x0c\x66\x65tch_offset\x18\x02 \x01(\x03\x12\x12\n\nlast_epoch\x18\x03 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x04 \x01(\x03\x12\x18\n\x10tombstones_below\x18\x05 \x01(\x03\x12\x1b\n\x0e\x61\x63\x63\x65pted_start\x18\x06 \x01(\x03H\x00\x88\x01\x01\x42\x11\n\x0f_accepted_start\"U\n\x0e\x46\x65tchPartition\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x35\n\x08position\x18\x02 \x01(\x0b\x32#.penstock.internal.v1.FetchPosition\"\x9e\x03\n\x11ReplicateResponse\x12.\n\x07welcome\x18\x01 \x01(\x0b\x32\x1d.penstock.internal.v1.Welcome\x12\x36\n\x07\x61ppends\x18\x02 \x03(\x0b\x32%.penstock.internal.v1.PartitionAppend\x12\x39\n\x08progress\x18\x03 \x03(\x0b\x32\'.penstock.internal.v1.PartitionProgress\x12>\n\x0b\x64ivergences\x18\x04 \x03(\x0b\x32).penstock.internal.v1.PartitionDivergence\x12\x32\n\x05seeds\x18\x05 \x03(\x0b\x32#.penstock.internal.v1.PartitionSeed\x12\x38\n\x08refusals\x18\x06 \x03(\x0b\x32&.penstock.internal.v1.PartitionRefusal\x12\x38\n\rseed_portions\x18\x07 \x03(\x0b\x32!.penstock.internal.v1.SeedPortion\".\n\x07Welcome\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\r\"a\n\x0fPartitionAppend\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x0c\n\x04\x63old\x18\x02 \x01(\x08\x12\x32\n\x07\x62\x61tches\x18\x03 \x03(\x0b\x32!.penstock.internal.v1.StoredBatch\"\x83\x01\n\x11PartitionProgress\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x16\n\x0ehigh_watermark\x18\x02 \x01(\x03\x12\x18\n\x10log_start_offset\x18\x03 \x01(\x03\x12\x15\n\rpassed_offset\x18\x04 \x01(\x03\x12\x17\n\x0f\x61nnounced_start\x18\x05 \x01(\x03\"M\n\x13PartitionDivergence\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x14\n\x0cleader_epoch\x18\x02 \x01(\x05\x12\x12\n\nend_offset\x18\x03 \x01(\x03\"\xc8\x01\n\rPartitionSeed\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x03\x12\x30\n\x06\x65pochs\x18\x03 \x03(\x0b\x32 .penstock.internal.v1.EpochStart\x12\x35\n\tproducers\x18\x04 \x03(\x0b\x32\".penstock.internal.v1.SeedProducer\x12\x18\n\x10tombstones_below\x18\x05 \x01(\x03\x12\x10\n\x08portions\x18\x06 \x01(\r\"R\n\x0bSeedPortion\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x35\n\tproducers\x18\x02 \x03(\x0b\x32\".penstock.internal.v1.SeedProducer\"8\n\nEpochStart\x12\x14\n\x0cleader_epoch\x18\x01 \x01(\x05\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x03\"\x83\x01\n\x0cSeedProducer\x12\x13\n\x0bproducer_id\x18\x01 \x01(\x03\x12\x16\n\x0eproducer_epoch\x18\x02 \x01(\x05\x12\x14\n\x0ctimestamp_ms\x18\x03 \x01(\x03\x12\x30\n\x07\x62\x61tches\x18\x04 \x03(\x0b\x32\x1f.penstock.internal.v1.SeedBatch\"c\n\tSeedBatch\x12\x15\n\rbase_sequence\x18\x01 \x01(\x05\x12\x15\n\rlast_sequence\x18\x02 \x01(\x05\x12\x13\n\x0b\x62\x61se_offset\x18\x03 \x01(\x03\x12\x13\n\x0blast_offset\x18\x04 \x01(\x03\"U\n\x10PartitionRefusal\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x33\n\x06reason\x18\x02 \x01(\x0e\x32#.penstock.internal.v1.RefusalReason*\xb5\x01\n\rRefusalReason\x12\x1e\n\x1aREFUSAL_REASON_UNSPECIFIED\x10\x00\x12\x1d\n\x19REFUSAL_REASON_NOT_LEADER\x10\x01\x12\x1e\n\x1aREFUSAL_REASON_NOT_REPLICA\x10\x02\x12$\n REFUSAL_REASON_UNKNOWN_PARTITION\x10\x03\x12\x1f\n\x1bREFUSAL_REASON_SESSION_OVER\x10\x04\x32v\n\x12ReplicationService\x12`\n\tReplicate\x12&.penstock.internal.v1.ReplicateRequest\x1a\'.penstock.internal.v1.ReplicateResponse(\x01\x30\x01\x42M\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n&penstock/internal/v1/replication.proto\x12\x14penstock.internal.v1\x1a\x1fpenstock/internal/v1/data.proto\"\x97\x02\n\x10ReplicateRequest\x12*\n\x05hello\x18\x01 \x01(\x0b\x32\x1b.penstock.internal.v1.Hello\x12\x12\n\nnode_epoch\x18\x02 \x01(\x04\x12\x32\n\x05opens\x18\x03 \x03(\x0b\x32#.penstock.internal.v1.OpenPartition\x12\x35\n\x07\x66\x65tches\x18\x04 \x03(\x0b\x32$.penstock.internal.v1.FetchPartition\x12\x0e\n\x06\x63loses\x18\x05 \x03(\r\x12\x18\n\x10hot_credit_bytes\x18\x06 \x01(\x04\x12\x19\n\x11\x63old_credit_bytes\x18\x07 \x01(\x04\x12\x13\n\x0bseed_credit\x18\x08 \x01(\r\"u\n\x05Hello\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\r\x12\x16\n\x0eleader_node_id\x18\x03 \x01(\r\x12\x15\n\rstream_number\x18\x04 \x01(\x04\x12\x18\n\x10serves_consumers\x18\x05 \x01(\x08\"y\n\rOpenPartition\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x10\n\x08topic_id\x18\x02 \x01(\x0c\x12\x11\n\tpartition\x18\x03 \x01(\r\x12\x35\n\x08position\x18\x04 \x01(\x0b\x32#.penstock.internal.v1.FetchPosition\"\xb3\x01\n\rFetchPosition\x12\x14\n\x0cleader_epoch\x18\x01 \x01(\x05\x12\x14\n\x0c\x66\x65tch_offset\x18\x02 \x01(\x03\x12\x12\n\nlast_epoch\x18\x03 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x04 \x01(\x03\x12\x18\n\x10tombstones_below\x18\x05 \x01(\x03\x12\x1b\n\x0e\x61\x63\x63\x65pted_start\x18\x06 \x01(\x03H\x00\x88\x01\x01\x42\x11\n\x0f_accepted_start\"U\n\x0e\x46\x65tchPartition\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x35\n\x08position\x18\x02 \x01(\x0b\x32#.penstock.internal.v1.FetchPosition\"\x9e\x03\n\x11ReplicateResponse\x12.\n\x07welcome\x18\x01 \x01(\x0b\x32\x1d.penstock.internal.v1.Welcome\x12\x36\n\x07\x61ppends\x18\x02 \x03(\x0b\x32%.penstock.internal.v1.PartitionAppend\x12\x39\n\x08progress\x18\x03 \x03(\x0b\x32\'.penstock.internal.v1.PartitionProgress\x12>\n\x0b\x64ivergences\x18\x04 \x03(\x0b\x32).penstock.internal.v1.PartitionDivergence\x12\x32\n\x05seeds\x18\x05 \x03(\x0b\x32#.penstock.internal.v1.PartitionSeed\x12\x38\n\x08refusals\x18\x06 \x03(\x0b\x32&.penstock.internal.v1.PartitionRefusal\x12\x38\n\rseed_portions\x18\x07 \x03(\x0b\x32!.penstock.internal.v1.SeedPortion\".\n\x07Welcome\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\r\"a\n\x0fPartitionAppend\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x0c\n\x04\x63old\x18\x02 \x01(\x08\x12\x32\n\x07\x62\x61tches\x18\x03 \x03(\x0b\x32!.penstock.internal.v1.StoredBatch\"\xbb\x01\n\x11PartitionProgress\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x16\n\x0ehigh_watermark\x18\x02 \x01(\x03\x12\x18\n\x10log_start_offset\x18\x03 \x01(\x03\x12\x15\n\rpassed_offset\x18\x04 \x01(\x03\x12\x17\n\x0f\x61nnounced_start\x18\x05 \x01(\x03\x12\x1f\n\x12last_stable_offset\x18\x06 \x01(\x03H\x00\x88\x01\x01\x42\x15\n\x13_last_stable_offset\"M\n\x13PartitionDivergence\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x14\n\x0cleader_epoch\x18\x02 \x01(\x05\x12\x12\n\nend_offset\x18\x03 \x01(\x03\"\xc8\x01\n\rPartitionSeed\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x03\x12\x30\n\x06\x65pochs\x18\x03 \x03(\x0b\x32 .penstock.internal.v1.EpochStart\x12\x35\n\tproducers\x18\x04 \x03(\x0b\x32\".penstock.internal.v1.SeedProducer\x12\x18\n\x10tombstones_below\x18\x05 \x01(\x03\x12\x10\n\x08portions\x18\x06 \x01(\r\"R\n\x0bSeedPortion\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x35\n\tproducers\x18\x02 \x03(\x0b\x32\".penstock.internal.v1.SeedProducer\"8\n\nEpochStart\x12\x14\n\x0cleader_epoch\x18\x01 \x01(\x05\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x03\"\x83\x01\n\x0cSeedProducer\x12\x13\n\x0bproducer_id\x18\x01 \x01(\x03\x12\x16\n\x0eproducer_epoch\x18\x02 \x01(\x05\x12\x14\n\x0ctimestamp_ms\x18\x03 \x01(\x03\x12\x30\n\x07\x62\x61tches\x18\x04 \x03(\x0b\x32\x1f.penstock.internal.v1.SeedBatch\"c\n\tSeedBatch\x12\x15\n\rbase_sequence\x18\x01 \x01(\x05\x12\x15\n\rlast_sequence\x18\x02 \x01(\x05\x12\x13\n\x0b\x62\x61se_offset\x18\x03 \x01(\x03\x12\x13\n\x0blast_offset\x18\x04 \x01(\x03\"U\n\x10PartitionRefusal\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x33\n\x06reason\x18\x02 \x01(\x0e\x32#.penstock.internal.v1.RefusalReason*\xb5\x01\n\rRefusalReason\x12\x1e\n\x1aREFUSAL_REASON_UNSPECIFIED\x10\x00\x12\x1d\n\x19REFUSAL_REASON_NOT_LEADER\x10\x01\x12\x1e\n\x1aREFUSAL_REASON_NOT_REPLICA\x10\x02\x12$\n REFUSAL_REASON_UNKNOWN_PARTITION\x10\x03\x12\x1f\n\x1bREFUSAL_REASON_SESSION_OVER\x10\x04\x32v\n\x12ReplicationService\x12`\n\tReplicate\x12&.penstock.internal.v1.ReplicateRequest\x1a\'.penstock.internal.v1.ReplicateResponse(\x01\x30\x01\x42M\n\x18\x64\x65v.penstock.internal.v1P\x01Z/penstock.dev/go/penstock/internal/v1;internalv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,40 +33,40 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'penstock.internal.v1.replic
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\030dev.penstock.internal.v1P\001Z/penstock.dev/go/penstock/internal/v1;internalv1'
-  _globals['_REFUSALREASON']._serialized_start=2309
-  _globals['_REFUSALREASON']._serialized_end=2490
+  _globals['_REFUSALREASON']._serialized_start=2391
+  _globals['_REFUSALREASON']._serialized_end=2572
   _globals['_REPLICATEREQUEST']._serialized_start=98
   _globals['_REPLICATEREQUEST']._serialized_end=377
   _globals['_HELLO']._serialized_start=379
-  _globals['_HELLO']._serialized_end=470
-  _globals['_OPENPARTITION']._serialized_start=472
-  _globals['_OPENPARTITION']._serialized_end=593
-  _globals['_FETCHPOSITION']._serialized_start=596
-  _globals['_FETCHPOSITION']._serialized_end=775
-  _globals['_FETCHPARTITION']._serialized_start=777
-  _globals['_FETCHPARTITION']._serialized_end=862
-  _globals['_REPLICATERESPONSE']._serialized_start=865
-  _globals['_REPLICATERESPONSE']._serialized_end=1279
-  _globals['_WELCOME']._serialized_start=1281
-  _globals['_WELCOME']._serialized_end=1327
-  _globals['_PARTITIONAPPEND']._serialized_start=1329
-  _globals['_PARTITIONAPPEND']._serialized_end=1426
-  _globals['_PARTITIONPROGRESS']._serialized_start=1429
-  _globals['_PARTITIONPROGRESS']._serialized_end=1560
-  _globals['_PARTITIONDIVERGENCE']._serialized_start=1562
-  _globals['_PARTITIONDIVERGENCE']._serialized_end=1639
-  _globals['_PARTITIONSEED']._serialized_start=1642
-  _globals['_PARTITIONSEED']._serialized_end=1842
-  _globals['_SEEDPORTION']._serialized_start=1844
-  _globals['_SEEDPORTION']._serialized_end=1926
-  _globals['_EPOCHSTART']._serialized_start=1928
-  _globals['_EPOCHSTART']._serialized_end=1984
-  _globals['_SEEDPRODUCER']._serialized_start=1987
-  _globals['_SEEDPRODUCER']._serialized_end=2118
-  _globals['_SEEDBATCH']._serialized_start=2120
-  _globals['_SEEDBATCH']._serialized_end=2219
-  _globals['_PARTITIONREFUSAL']._serialized_start=2221
-  _globals['_PARTITIONREFUSAL']._serialized_end=2306
-  _globals['_REPLICATIONSERVICE']._serialized_start=2492
-  _globals['_REPLICATIONSERVICE']._serialized_end=2610
+  _globals['_HELLO']._serialized_end=496
+  _globals['_OPENPARTITION']._serialized_start=498
+  _globals['_OPENPARTITION']._serialized_end=619
+  _globals['_FETCHPOSITION']._serialized_start=622
+  _globals['_FETCHPOSITION']._serialized_end=801
+  _globals['_FETCHPARTITION']._serialized_start=803
+  _globals['_FETCHPARTITION']._serialized_end=888
+  _globals['_REPLICATERESPONSE']._serialized_start=891
+  _globals['_REPLICATERESPONSE']._serialized_end=1305
+  _globals['_WELCOME']._serialized_start=1307
+  _globals['_WELCOME']._serialized_end=1353
+  _globals['_PARTITIONAPPEND']._serialized_start=1355
+  _globals['_PARTITIONAPPEND']._serialized_end=1452
+  _globals['_PARTITIONPROGRESS']._serialized_start=1455
+  _globals['_PARTITIONPROGRESS']._serialized_end=1642
+  _globals['_PARTITIONDIVERGENCE']._serialized_start=1644
+  _globals['_PARTITIONDIVERGENCE']._serialized_end=1721
+  _globals['_PARTITIONSEED']._serialized_start=1724
+  _globals['_PARTITIONSEED']._serialized_end=1924
+  _globals['_SEEDPORTION']._serialized_start=1926
+  _globals['_SEEDPORTION']._serialized_end=2008
+  _globals['_EPOCHSTART']._serialized_start=2010
+  _globals['_EPOCHSTART']._serialized_end=2066
+  _globals['_SEEDPRODUCER']._serialized_start=2069
+  _globals['_SEEDPRODUCER']._serialized_end=2200
+  _globals['_SEEDBATCH']._serialized_start=2202
+  _globals['_SEEDBATCH']._serialized_end=2301
+  _globals['_PARTITIONREFUSAL']._serialized_start=2303
+  _globals['_PARTITIONREFUSAL']._serialized_end=2388
+  _globals['_REPLICATIONSERVICE']._serialized_start=2574
+  _globals['_REPLICATIONSERVICE']._serialized_end=2692
 # @@protoc_insertion_point(module_scope)

@@ -114,6 +114,7 @@ class Hello(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     LEADER_NODE_ID_FIELD_NUMBER: _builtins.int
     STREAM_NUMBER_FIELD_NUMBER: _builtins.int
+    SERVES_CONSUMERS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     node_id: _builtins.int
     """Who dials."""
@@ -121,6 +122,8 @@ class Hello(_message.Message):
     """Who is meant to be dialled: a wrong address is noticed."""
     stream_number: _builtins.int
     """Higher than that of every earlier stream of this node_epoch to this leader."""
+    serves_consumers: _builtins.bool
+    """The follower's version serves consumers, so the leader may send them there (rule 90)."""
     def __init__(
         self,
         *,
@@ -128,10 +131,11 @@ class Hello(_message.Message):
         node_id: _builtins.int = ...,
         leader_node_id: _builtins.int = ...,
         stream_number: _builtins.int = ...,
+        serves_consumers: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "leader_node_id", b"leader_node_id", "node_id", b"node_id", "stream_number", b"stream_number"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "leader_node_id", b"leader_node_id", "node_id", b"node_id", "serves_consumers", b"serves_consumers", "stream_number", b"stream_number"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -349,6 +353,7 @@ class PartitionProgress(_message.Message):
     LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
     PASSED_OFFSET_FIELD_NUMBER: _builtins.int
     ANNOUNCED_START_FIELD_NUMBER: _builtins.int
+    LAST_STABLE_OFFSET_FIELD_NUMBER: _builtins.int
     slot: _builtins.int
     high_watermark: _builtins.int
     log_start_offset: _builtins.int
@@ -357,6 +362,8 @@ class PartitionProgress(_message.Message):
     """every replica, in sync or not, has all below it (rule 19); 0: not known"""
     announced_start: _builtins.int
     """where they are to begin when everybody who may lead next has accepted it (rule 22)"""
+    last_stable_offset: _builtins.int
+    """at this high watermark (rule 86). Absent: the leader does not know it yet"""
     def __init__(
         self,
         *,
@@ -365,12 +372,15 @@ class PartitionProgress(_message.Message):
         log_start_offset: _builtins.int = ...,
         passed_offset: _builtins.int = ...,
         announced_start: _builtins.int = ...,
+        last_stable_offset: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_last_stable_offset", b"_last_stable_offset", "last_stable_offset", b"last_stable_offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["announced_start", b"announced_start", "high_watermark", b"high_watermark", "log_start_offset", b"log_start_offset", "passed_offset", b"passed_offset", "slot", b"slot"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last_stable_offset", b"_last_stable_offset", "announced_start", b"announced_start", "high_watermark", b"high_watermark", "last_stable_offset", b"last_stable_offset", "log_start_offset", b"log_start_offset", "passed_offset", b"passed_offset", "slot", b"slot"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__last_stable_offset: _TypeAlias = _typing.Literal["last_stable_offset"]  # noqa: Y015
+    _WhichOneofArgType__last_stable_offset: _TypeAlias = _typing.Literal["_last_stable_offset", b"_last_stable_offset"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__last_stable_offset) -> _WhichOneofReturnType__last_stable_offset | None: ...
 
 Global___PartitionProgress: _TypeAlias = PartitionProgress  # noqa: Y015
 

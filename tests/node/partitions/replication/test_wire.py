@@ -33,7 +33,7 @@ def batch(base: int, size: int = 10, producer: int = 7, sequence: int | None = N
 @pytest.mark.parametrize("size", [0, 1, 100, 127, 128, 20_000, 3_000_000])
 def test_batches_and_progress_come_through_whole(size: int) -> None:
     batches = (batch(0, size), batch(1, size, producer=-5))
-    data = RESPONSES.write(ReplicateResponseFields([(300, True, batches)], [(9, 1, 2, 3, 4)]))
+    data = RESPONSES.write(ReplicateResponseFields([(300, True, batches)], [(9, 1, 2, 3, 4, 0)]))
     response = pb.ReplicateResponse.FromString(data)
     (append,), (progress,) = response.appends, response.progress
     assert (append.slot, append.cold) == (300, True)
@@ -42,7 +42,7 @@ def test_batches_and_progress_come_through_whole(size: int) -> None:
         (1, 4, 99),
     ]
     assert progress == pb.PartitionProgress(
-        slot=9, high_watermark=1, log_start_offset=2, passed_offset=3, announced_start=4
+        slot=9, high_watermark=1, log_start_offset=2, passed_offset=3, announced_start=4, last_stable_offset=0
     )
     ((_, _, received),) = RESPONSES.read(data)[0].appends
     assert batches_of(received) == (batches, [(0, 1, 4), (1, 2, 4)], size_of(batches))
