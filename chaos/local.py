@@ -52,6 +52,8 @@ class LocalOptions:
     """Whether nodes reach each other at their own addresses. Then no fault of links between them has an effect."""
     machines: bool = False
     """Whether each node has a machine of its own."""
+    racks: tuple[str, ...] = ()
+    """The nodes take these in turn, and followers serve the consumers in theirs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,8 +85,9 @@ class LocalCluster:
         sources = nodes - 1 + len(options.hosts) + 1 + options.kafka
         ports = free_ports(nodes * (3 + sources))  # all at once: a port that is only planned still looks free
         plan = make_plan(
-            ports[: 2 * nodes], durability=options.durability, log_level=options.log_level, limits=options.limits
-        )
+            ports[: 2 * nodes], durability=options.durability, log_level=options.log_level, limits=options.limits,
+            read_from_followers=bool(options.racks),
+        )  # fmt: skip
         if len(plan.voters) != options.nodes:
             raise ClusterError(f"{options.nodes} voters with {options.spare} spare nodes are not possible")
         on_disks = [
@@ -93,6 +96,7 @@ class LocalCluster:
                 data_dir=str(disks.data_dir(node.node_id)),
                 wrapper=tuple(disks.wrapper(node.node_id)),
                 kafka_port=port if options.kafka else 0,
+                rack=options.racks[(node.node_id - 1) % len(options.racks)] if options.racks else "",
             )
             for node, port in zip(plan.nodes, ports[2 * nodes :], strict=False)
         ]

@@ -198,7 +198,7 @@ class Run:
             scenario = self._scenario
             options = LocalOptions(
                 scenario.nodes, scenario.spare, scenario.hosts, scenario.limits, program=self._options.program,
-                kafka=scenario.kafka, direct=scenario.direct, machines=scenario.machines,
+                kafka=scenario.kafka, direct=scenario.direct, machines=scenario.machines, racks=scenario.workload.racks,
             )  # fmt: skip
             if scenario.machines:
                 context = testbeds.on_machines(self._folder, options)

@@ -336,6 +336,31 @@ LASTING = WorkloadOptions(
 """Producers, a group and workers of both protocols. Nothing happens to them, so each has to make progress. No record
 of librdkafka times out: it would send the others again under a new producer epoch, as duplicates."""
 
+RACKS = ("rack-a", "rack-b", "rack-c")
+NEAREST = replace(
+    dropping(
+        WorkloadOptions(
+            topics=(TopicPlan(ORDERS, 3), TopicPlan(TRANSFERS, 3)),
+            senders=(Senders(count=1, rate=40.0),),
+            transactors=Transactors(count=3, rate=4.0, aborted=0.3),
+            readers=Readers(count=6, topics=(ORDERS, TRANSFERS)),
+            ends=EndWatchers(topics=(ORDERS, TRANSFERS)),
+        ).only("senders", "transactors", "readers", "ends")
+    ),
+    members=(
+        replace(KAFKA_MEMBERS, count=3, at_first=3, static=0, every_s=None, clients=("java", "franz-go", "librdkafka")),
+        _STEADY,
+    ),
+    racks=RACKS,
+)
+"""Each rack has readers of both isolation levels. Groups have Penstock's client and three of Kafka's."""
+
+
+def _lasting(name: str, summary: str, workload: WorkloadOptions) -> Scenario:
+    profile = Profile(_HALF_ALIVE, (90.0, 90.0), quiet_s=(125.0, 125.0), warm_up_s=20.0)
+    scenario = Scenario(name, summary, profile, 1_800.0, workload, limits=QUEUE_LIMITS, tail_s=125.0)
+    return replace(scenario, disk=DiskKind.EXT4, lasting=True, kafka=True)
+
 
 def _of_kafka(name: str, clients: str, workload: WorkloadOptions) -> Scenario:
     weights = {fault.name: 1.0 for group in ("process", "link") for fault in registry.GROUPS[group]}
@@ -391,18 +416,12 @@ _ALL: tuple[Scenario, ...] = (
         disk=DiskKind.EXT4,
         limits=DROPPING_LIMITS | GROUP_LIMITS,
     ),
-    Scenario(
+    _lasting(
         "lasting",
         "one node stays half alive for 90 s: clients must go on, the cluster must come to rest, health must name it",
-        Profile(_HALF_ALIVE, (90.0, 90.0), quiet_s=(125.0, 125.0), warm_up_s=20.0),
-        1_800.0,
         LASTING,
-        disk=DiskKind.EXT4,
-        limits=QUEUE_LIMITS,
-        tail_s=125.0,
-        lasting=True,
-        kafka=True,
     ),
+    _lasting("nearest-lasting", "the same while groups read from followers", replace(LASTING, racks=RACKS)),
     _long("processes", "nodes are killed, frozen, restarted", ["process"]),
     _long("links", "links are cut, slow, broken again and again", ["link"]),
     _long("disks", "full disks, failing and slow syncs, damage, loss of power", ["disk"], disk=DiskKind.EXT4),
@@ -500,6 +519,10 @@ _ALL: tuple[Scenario, ...] = (
     ),
     _of_kafka("kafka", "producers, groups and transactions of confluent-kafka", KAFKA),
     _of_kafka("clients", "Kafka's Java client, librdkafka, franz-go and aiokafka together", CLIENTS),
+    replace(
+        _of_kafka("nearest", "consumers of both protocols read from followers", NEAREST),
+        limits=GROUP_LIMITS | DROPPING_LIMITS,
+    ),
     _of_queues(
         "queues",
         "100 workers of both protocols on one queue while nodes and workers are killed",

@@ -49,7 +49,7 @@ def commit_point(at: int | CommitPoint) -> CommitPoint:
         raise invalid(f"an offset is an integer, 0 or more, and below 2**63; not {point.offset!r}")
     if point.leader_epoch is not None and not _is_number(point.leader_epoch, MAX_EPOCH):
         raise invalid(f"a leader epoch is an integer, 0 or more, and below 2**31; not {point.leader_epoch!r}")
-    if not _is_text(point.metadata):
+    if not is_text(point.metadata):
         raise invalid(f"the metadata of an offset is text, not {point.metadata!r}")
     return point
 
@@ -58,7 +58,8 @@ def _is_number(value: object, most: int) -> bool:
     return isinstance(value, int) and 0 <= value <= most
 
 
-def _is_text(value: object) -> bool:
+def is_text(value: object) -> bool:
+    """Return whether a value is a string that UTF-8 can encode."""
     try:
         return isinstance(value, str) and bool(value.encode() or not value)
     except UnicodeEncodeError:  # half of a character

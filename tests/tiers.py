@@ -129,6 +129,7 @@ LONG = (
     "simulation/test_copying.py",
     "simulation/test_damage.py",
     "simulation/test_finished_records.py",
+    "simulation/test_followers.py",
     "simulation/test_frail_and_addresses.py",
     "simulation/test_members.py",
     "simulation/test_mirror.py",

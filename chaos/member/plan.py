@@ -45,6 +45,8 @@ class MemberPlan:
     program: tuple[str, ...] = ()
     """The command that runs the client's program; empty if the member's own process can do it."""
     job: str = "member"
+    rack: str | None = None
+    """For Penstock's own client. The others have it in `kafka`."""
 
     def to_line(self) -> bytes:
         """Return the plan as a line, which `from_line` reads."""

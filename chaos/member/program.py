@@ -210,6 +210,7 @@ class Member:
             listener=self._witness,
             request_timeout_ms=REQUEST_TIMEOUT_MS,
             address_map=plan.address_map,
+            rack=plan.rack,
         )
         consumer.witness = self._witness
         return consumer

@@ -338,6 +338,12 @@ class WorkloadOptions:
     remakers: Remakers = Remakers()
     workers: tuple[Workers, ...] = ()
     """Queues with different names and dead-letter topics."""
+    racks: tuple[str, ...] = ()
+    """Of the nodes. Readers, rereaders and members name these in turn, and so read from followers."""
+
+    def rack(self, number: int) -> str | None:
+        """Return the rack of a client."""
+        return self.racks[number % len(self.racks)] if self.racks else None
 
     @property
     def rate(self) -> float:

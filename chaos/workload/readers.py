@@ -22,6 +22,7 @@ class Reader(Process):
     def __init__(self, common: Common, host: str, number: int, access: Access) -> None:
         super().__init__(common, host, "read", number, access)
         self._options = common.options.readers
+        self._rack = common.options.rack(number)
         isolations = self._options.isolations
         self._reading = Reading(self, isolations[(number - 1) % len(isolations)])
 
@@ -29,7 +30,7 @@ class Reader(Process):
         """See Process."""
         self._reading.begin(dict.fromkeys(self._choose(), 0))
         while not self.is_stopping:
-            consumer = self._reading.consumer(self.access)
+            consumer = self._reading.consumer(self.access, self._rack)
             await consumer.open()
             try:
                 await self._reading.resume(consumer)

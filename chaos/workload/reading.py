@@ -46,13 +46,14 @@ class Reading:
         self._drops = drops
         self._marks: dict[str, Any] = {"isolation": isolation, **({"final": True} if final else {})}
 
-    def consumer(self, access: Access) -> Consumer:
-        """Create a consumer."""
+    def consumer(self, access: Access, rack: str | None = None) -> Consumer:
+        """Create a consumer. Without a rack it reads from the leaders."""
         return Consumer(
             access.bootstrap,
             isolation=self.isolation,
             request_timeout_ms=REQUEST_TIMEOUT_MS,
             address_map=access.address_map,
+            rack=rack,
         )
 
     def begin(self, positions: Mapping[TopicPartition, int]) -> None:

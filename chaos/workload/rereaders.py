@@ -22,6 +22,7 @@ class Rereader(Process):
     def __init__(self, common: Common, host: str, number: int, access: Access) -> None:
         super().__init__(common, host, "reread", number, access)
         self._options = common.options.rereaders
+        self._rack = common.options.rack(number)
         topics = {plan.name for plan in common.options.topics}
         self._topics = [common.topic(name) for name in self._options.topics if name in topics]
         isolation = common.options.readers.isolations[number % len(common.options.readers.isolations)]
@@ -32,7 +33,7 @@ class Rereader(Process):
         access = self.access
         async with Admin(access.bootstrap, timeout_ms=ASK_TIMEOUT_MS, address_map=access.address_map) as admin:
             while not self.is_stopping:
-                consumer = self._reading.consumer(access)
+                consumer = self._reading.consumer(access, self._rack)
                 await consumer.open()
                 try:
                     await self._begin(admin)

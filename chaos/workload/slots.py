@@ -64,9 +64,11 @@ class Slot(Process):
         commits: Commits = options.commits[index % len(options.commits)]
         kafka = options.kafka[index % len(options.kafka)] if options.kafka else None
         client = options.clients[index % len(options.clients)]
+        rack = self.common.options.rack(self._number)
         return MemberPlan(
             bootstrap=self.access.bootstrap if kafka is None else self.access.kafka,
-            kafka=kafka,
+            kafka=kafka if kafka is None or rack is None else {**kafka, "client.rack": rack},
+            rack=rack,
             client=client,
             program=() if kafka is None else prepare.command(client),
             group=options.group,

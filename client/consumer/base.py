@@ -60,6 +60,7 @@ class ConsumerBase(Generic[V, K]):
         queue: str | None = None,
         ordered: bool | None = None,
         lease_ms: int | None = None,
+        rack: str | None = None,
     ) -> None:
         super().__init__()
         if auto_offset_reset is not None:
@@ -91,6 +92,7 @@ class ConsumerBase(Generic[V, K]):
             "queue": queue,
             "ordered": ordered,
             "lease_ms": lease_ms,
+            "rack": rack,
         }
         others, self.queue_config = split_queue(options, ConsumerConfig())
         plain, self.group_config = split(others)

@@ -59,6 +59,8 @@ class Consumer(ConsumerBase[V, K]):
     - `credentials`: for TLS, as `tls` makes them; None: the environment decides (docs/client.md).
     - `address_map`: addresses ("host:port") to connect to instead of those that brokers advertise, for tunnels, NAT
       and proxies.
+    - `rack`: where the consumer runs, as the nodes' setting `rack` names it; Kafka's `client.rack`. It then reads from
+      an in-sync replica in that rack if there is one, and gets records up to 20 ms later.
     - `value_schema`, `key_schema`: what values and keys are, instead of bytes: a dataclass, a pydantic model, a
       generated protobuf class, or a `Schema`.
     - `on_undecodable`: what happens with a record that does not fit: "error" raises UndecodableRecordError, once, and

@@ -1,8 +1,8 @@
-"""Fetches the partitions of a consumer from their leaders, and recovers from errors.
+"""Fetches the partitions of a consumer from their leaders, or from followers in its rack, and recovers from errors.
 
-Owns the cursors, one stream to each leader, and a recovery task for each partition that has failed. After an error it
+Owns the cursors, one stream to each broker, and a recovery task for each partition that has failed. After an error it
 continues at the new leader, tries again after a wait, continues at another offset if the settings allow that, or hands
-the error to the application.
+the error to the application. After any error of a follower it only continues at the leader (rule 88).
 """
 
 import asyncio
@@ -15,6 +15,7 @@ from penstock.client.consumer.consume_stream import LeaderConsumeStream
 from penstock.client.consumer.cursor import NO_EPOCH, PartitionCursor
 from penstock.client.consumer.decoding_cursor import DeserializingCursor
 from penstock.client.consumer.fetched import FetchedBatch, credit_of
+from penstock.client.consumer.nearest import FIRST_PAUSE_MS, NearestReplicaChooser
 from penstock.client.consumer.options import ConsumerConfig
 from penstock.client.errors import (
     LogDamagedError,
@@ -45,7 +46,7 @@ _LOG = logging.getLogger("penstock.client")
 
 
 class ConsumerFetcher:
-    """The part of a consumer that fetches its partitions from their leaders. Used from one event loop."""
+    """The part of a consumer that fetches its partitions. Used from one event loop."""
 
     def __init__(
         self,
@@ -81,6 +82,10 @@ class ConsumerFetcher:
         self._ending: dict[asyncio.Task[None], None] = {}
         """Recovery tasks that were cancelled and have not ended yet."""
         self._mending: dict[PartitionCursor, asyncio.Task[None]] = {}
+        self._nearest = NearestReplicaChooser(config.rack, session.metadata.catalog)
+        self._at_followers: dict[PartitionCursor, None] = {}
+        """The cursors in `_places` whose stream leads to a follower."""
+        self._returning: asyncio.Task[None] | None = None
         session.metadata.listeners.append(self._metadata_changed)
         session.connections.cluster.on_gone.append(self._start_afresh)
 
@@ -180,7 +185,8 @@ class ConsumerFetcher:
         """End all tasks and all waits."""
         self.is_closed = True
         self._session.metadata.listeners.remove(self._metadata_changed)
-        await end_tasks([*self._mending.values(), *self._ending, *self._tasks])
+        returning = [] if self._returning is None else [self._returning]
+        await end_tasks([*self._mending.values(), *self._ending, *self._tasks, *returning])
         self._news.set()
 
     # -- what streams call (ConsumeStreamListener)
@@ -195,7 +201,10 @@ class ConsumerFetcher:
             cursor.accept(consumed, source, check_crc=self._config.check_crc)
         except LogDamagedError as error:
             self._drop_unread(consumed, source)
-            self._stop(cursor, error)
+            if cursor in self._at_followers:
+                self._fall_back(cursor, error.message, is_refusal=False)
+            else:
+                self._stop(cursor, error)
             return
         self._backoffs.pop(cursor, None)
         self.refill(cursor)
@@ -213,6 +222,9 @@ class ConsumerFetcher:
 
     def failed(self, cursor: PartitionCursor, error: PenstockError, _consumed: object = None) -> None:
         """See ConsumeStreamListener."""
+        if cursor in self._at_followers:
+            self._fall_back(cursor, error.message, is_refusal=True)
+            return
         error = with_name(error, cursor.topic_id, cursor.partition.topic)
         self._places.pop(cursor, None)
         former = self._mending.get(cursor)
@@ -222,6 +234,9 @@ class ConsumerFetcher:
     def broken(self, address: str, cursors: Sequence[PartitionCursor], fault: PenstockError | None) -> None:
         """See ConsumeStreamListener."""
         self._session.metadata.refresh_soon()
+        cursors = [cursor for cursor in cursors if cursor not in self._at_followers]
+        for cursor in [cursor for cursor in self._at_followers if self._places[cursor].address == address]:
+            self._fall_back(cursor, f"the stream from {address} broke", is_refusal=False)
         if fault is None:
             return
         _LOG.warning("the stream from %s for %d partitions failed: %s", address, len(cursors), fault)
@@ -248,7 +263,7 @@ class ConsumerFetcher:
         return known
 
     def _place(self, cursor: PartitionCursor) -> None:
-        """Assign the cursor to the present leader of its partition."""
+        """Assign the cursor to the present leader of its partition, or to a follower in the consumer's rack."""
         self._leave(cursor)
         if cursor.paused or cursor.stopped or self.cursors.get(cursor.partition) is not cursor:
             return
@@ -266,11 +281,29 @@ class ConsumerFetcher:
             self._session.metadata.refresh_soon()
             return
         cursor.leader_epoch = max(cursor.leader_epoch, leadership.leader_epoch)
-        stream = self._stream_to(address)
+        if (follower := self._nearest.follower_for(cursor)) is not None:
+            self._at_followers[cursor] = None
+        stream = self._stream_to(follower or address)
         self._places[cursor] = stream
         stream.assign(cursor)
 
+    def _fall_back(self, cursor: PartitionCursor, why: str, *, is_refusal: bool) -> None:
+        """Read from the leader for a while, because a follower has failed."""
+        _LOG.debug("reading %s-%d from its leader for a while: %s", *cursor.partition, why)
+        self._nearest.pause(cursor, self._session.clock.monotonic_ms(), is_refusal=is_refusal)
+        self._session.metadata.refresh_soon()
+        self._place(cursor)
+        if self._returning is None or self._returning.done():
+            self._returning = asyncio.create_task(self._return_to_followers())
+
+    async def _return_to_followers(self) -> None:
+        while self._nearest.paused:
+            await self._session.clock.sleep_ms(FIRST_PAUSE_MS)
+            if self._nearest.end_pauses(self._session.clock.monotonic_ms()):
+                self._metadata_changed()
+
     def _leave(self, cursor: PartitionCursor) -> None:
+        self._at_followers.pop(cursor, None)
         stream = self._places.pop(cursor, None)
         if stream is not None:
             stream.unassign(cursor)
@@ -279,6 +312,7 @@ class ConsumerFetcher:
         self._leave(cursor)
         self.give_back(cursor, cursor.rewind())
         self._backoffs.pop(cursor, None)
+        self._nearest.forget(cursor)
         self._end_mending(cursor)
         self._take_error_back(cursor)
 
@@ -318,6 +352,7 @@ class ConsumerFetcher:
                 isolation=ISOLATIONS[self._config.isolation],
                 max_response_bytes=self._config.max_response_bytes,
                 takes_kafka_batches=True,
+                rack=self._config.rack or "",
             )
             window_bytes = max(MIN_WINDOW_BYTES, self._config.prefetch_bytes // brokers)
             stream = LeaderConsumeStream(address, self, start, window_bytes, self._session.clock)
@@ -344,7 +379,8 @@ class ConsumerFetcher:
                 continue
             leadership = topic.partitions[cursor.partition.partition]
             place = self._places.get(cursor)
-            moved = place is None or place.address != catalog.leader_address(leadership)
+            address = self._nearest.follower_for(cursor) or catalog.leader_address(leadership)
+            moved = place is None or place.address != address
             if leadership.leader_epoch > cursor.leader_epoch or (moved and cursor not in self._mending):
                 self._place(cursor)
 

@@ -10,7 +10,7 @@ from typing import Any, Literal, SupportsIndex, TypeAlias, TypedDict, cast
 
 import grpc
 
-from penstock.client.checks import MAX_OFFSET, between, invalid, one_of
+from penstock.client.checks import MAX_OFFSET, between, invalid, is_text, one_of
 from penstock.client.consumer.listener import RebalanceListener
 from penstock.client.errors import InvalidRequestError
 from penstock.client.network.list_offsets import ISOLATIONS
@@ -22,6 +22,8 @@ Start: TypeAlias = Literal["earliest", "latest", "error"] | Timestamp
 REQUEST_TIMEOUT_MS = 30_000
 POLL_RECORDS = 500
 ENDS = ("earliest", "latest", "error")
+MAX_RACK = 1024
+"""No node's rack has more characters."""
 
 
 class GroupOptions(TypedDict, total=False):
@@ -57,6 +59,7 @@ class ConsumerOptions(GroupOptions, total=False):
     request_timeout_ms: int
     credentials: grpc.ChannelCredentials | None
     address_map: Mapping[str, str] | None
+    rack: str | None
     value_schema: Any
     key_schema: Any
     on_undecodable: Literal["error", "skip", "raw"]
@@ -76,6 +79,7 @@ class ConsumerConfig:
     request_timeout_ms: int = REQUEST_TIMEOUT_MS
     credentials: grpc.ChannelCredentials | None = None
     address_map: Mapping[str, str] | None = None
+    rack: str | None = None
 
     def __post_init__(self) -> None:
         """Refuse what cannot work."""
@@ -88,6 +92,8 @@ class ConsumerConfig:
         between("prefetch_bytes", self.prefetch_bytes, 1, 1 << 40)
         between("max_response_bytes", self.max_response_bytes, 1, 32 * 1024 * 1024)
         between("request_timeout_ms", self.request_timeout_ms, 1, 1 << 31)
+        if self.rack is not None and not (is_text(self.rack) and len(self.rack) <= MAX_RACK):
+            raise invalid(f"rack is {self.rack!r:.300}, not a valid text of up to {MAX_RACK} characters")
 
     @property
     def begin(self) -> Start:

@@ -83,6 +83,8 @@ class ClusterPlan:
     """Whether it uses TLS: see the module `security`."""
     auto_create_topics: bool = False
     """Whether a topic is created when a client of Kafka first names it."""
+    read_from_followers: bool = False
+    """Whether Kafka's consumers are sent to a replica in their rack."""
 
     @property
     def voters(self) -> tuple[NodePlan, ...]:
@@ -133,8 +135,9 @@ class ClusterPlan:
     def to_json(self) -> str:
         """Return the text that `from_json` reads."""
         fields = asdict(self)
-        if not self.auto_create_topics:
-            del fields["auto_create_topics"]  # so that earlier versions can read it
+        for name in ("auto_create_topics", "read_from_followers"):
+            if not fields[name]:
+                del fields[name]  # so that earlier versions can read it
         for node in fields["nodes"]:
             if node["host"] == HOST:
                 del node["host"]  # so that earlier versions can read it
@@ -178,7 +181,9 @@ def node_config(plan: ClusterPlan, node: NodePlan, data_dir: Path) -> str:
         *(("[advertise]",) if node.client_advertise or node.kafka_advertise else ()),
         *((f"client = {_quoted(node.client_advertise)}",) if node.client_advertise else ()),
         *((f"kafka = {_quoted(node.kafka_advertise)}",) if node.kafka_advertise else ()),
-        *(("[kafka]", "auto_create_topics = true") if plan.auto_create_topics else ()),
+        *(("[kafka]",) if plan.auto_create_topics or plan.read_from_followers else ()),
+        *(("auto_create_topics = true",) if plan.auto_create_topics else ()),
+        *(("read_from_followers = true",) if plan.read_from_followers else ()),
         "[voters]",
         *(f"{voter.node_id} = {_quoted(voter.peer)}" for voter in plan.voters),
         "[peer_override]",

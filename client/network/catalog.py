@@ -59,12 +59,17 @@ class MetadataCatalog:
         self.denied: set[str] = set()
         """Names that were asked for, and that this user may not see. There may be such topics."""
         self._last = cluster_service_pb2.ClusterMetadata()
+        self._described: dict[str, topic_service_pb2.Topic] = {}
+        """The last description of each of `topics`, which has the in-sync replicas."""
+        self._racks: dict[int, str] = {}
+        """Of the brokers that are neither fenced nor about to stop, and have an address for this client."""
 
     def clear(self) -> None:
         """Forget the cluster: versions and epochs of the next one begin anew."""
         self.version, self.cluster_id, self.controller = 0, "", None
         self.brokers, self.live, self._fenced = {}, (), frozenset()
         self.topics, self.absent, self.denied = {}, set(), set()
+        self._described, self._racks = {}, {}
         self._last = cluster_service_pb2.ClusterMetadata()
         self.changes += 1
 
@@ -93,6 +98,8 @@ class MetadataCatalog:
         self.brokers = {one.node_id: self.address_of(one.node_id, one.host, one.port) for one in metadata.brokers}
         self.live = tuple(self.brokers[broker.node_id] for broker in metadata.brokers if not broker.fenced)
         self._fenced = frozenset(broker.node_id for broker in metadata.brokers if broker.fenced)
+        self._racks = {broker.node_id: broker.rack for broker in metadata.brokers if _is_usable(broker)}
+        self._described |= {topic.name: topic for topic in metadata.topics}
         found = {topic.name: self._merged(topic) for topic in metadata.topics}
         asked = dict.fromkeys((*self.topics, *found) if names is None else names)
         self.denied = self.denied.difference(asked) | set(metadata.denied_topics)
@@ -102,6 +109,7 @@ class MetadataCatalog:
                 self.absent.discard(name)
             else:
                 self.topics.pop(name, None)
+                self._described.pop(name, None)
                 self.absent.add(name)
         self.changes += 1
         return True
@@ -134,6 +142,15 @@ class MetadataCatalog:
     def leader_address(self, leadership: LeaderAndEpoch) -> str | None:
         """Return the leader's address, if there is a leader and its address is known."""
         return self.brokers.get(leadership.leader)
+
+    def followers_in(self, rack: str, topic: str, partition: int) -> list[str]:
+        """Return the addresses of a partition's in-sync followers in a rack; none if the leader is there too."""
+        leader = self.topics[topic].partitions[partition].leader
+        if leader not in self.brokers or self._racks.get(leader) == rack:
+            return []
+        isr = self._described[topic].partitions[partition].isr
+        near = [node_id for node_id in isr if self._racks.get(node_id) == rack]
+        return [self.brokers[node_id] for node_id in near if self.addressee_at(self.brokers[node_id]) == node_id]
 
     def one_address_error(self) -> InvalidRequestError | None:
         """Return the error of a client that needs each node, if they all advertise the same address."""
@@ -189,6 +206,11 @@ class MetadataCatalog:
             topic.config.timestamp_type == common_pb2.TIMESTAMP_TYPE_APPEND,
             topic.config.cleanup_policy in _COMPACTING,
         )
+
+
+def _is_usable(broker: cluster_service_pb2.Broker) -> bool:
+    """Whether a consumer may choose this broker. One that lacks the client's listener has a name under .invalid."""
+    return not (broker.fenced or broker.draining or broker.host.endswith(".invalid"))
 
 
 # Former names, which programs may still import.

@@ -17,14 +17,14 @@ def missing() -> dict[str, str]:
 def test_without_the_libraries_they_are_not_possible(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(prepare, "find_spec", lambda _: None)
     of_python = (
-        ("lasting", "kafka", "quick-kafka", "queues", "queue-links", "quick-queues"),
+        ("lasting", "nearest-lasting", "nearest", "kafka", "quick-kafka", "queues", "queue-links", "quick-queues"),
         "it needs the Python package confluent-kafka",
     )
     of_all = ("clients", "quick-clients"), "it needs the Python package aiokafka"
     assert missing() == dict.fromkeys(*of_python) | dict.fromkeys(*of_all)
     monkeypatch.setattr(prepare, "find_spec", lambda _: object())
     monkeypatch.setattr(shutil, "which", lambda command: None if command == "mvn" else command)
-    assert missing() == dict.fromkeys(("clients", "quick-clients"), "it needs the command mvn")
+    assert missing() == dict.fromkeys(("clients", "nearest", "quick-clients"), "it needs the command mvn")
     monkeypatch.setattr(prepare, "find_spec", lambda _: None)
     with pytest.raises(RunError, match="needs the Python package confluent-kafka"):
         Run(RunOptions(SCENARIOS["quick-kafka"], 1, tmp_path)).perform()

@@ -126,8 +126,10 @@ class Script(ClientProcess):
 class ScriptedWorld(World):
     """Has no invariants: its scripts delete and lose records on purpose."""
 
+    NODES, VOTERS = 4, 3
+
     def __init__(self, steps):
-        super().__init__(0, (), options=Options(nodes=4, producers=0, consumers=0))
+        super().__init__(0, (), options=Options(nodes=self.NODES, voters=self.VOTERS, producers=0, consumers=0))
         self.script = Script(self, steps)
         for name, looks in vars(self.checks).items():
             if name.startswith("_on_"):

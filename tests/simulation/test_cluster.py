@@ -17,7 +17,8 @@ from tests.simulation.cluster.mutants import MUTANTS, Mutant, caught
 from tests.simulation.cluster.plan import options_of
 
 ROOT = Path(__file__).parents[2]
-SEEDS = 60
+SEEDS = 50
+WITH_RACKS = (range(700_001, 700_011, 2), range(700_011, 700_021, 2))
 CHUNK = 5
 REPLAYED = range(1_000, 1_006)
 QUICK = ("HW not frozen", "ack before durable", "own end counted")
@@ -33,11 +34,17 @@ def no_collection() -> Iterator[None]:
 
 
 @pytest.mark.parametrize(
-    "first", [0, *(pytest.param(first, marks=pytest.mark.long) for first in range(CHUNK, SEEDS, CHUNK))]
+    "seeds",
+    [
+        range(CHUNK),
+        *(pytest.param(range(n, n + CHUNK), marks=pytest.mark.long) for n in range(CHUNK, SEEDS, CHUNK)),
+        *(pytest.param(seeds, marks=pytest.mark.long) for seeds in WITH_RACKS),
+    ],
+    ids=lambda seeds: str(seeds.start),
 )
-def test_worlds(first: int) -> None:
+def test_worlds(seeds: range) -> None:
     failed = {}
-    for seed in range(first, first + CHUNK):
+    for seed in seeds:
         result = run(seed, store="memory")
         gc.collect()
         if result.failure is not None:

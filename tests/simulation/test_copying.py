@@ -5,13 +5,18 @@ import pytest
 from tests.simulation.copying import run
 from tests.simulation.copying.mutants import MUTANTS, Mutant, caught
 
-SEEDS = 25
+SEEDS = 20
 CHUNK = 5
+WITH_RACKS = pytest.param(range(700_001, 700_011, 2), marks=pytest.mark.long)
 
 
 @pytest.mark.parametrize(
     "seeds",
-    [range(1), *(pytest.param(range(n, n + CHUNK), marks=pytest.mark.long) for n in range(1, SEEDS, CHUNK))],
+    [
+        range(1),
+        *(pytest.param(range(n, n + CHUNK), marks=pytest.mark.long) for n in range(1, SEEDS, CHUNK)),
+        WITH_RACKS,
+    ],
     ids=lambda seeds: f"from {seeds.start}",
 )
 def test_each_record_is_copied_once(seeds: range) -> None:

@@ -7,7 +7,7 @@ from tests.simulation.damage.mutants import MUTANTS, Mutant, caught
 from tests.simulation.damage.plan import SCENES
 
 
-@pytest.mark.parametrize("seed", [*range(len(SCENES)), 6, 7, 8, 10, 11, 7009, 7011, 7069, 7242, 7525])
+@pytest.mark.parametrize("seed", [*range(len(SCENES)), 6, 7, 8, 10, 7009, 7011, 7069, 7242, 7525, 700_001])
 def test_damage_is_repaired_or_told(seed: int) -> None:
     assert run(seed).failure is None, f"replay: make replay WORLD=damage SEED={seed}"
 

@@ -7,8 +7,8 @@ from tests.simulation.lasting import mutants
 from tests.simulation.lasting.plan import KINDS
 from tests.simulation.lasting.promql import Scrapes, shipped_alerts
 
-SEEDS = (0, 5, 8, 11, 15, 16, 17, 18, 35)
-"""A seed's first fault is KINDS[seed % len(KINDS)]."""
+SEEDS = (0, 700_003, 8, 11, 700_013, 16, 17, 18, 35)
+"""A seed's first fault is KINDS[seed % len(KINDS)]. The high ones have racks."""
 
 
 @pytest.mark.long

@@ -233,7 +233,7 @@ func (m *member) run() error {
 		kgo.ConsumerGroup(asked.Group), kgo.ConsumeTopics(asked.Topics...), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.DisableAutoCommit(), kgo.HeartbeatInterval(500*time.Millisecond),
 		kgo.SessionTimeout(time.Duration(asked.SessionTimeoutMs)*time.Millisecond), kgo.OnPartitionsAssigned(m.assigned),
-		kgo.OnPartitionsRevoked(m.revoked), kgo.OnPartitionsLost(m.lost),
+		kgo.OnPartitionsRevoked(m.revoked), kgo.OnPartitionsLost(m.lost), kgo.Rack(asked.Kafka["client.rack"]),
 	)
 	if asked.Kafka["partition.assignment.strategy"] == "range" {
 		options = append(options, kgo.Balancers(kgo.RangeBalancer()))

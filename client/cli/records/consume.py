@@ -312,6 +312,9 @@ def consume(  # noqa: PLR0913  the options of the command
     isolation: Annotated[
         str, typer.Option("--isolation", "--isolation-level", help="read_uncommitted or read_committed.")
     ] = "read_uncommitted",
+    rack: Annotated[
+        str | None, typer.Option("--rack", "--client-rack", help="Read from replicas in this rack where there are any.")
+    ] = None,
 ) -> int:
     """Print the records of topics until stopped by Ctrl-C.
 
@@ -336,7 +339,8 @@ def consume(  # noqa: PLR0913  the options of the command
     _check_sharing(group, queue, commit, has_range=has_range, from_beginning=from_beginning)
     timeout_ms, addresses = int(settings.timeout_s * 1000), settings.addresses
     options = cast(
-        ConsumerOptions, {"isolation": isolation, "request_timeout_ms": timeout_ms, "address_map": addresses}
+        ConsumerOptions,
+        {"isolation": isolation, "request_timeout_ms": timeout_ms, "address_map": addresses, "rack": rack},
     )
     formatter = _formatter(settings, prop or (), output_encoding)
     if decode or defaults:

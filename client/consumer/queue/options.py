@@ -15,7 +15,7 @@ from penstock.v1 import queue_service_pb2 as pb
 STARTS = {"earliest": pb.QUEUE_START_EARLIEST, "latest": pb.QUEUE_START_LATEST}
 _SHARED = ("topics", "client_id", "max_poll_interval_ms")
 """The settings of groups that queues have too."""
-_OF_LOGS = ("auto_offset_reset", "on_divergence", "check_crc", "max_response_bytes")
+_OF_LOGS = ("auto_offset_reset", "on_divergence", "check_crc", "max_response_bytes", "rack")
 """The settings of consumers that read partitions themselves."""
 
 

@@ -118,6 +118,8 @@ class EmbeddedConsumerBootstrap:
     """Of this node."""
     channel_to: Callable[[int], grpc.aio.Channel | None]
     """Returns the present channel to the peer listener of the node with this id."""
+    rack: str = ""
+    """Of this node. Its subscribers get their records from replicas in it."""
 
 
 def reading_for(
@@ -133,6 +135,7 @@ def reading_for(
         isolation="read_committed" if options.read_committed else "read_uncommitted",
         prefetch_bytes=PREFETCH_BYTES,
         max_response_bytes=PREFETCH_BYTES,
+        rack=cluster.rack,
     )
     settings = ConsumerRuntimeSettings(
         (_address_of(cluster.node_id),), config, _group(options, client_id, session_ms), topics

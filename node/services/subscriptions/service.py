@@ -180,7 +180,7 @@ class SubscriptionService:
         self, name: str, options: SubscribeOptions, context: Context, write: Write, meter: QuotaMeter
     ) -> SubscribeStreamHandler:
         agents = [str(value) for key, value in context.invocation_metadata() or () if key == "user-agent"]
-        cluster = EmbeddedConsumerBootstrap(self._config.node_id, self._peers.present)
+        cluster = EmbeddedConsumerBootstrap(self._config.node_id, self._peers.present, self._config.rack)
         client_id = client_id_of("".join(agents[:1]))[:MAX_MEMBER_ID]
         session_ms = session_timeout_ms(len(self._streams), self._config.limits)
         reading = reading_for(options, self._topics(options), client_id, cluster, session_ms)

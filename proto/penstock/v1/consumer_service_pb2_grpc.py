@@ -62,8 +62,8 @@ class ConsumerServiceServicer(object):
     """
 
     def Consume(self, request_iterator, context):
-        """Reads any number of partitions that this node leads, as fast as the client gives credit. The first request must
-        be `start`. An error of one partition ends that assignment only; the stream lives on.
+        """Reads any number of partitions that this node leads, or follows (ConsumeStart.rack), as fast as the client gives
+        credit. The first request must be `start`. An error of one partition ends that assignment only; the stream lives on.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -34,8 +34,8 @@ class ConsumerServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ConsumerServiceAsyncStub: ...
     Consume: _grpc.StreamStreamMultiCallable[_consumer_service_pb2.ConsumeRequest, _consumer_service_pb2.ConsumeResponse]
-    """Reads any number of partitions that this node leads, as fast as the client gives credit. The first request must
-    be `start`. An error of one partition ends that assignment only; the stream lives on.
+    """Reads any number of partitions that this node leads, or follows (ConsumeStart.rack), as fast as the client gives
+    credit. The first request must be `start`. An error of one partition ends that assignment only; the stream lives on.
     """
     ListOffsets: _grpc.UnaryUnaryMultiCallable[_consumer_service_pb2.ListOffsetsRequest, _consumer_service_pb2.ListOffsetsResponse]
     """Offsets by position or time."""
@@ -54,8 +54,8 @@ class ConsumerServiceAsyncStub(ConsumerServiceStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Consume: _aio.StreamStreamMultiCallable[_consumer_service_pb2.ConsumeRequest, _consumer_service_pb2.ConsumeResponse]  # type: ignore[assignment]
-    """Reads any number of partitions that this node leads, as fast as the client gives credit. The first request must
-    be `start`. An error of one partition ends that assignment only; the stream lives on.
+    """Reads any number of partitions that this node leads, or follows (ConsumeStart.rack), as fast as the client gives
+    credit. The first request must be `start`. An error of one partition ends that assignment only; the stream lives on.
     """
     ListOffsets: _aio.UnaryUnaryMultiCallable[_consumer_service_pb2.ListOffsetsRequest, _consumer_service_pb2.ListOffsetsResponse]  # type: ignore[assignment]
     """Offsets by position or time."""
@@ -77,8 +77,8 @@ class ConsumerServiceServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_consumer_service_pb2.ConsumeRequest],
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_consumer_service_pb2.ConsumeResponse], _abc.AsyncIterator[_consumer_service_pb2.ConsumeResponse]]:
-        """Reads any number of partitions that this node leads, as fast as the client gives credit. The first request must
-        be `start`. An error of one partition ends that assignment only; the stream lives on.
+        """Reads any number of partitions that this node leads, or follows (ConsumeStart.rack), as fast as the client gives
+        credit. The first request must be `start`. An error of one partition ends that assignment only; the stream lives on.
         """
 
     @_abc_1.abstractmethod

@@ -62,7 +62,9 @@ class Bench:
             refresh_soon=lambda: None,
             missing=lambda name: make_error(Reason.ACCESS_DENIED, f"may not read {name}"),
         )
-        config: Any = SimpleNamespace(after_deletion="earliest", isolation="read_committed", request_timeout_ms=1)
+        config: Any = SimpleNamespace(
+            after_deletion="earliest", isolation="read_committed", request_timeout_ms=1, rack=None
+        )
         session: Any = SimpleNamespace(
             connections=SimpleNamespace(cluster=ClusterIdentityGuard()),
             metadata=metadata,

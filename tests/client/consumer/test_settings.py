@@ -36,6 +36,7 @@ OTHERS: ConsumerOptions = {
     "request_timeout_ms": 1_006,
     "credentials": None,
     "address_map": {"a:1": "b:2"},
+    "rack": "a",
 }
 """Another value than the default for each."""
 SCHEMAS = {"value_schema", "key_schema", "on_undecodable"}

@@ -30,7 +30,7 @@ class ConsumingClient(ClientProcess):
     async def work(self) -> None:
         has_all = False
         while not has_all:
-            options: ConsumerOptions = {"prefetch_bytes": self.rng.choice((500, 1 << 20))}
+            options: ConsumerOptions = {"prefetch_bytes": self.rng.choice((500, 1 << 20)), "rack": self.site.rack}
             if self._trimmed:
                 options["start"] = self.rng.choice(("error", "earliest"))
             consumer = Consumer(self.site.bootstrap, **options)

@@ -76,6 +76,7 @@ class CopyingClient(ClientProcess):
             "start": "earliest",
             "session_timeout_ms": 1_500,
             "isolation": "read_committed",
+            "rack": self.site.rack,
         }
         producer, consumer = Producer(self.site.bootstrap, **produces), Consumer(self.site.bootstrap, **consumes)
         producer._dependencies, consumer._dependencies = self.dependencies(), self.dependencies()
@@ -136,7 +137,7 @@ class CountingClient(ClientProcess):
 
     async def _read(self) -> Counter[bytes]:
         found: Counter[bytes] = Counter()
-        consumer = Consumer(self.site.bootstrap, isolation="read_committed")
+        consumer = Consumer(self.site.bootstrap, isolation="read_committed", rack=self.site.rack)
         consumer._dependencies = self.dependencies()
         await consumer.open()
         try:

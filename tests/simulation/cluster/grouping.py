@@ -106,6 +106,7 @@ class MemberClient(ClientProcess):
             "instance_id": self._instance_id,
             "listener": _Listener(self),
             "prefetch_bytes": rng.choice((500, 1 << 20)),
+            "rack": self.site.rack,
         }
         self._subscribed = [] if rng.random() < 0.3 else list(self.topics.counts)
         if self._subscribed:

@@ -47,6 +47,7 @@ from penstock.storage.writer import SLOW_S
 from tests.simulation.cluster import cleaning
 from tests.simulation.cluster.consensus import SimRaft, host_of
 from tests.simulation.cluster.late_calls import has_late_calls, repeat_late
+from tests.simulation.cluster.racks import count_follower_reads, rack_of
 from tests.simulation.consensus.disk import MemoryDisk as JournalDisk
 from tests.simulation.consensus.disk import PowerLoss as JournalPowerLoss
 from tests.simulation.kernel.loop import SimLoop
@@ -328,6 +329,7 @@ class SimBroker(Broker):
         def watched(key: Any) -> Partition:
             partition = create(key)
             take_from_kafka_too(partition)
+            count_follower_reads(partition, checks.count)
             partition.on_progress(lambda: checks.on_progress(machine, partition))
             return partition
 
@@ -598,7 +600,7 @@ class Machine:
         )
         return NodeConfig(
             self.node_id, Path("/simulated") / self.host, client, peer, client, peer, self.world.voters,
-            durability=options.durability, limits=limits,
+            durability=options.durability, limits=limits, rack=rack_of(self.node_id) if self.world.has_racks else "",
         )  # fmt: skip
 
     def commit_s(self) -> float:

@@ -54,6 +54,8 @@ class Site:
     bootstrap: str
     rng: random.Random
     history: History
+    rack: str | None = None
+    """What its consumers name as their rack."""
 
 
 class LoopClock:

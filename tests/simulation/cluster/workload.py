@@ -28,6 +28,7 @@ from tests.simulation.cluster.history import Appended, Content, History, Outcome
 from tests.simulation.cluster.maintenance import Maintenance
 from tests.simulation.cluster.outage import Outage
 from tests.simulation.cluster.publishing import PublishingClient, watched
+from tests.simulation.cluster.racks import rack_of
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.world import World
@@ -111,7 +112,8 @@ class Workload:
     def _site(self, host: str) -> Site:
         world = self._world
         rng = world.scheduler.rng(f"client {host}")
-        return Site(world.scheduler, world.network, host, world.bootstrap, rng, self.history)
+        near = world.scheduler.rng(f"rack {host}").randint(1, world.options.nodes) if world.has_racks else None
+        return Site(world.scheduler, world.network, host, world.bootstrap, rng, self.history, near and rack_of(near))
 
     def _member(self, number: int) -> MemberClient:
         group = group_of(self._world.checks)

@@ -15,7 +15,7 @@ from penstock.node.settings.config import Endpoint
 from penstock.raft.journal import RaftJournal
 from penstock.raft.transport import DEAD_S
 from penstock.storage import PartitionKey
-from tests.simulation.cluster import cleaning, clocks, frailty, rest
+from tests.simulation.cluster import cleaning, clocks, frailty, racks, rest
 from tests.simulation.cluster.checks import Checks, Violation
 from tests.simulation.cluster.consensus import RAFT_PORT
 from tests.simulation.cluster.faults import Faults
@@ -80,6 +80,7 @@ class World:
         self.folder = folder
         self.options = options or options_of(seed)
         self.plan = plan_of(seed) if plan is None else plan
+        self.has_racks = racks.has_racks(seed)
         self.mutations = mutations or Mutations()
         self.cluster_id = "simulated"
         self.scheduler = Scheduler(seed, record=record)

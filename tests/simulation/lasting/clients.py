@@ -263,7 +263,7 @@ class Member(MemberClient):
     def _options(self):
         self._is_manual, self._polled = False, 500
         options = {"group": GROUP, "topics": [ORDERS, JOBS], "start": "earliest", "auto_commit_interval_ms": 1_000}
-        return {**options, "listener": _Listener(self)}
+        return {**options, "listener": _Listener(self), "rack": self.site.rack}
 
     async def _poll_once(self, consumer):
         await super()._poll_once(consumer)

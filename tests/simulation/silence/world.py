@@ -60,7 +60,7 @@ class Witness(ClientProcess):
         await asyncio.gather(self._consume(), self._administer())
 
     async def _consume(self) -> None:
-        consumer = Consumer(self.site.bootstrap)
+        consumer = Consumer(self.site.bootstrap, rack=self.site.rack)
         consumer._dependencies = self.dependencies()
         async with consumer:
             await until(lambda: len(self._topics.counts) == len(TOPICS))

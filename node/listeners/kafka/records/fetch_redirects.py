@@ -7,22 +7,27 @@ from penstock.node.partitions import Partition
 from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import PartitionKey
 
-PAUSE_S = 60.0
-"""A consumer that has got nothing from a follower stays at the leader until so long after its redirect."""
-MAX_REDIRECTS = 100_000
-"""A node remembers so many redirects of the last PAUSE_S. Further consumers stay at the leader meanwhile."""
+SHORTEST_PAUSE_S, LONGEST_PAUSE_S = 2.0, 60.0
+"""A consumer that has got nothing from a follower stays at the leader for so long."""
+PAUSE_PER_LOST_S = 10
+"""Within these limits, it stays at least so many times as long as it was away."""
+MAX_REDIRECTS = 50_000
+"""A node remembers so many redirects, and forgets the oldest."""
 
 
 class _Redirect(NamedTuple):
     """The last redirect of one connection's partition."""
 
-    until_s: float
-    offset: int | None
-    """Where the consumer stood. None: it has come back from there."""
+    at_s: float
+    offset: int
+    pause_s: float
+    """The consumer's last pause. 0: it has advanced at a follower since."""
+    paused_until_s: float | None = None
+    """None: the consumer has not come back yet."""
 
 
 class RecentRedirects:
-    """The redirects of the last PAUSE_S on all connections of a node, oldest first."""
+    """The last redirects on all connections of a node, oldest first."""
 
     def __init__(self) -> None:
         self._recent: OrderedDict[tuple[int, PartitionKey], _Redirect] = OrderedDict()
@@ -33,17 +38,21 @@ class RecentRedirects:
         One that has advanced at the follower may go there again at once. Java's client, for one, asks the leader
         whenever its metadata expires.
         """
-        recent, key = self._recent, (connection_id, partition)
-        while recent and next(iter(recent.values())).until_s <= now_s:
-            recent.popitem(last=False)
-        last = recent.get(key)
-        if last is not None and (last.offset is None or offset <= last.offset):
-            recent[key] = last._replace(offset=None)
+        key, pause_s = (connection_id, partition), 0.0
+        last = self._recent.get(key)
+        if last is not None and last.paused_until_s is not None:
+            if now_s < last.paused_until_s:
+                return False
+            pause_s = last.pause_s
+        elif last is not None and offset == last.offset:
+            wanted_s = max(SHORTEST_PAUSE_S, 2 * last.pause_s, PAUSE_PER_LOST_S * (now_s - last.at_s))
+            pause_s = min(wanted_s, LONGEST_PAUSE_S)
+            self._recent[key] = last._replace(pause_s=pause_s, paused_until_s=now_s + pause_s)
             return False
-        if last is None and len(recent) >= MAX_REDIRECTS:
-            return False
-        recent[key] = _Redirect(now_s + PAUSE_S, offset)
-        recent.move_to_end(key)
+        self._recent[key] = _Redirect(now_s, offset, pause_s)
+        self._recent.move_to_end(key)
+        if len(self._recent) > MAX_REDIRECTS:
+            self._recent.popitem(last=False)
         return True
 
 

@@ -86,7 +86,7 @@ CHANGES = {
     ),
     "redirect waits": Change(90, _DelayedFetch, "_read_one", "self._is_urgent = True\n            ends", "ends"),
     "redirect is no change": Change(90, FetchSession, "changes", " or data.preferred_read_replica >= 0", ""),
-    "always redirects": Change(91, RecentRedirects, "allow", "last = recent.get(key)", "last = None"),
-    "progress at the leader counts": Change(91, RecentRedirects, "allow", "last._replace(offset=None)", "last"),
+    "always redirects": Change(91, RecentRedirects, "allow", "last = self._recent.get(key)", "last = None"),
+    "pause counted from the redirect": Change(91, RecentRedirects, "allow", "=now_s + pause_s", "=last.at_s + pause_s"),
     "sends back with an error": Change(92, _DelayedFetch, "_refused", " and knows_leader and", " and False and"),
 }

@@ -6,7 +6,7 @@ from unittest import mock
 from penstock.node.listeners.kafka.errors import ErrorCode
 from penstock.node.listeners.kafka.listener_view import ListenerView
 from penstock.node.listeners.kafka.records import fetch, fetch_redirects
-from penstock.node.listeners.kafka.records.fetch_redirects import PAUSE_S, RecentRedirects
+from penstock.node.listeners.kafka.records.fetch_redirects import RecentRedirects
 from penstock.node.partitions.transaction_ports import TransactionKey
 from penstock.protocol.batch import ProducerStamp
 from penstock.protocol.reasons import Reason
@@ -211,20 +211,29 @@ async def test_rule_90_an_incremental_fetch_has_the_redirect() -> None:
     assert data.preferred_read_replica == 2
 
 
-async def test_rule_91_a_consumer_that_got_nothing_from_the_follower_stays_for_a_minute() -> None:
+async def test_rule_91_a_consumer_that_got_nothing_from_the_follower_stays_for_a_while() -> None:
     pair = await pair_with(4)
-    sent_to = []
-    for now_s, offset in [(0, 0), (1, 1), (2, 1), (3, 2), (PAUSE_S, 3), (PAUSE_S + 1, 3)]:
+
+    async def is_redirected(now_s: float, offset: int) -> bool:
         with mock.patch.object(fetch, "loop_s", return_value=now_s):
-            sent_to.append((await pair.leader.kafka(offset)).preferred_read_replica)
-    assert sent_to == [2, 2, -1, -1, -1, 2]
+            return (await pair.leader.kafka(offset)).preferred_read_replica == 2
+
+    assert [await is_redirected(0, 0), await is_redirected(300, 1)] == [True, True]  # it has advanced there
+    assert [await is_redirected(now_s, offset) for now_s, offset in [(600, 1), (601, 2), (659, 3)]] == [False] * 3
+    assert await is_redirected(660, 3)
+
+
+async def test_rule_91_the_pauses_grow_while_a_consumer_comes_back_at_once() -> None:
+    redirects = RecentRedirects()
+    answers = {now_s: [redirects.allow(1, KEY, 0, now_s) for _ in range(2)] for now_s in range(200)}
+    assert [now_s for now_s, allowed in answers.items() if any(allowed)] == [0, 2, 6, 14, 30, 62, 122, 182]
 
 
 def test_a_node_remembers_a_limited_number_of_redirects() -> None:
     redirects = RecentRedirects()
     with mock.patch.object(fetch_redirects, "MAX_REDIRECTS", 2):
-        assert [redirects.allow(connection, KEY, 0, 0) for connection in range(3)] == [True, True, False]
-        assert redirects.allow(2, KEY, 0, PAUSE_S)
+        assert all(redirects.allow(connection, KEY, 0, 0) for connection in range(3))
+        assert [redirects.allow(connection, KEY, 0, 0) for connection in (2, 1, 0)] == [False, False, True]
 
 
 async def test_rule_92_a_follower_names_the_leader_to_a_client_that_knows_its_epoch() -> None:

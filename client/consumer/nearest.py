@@ -1,0 +1,59 @@
+"""Which follower in a consumer's rack it reads a partition from, and when it reads from the leader instead. Pure."""
+
+from typing import NamedTuple
+
+from penstock.client.consumer.cursor import PartitionCursor
+from penstock.client.network.catalog import MetadataCatalog
+
+FIRST_PAUSE_MS = 1_000
+"""A follower often refuses only because a leadership has just begun. So the first pause is short."""
+LONGEST_PAUSE_MS = 60_000
+
+
+class _Pause(NamedTuple):
+    """The last time for which a cursor was kept at its leader."""
+
+    length_ms: int
+    until_ms: int
+
+
+class NearestReplicaChooser:
+    """The choice of followers for the cursors of one consumer."""
+
+    def __init__(self, rack: str | None, catalog: MetadataCatalog) -> None:
+        self._rack = rack
+        self._catalog = catalog
+        self._last: dict[PartitionCursor, _Pause] = {}
+        self.paused: dict[PartitionCursor, None] = {}
+        """Cursors that stay at their leaders for now."""
+
+    def follower_for(self, cursor: PartitionCursor) -> str | None:
+        """Return the address of the follower that the cursor reads from. None: it reads from the leader."""
+        if not self._rack or cursor in self.paused:
+            return None
+        followers = self._catalog.followers_in(self._rack, *cursor.partition)
+        return followers[cursor.partition.partition % len(followers)] if followers else None
+
+    def pause(self, cursor: PartitionCursor, now_ms: int, *, is_refusal: bool) -> None:
+        """Keep a cursor at its leader, because its follower has failed it.
+
+        After a refusal, which costs one round trip, the pause is twice as long as one that has ended recently. After
+        any other failure, which may have taken seconds, it is the longest.
+        """
+        last = self._last.get(cursor)
+        length_ms = FIRST_PAUSE_MS if is_refusal else LONGEST_PAUSE_MS
+        if is_refusal and last is not None and now_ms < last.until_ms + LONGEST_PAUSE_MS:
+            length_ms = min(2 * last.length_ms, LONGEST_PAUSE_MS)
+        self._last[cursor] = _Pause(length_ms, now_ms + length_ms)
+        self.paused[cursor] = None
+
+    def end_pauses(self, now_ms: int) -> bool:
+        """End the pauses whose time is over. Return whether there were any."""
+        count = len(self.paused)
+        self.paused = {cursor: None for cursor in self.paused if self._last[cursor].until_ms > now_ms}
+        return len(self.paused) < count
+
+    def forget(self, cursor: PartitionCursor) -> None:
+        """The cursor is no longer read."""
+        self._last.pop(cursor, None)
+        self.paused.pop(cursor, None)
