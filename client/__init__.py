@@ -142,6 +142,10 @@ if TYPE_CHECKING:  # Type checkers read these lines, and so do tools that bundle
     from penstock.client.records import TopicPartition as TopicPartition
     from penstock.client.schemas.schema import Schema as Schema
     from penstock.client.security.credentials import tls as tls
+    from penstock.client.tables.reading import TablePiece as TablePiece
+    from penstock.client.tables.reading import concat_pieces as concat_pieces
+    from penstock.client.tables.reading import read_pieces as read_pieces
+    from penstock.client.tables.reading import read_table as read_table
     from penstock.protocol.errors import PenstockError as PenstockError
 else:
     _NAMES = {
@@ -185,6 +189,7 @@ else:
         "Record Timestamp TopicPartition",
         "schemas.schema": "Schema",
         "security.credentials": "tls",
+        "tables.reading": "TablePiece concat_pieces read_pieces read_table",
     }
     _MODULES = {name: module for module, names in _NAMES.items() for name in names.split()}
     __all__ = list(_MODULES)

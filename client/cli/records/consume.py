@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
+from pathlib import Path
 from typing import Annotated, Any, Literal, cast
 
 import typer
@@ -260,6 +261,16 @@ class OffsetCommitMode(StrEnum):
     """Nothing: the next member of the group starts at the same offsets."""
 
 
+class TableFormat(StrEnum):
+    """The choices of how keys or values are read with --output."""
+
+    AUTO = "auto"
+    SCHEMA = "schema"
+    JSON = "json"
+    TEXT = "text"
+    BYTES = "bytes"
+
+
 def register(app: typer.Typer) -> None:
     """Add the command."""
     command(app, "consume", "bootstrap", "timeout", records=True)(consume)
@@ -310,11 +321,23 @@ def consume(  # noqa: PLR0913  the options of the command
         bool, typer.Option("--defaults", help="As --decode, also with Protobuf's fields that have their default.")
     ] = False,
     isolation: Annotated[
-        str, typer.Option("--isolation", "--isolation-level", help="read_uncommitted or read_committed.")
-    ] = "read_uncommitted",
+        str | None,
+        typer.Option("--isolation", "--isolation-level", help="read_uncommitted (the default) or read_committed."),
+    ] = None,
     rack: Annotated[
         str | None, typer.Option("--rack", "--client-rack", help="Read from replicas in this rack where there are any.")
     ] = None,
+    file: Annotated[
+        Path | None,
+        typer.Option(
+            "--output",
+            metavar="FILE.parquet",
+            help="Write the committed records into this file, decoded; by default from the first to the present end.",
+        ),
+    ] = None,
+    latest: Annotated[bool, typer.Option("--latest", help="With --output: only the last value of each key.")] = False,
+    key_format: Annotated[TableFormat, typer.Option(help="With --output: what keys are.")] = TableFormat.AUTO,
+    value_format: Annotated[TableFormat, typer.Option(help="With --output: what values are.")] = TableFormat.AUTO,
 ) -> int:
     """Print the records of topics until stopped by Ctrl-C.
 
@@ -327,16 +350,25 @@ def consume(  # noqa: PLR0913  the options of the command
       penstock consume orders --group billing --from-beginning
       penstock consume mails --queue mailing --max-records 10
       penstock consume orders --from-beginning --decode
+      penstock consume orders --offset -1d --output orders.parquet
     """
     topics = tuple(dict.fromkeys([*(names or ()), *(topic or ())]))
-    if not topics:
-        raise typer.BadParameter("name the topics to read")
-    if isolation not in _ISOLATIONS:
-        raise typer.BadParameter(f"{isolation!r} is not one of {', '.join(_ISOLATIONS)}", param_hint="--isolation")
-    if partition and len(topics) != 1:
-        raise typer.BadParameter("--partition can be used with one topic only")
+    isolation = isolation if isolation is not None else "read_uncommitted" if file is None else "read_committed"
+    _check_reading(topics, isolation, partition)
     has_range = bool(partition) or offset is not None or until is not None
     _check_sharing(group, queue, commit, has_range=has_range, from_beginning=from_beginning)
+    if file is not None:
+        from penstock.client.cli.records.consume_parquet import to_parquet  # noqa: PLC0415  only this option needs it
+
+        unusable = {"several topics": len(topics) > 1, "--group": group, "--queue": queue, "--property": prop}
+        unusable |= {"--output-encoding": output_encoding is not BytesEncoding.RAW}
+        _refuse(unusable | {"read_uncommitted": isolation != "read_committed"}, "cannot be used with --output")
+        start, stop = _range(offset, until, partition, from_beginning=from_beginning or offset is None)
+        table: Any = {"since": start, "until": "latest" if stop is None else stop, "partitions": partition or None}
+        table |= {"latest": latest, "key_format": key_format.value, "value_format": value_format.value}
+        return to_parquet(settings, topics[0], file, table | {"rack": rack}, max_records)
+    formats = {"--key-format": key_format != "auto", "--value-format": value_format != "auto"}
+    _refuse({"--latest": latest, **formats}, "can be used with --output only")
     timeout_ms, addresses = int(settings.timeout_s * 1000), settings.addresses
     options = cast(
         ConsumerOptions,
@@ -367,6 +399,22 @@ def consume(  # noqa: PLR0913  the options of the command
     if settings.format in _HEADS:
         output.write(_HEADS[settings.format])
     return _run_until_stopped(_read_checked(settings, job, output))
+
+
+def _check_reading(topics: Sequence[str], isolation: str, partitions: Sequence[int] | None) -> None:
+    if not topics:
+        raise typer.BadParameter("name the topics to read")
+    if isolation not in _ISOLATIONS:
+        raise typer.BadParameter(f"{isolation!r} is not one of {', '.join(_ISOLATIONS)}", param_hint="--isolation")
+    if partitions and len(topics) != 1:
+        raise typer.BadParameter("--partition can be used with one topic only")
+
+
+def _refuse(options: Mapping[str, object], why: str) -> None:
+    """Refuse the first of these options that was given."""
+    for name, given in options.items():
+        if given:
+            raise typer.BadParameter(f"{name} {why}")
 
 
 def _check_sharing(

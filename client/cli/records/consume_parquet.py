@@ -1,0 +1,57 @@
+"""`penstock consume --output`: writes a range of a topic into a Parquet file. Loaded only for that option."""
+
+import asyncio
+import signal
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import typer
+
+from penstock.client.cli.common.output import EXIT_OK, OutputError, show
+from penstock.client.cli.settings import Format, Settings
+from penstock.client.schemas.codec import MissingLibraryError
+from penstock.client.tables.options import TableOptions
+from penstock.client.tables.reading import TablePiece, read_pieces
+
+
+def to_parquet(settings: Settings, topic: str, path: Path, options: TableOptions, max_records: int | None) -> int:
+    """Write the file, say what is in it, and return the exit code. After an error or a signal nothing is written."""
+    if path.suffix.lower() != ".parquet" or path.is_dir():
+        raise typer.BadParameter("must be a file whose name ends in .parquet", param_hint="--output")
+    if settings.format not in {None, Format.TABLE, Format.JSON}:
+        raise typer.BadParameter(f"--format {settings.format} cannot be used with --output")
+    options = {**options, "request_timeout_ms": int(settings.timeout_s * 1000), "address_map": settings.addresses}
+    try:
+        pieces = read_pieces(settings.servers(), topic, **options)
+    except MissingLibraryError as error:
+        raise OutputError(str(error)) from error
+    from penstock.client.tables.parquet import write_parquet  # noqa: PLC0415 - it imports pyarrow
+
+    asyncio.run(settings.check_cluster())
+    counts = {"records": 0, "undecoded": 0}
+    former = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        with closing(pieces):
+            write_parquet(_counted(pieces, counts, max_records), path)
+    except KeyboardInterrupt:
+        raise OutputError(f"stopped: {path} was not written") from None
+    except OSError as error:
+        raise OutputError(f"{path} cannot be written: {error.strerror or error}") from error
+    finally:
+        signal.signal(signal.SIGTERM, former)
+    text = f"wrote {counts['records']:,} records to {path}; {counts['undecoded']:,} could not be decoded"
+    show(settings, {"file": str(path), **counts}, text)
+    return EXIT_OK
+
+
+def _counted(pieces: Iterable[TablePiece], counts: dict[str, int], max_records: int | None) -> Iterator[Any]:
+    """Yield the tables of the pieces, up to `max_records` rows, and count their rows."""
+    for piece in pieces:
+        table = piece.table if max_records is None else piece.table[: max_records - counts["records"]]
+        counts["records"] += len(table)
+        counts["undecoded"] += len(table) - table["_error"].null_count
+        yield table
+        if counts["records"] == max_records:
+            return

@@ -1,0 +1,12 @@
+"""Topics as Arrow tables: the extra `tables` (docs/tables.md).
+
+Applications import `read_table`, `read_pieces`, `concat_pieces` and `TablePiece` from `penstock.client`. All modules
+of this package are internal.
+
+- `reading` has those functions. It can be imported without pyarrow.
+- `options` checks their settings.
+- `scan` reads the records of a range, and `latest` keeps the last one of each key.
+- `rows` makes a table of records, with the decoders in `avro`, `json_values` and `protobuf`.
+- `arrow_types` says which type holds two others, and converts to it.
+- `parquet` writes pieces into one file.
+"""

@@ -1,0 +1,98 @@
+"""The functions with which applications read a topic as a table. They import pyarrow only when they are called."""
+
+from collections.abc import Generator, Iterable, Mapping
+from contextlib import closing
+from dataclasses import dataclass
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Unpack
+
+from penstock._extras import install_command
+from penstock.client.records import CommitPoint
+from penstock.client.schemas.codec import MissingLibraryError
+from penstock.client.tables.latest import latest_of
+from penstock.client.tables.options import Bootstrap, TableConfig, TableOptions
+from penstock.client.tables.scan import TopicScan
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+
+@dataclass(frozen=True, slots=True)
+class TablePiece:
+    """Some rows of a topic, and the offsets that follow them."""
+
+    table: "pa.Table"
+    offsets: Mapping[int, CommitPoint]
+    """Where each partition goes on after this piece and those before it. Give it as `since` to continue."""
+    topic_id: bytes
+    """The topic that the offsets belong to. A topic that is deleted and created again has another id."""
+
+    @property
+    def undecoded(self) -> int:
+        """The number of rows whose key or value could not be decoded. Their `_error` says why."""
+        return len(self.table) - int(self.table["_error"].null_count)
+
+
+def read_table(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions]) -> "pa.Table":
+    """Return the committed records of a topic as an Arrow table. See docs/tables.md for its columns.
+
+    It reads up to the end that the topic has at the call, and blocks meanwhile. A record that cannot be decoded keeps
+    its bytes in `_raw`, and a warning counts such records.
+
+    - `since`, `until`: the range, without the record at `until`. Each is "earliest", "latest", an offset, a datetime
+      with a zone, a text like "-2h", "2026-01-31" or "-100", or a mapping from partitions to offsets. Times are
+      compared with the timestamp of each record.
+    - `latest`: only the last record of each key in the range, unless that is a tombstone.
+    - `partitions`: only these. None: all.
+    - `value_format`, `key_format`: "schema", "json", "text" or "bytes". With "auto", values have a schema or are JSON
+      objects, and keys have a schema if the subject `TOPIC-key` exists, or else are text.
+    - `on_deleted`: when records are deleted before they are read, raise OffsetOutOfRangeError ("error"), or "skip"
+      them with a warning.
+    - `max_rows`, `max_bytes`: the size of a piece. The bytes are those of keys, values and headers, and a piece may
+      exceed them by one batch.
+    - `request_timeout_ms`, `credentials`, `address_map`, `rack`: as for `Consumer`.
+
+    Raises RequestTimeoutError if nothing arrives for `request_timeout_ms`, InvalidSchemaError if a record's schema
+    cannot be mapped to columns, the errors of `Consumer.poll`, and ImportError without the extra `tables`.
+    """
+    with closing(read_pieces(bootstrap, topic, **options)) as pieces:
+        return concat_pieces(pieces)
+
+
+def read_pieces(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions]) -> Generator[TablePiece, None, None]:
+    """Yield the rows of `read_table` in pieces. There is at least one, and the last one may be empty.
+
+    A piece has all columns of the pieces before it, with the same types or wider ones. The pieces have one schema if
+    all records have schemas that were registered for the topic before reading began.
+    """
+    config = TableConfig(**options)
+    check_libraries()
+    return _pieces(bootstrap, topic, config)
+
+
+def concat_pieces(pieces: "Iterable[TablePiece | pa.Table]") -> "pa.Table":
+    """Return one table of pieces, or of their tables, also if their columns differ. Raises ValueError for none."""
+    check_libraries()
+    from penstock.client.tables.arrow_types import concat  # noqa: PLC0415 - it imports pyarrow
+
+    return concat([piece.table if isinstance(piece, TablePiece) else piece for piece in pieces])
+
+
+def check_libraries() -> None:
+    """Raise MissingLibraryError unless the extra is installed."""
+    for name in ("pyarrow", "fastavro"):
+        if find_spec(name) is None:
+            text = f"reading tables needs {name}, which is not installed: {install_command('tables')}"
+            raise MissingLibraryError(text, name=name)
+
+
+def _pieces(bootstrap: Bootstrap, topic: str, config: TableConfig) -> Generator[TablePiece, None, None]:
+    from penstock.client.tables.rows import TableBuilder  # noqa: PLC0415 - it imports pyarrow
+
+    with closing(TopicScan(bootstrap, topic, config)) as scan:
+        scan.open()
+        builder = TableBuilder(topic, config, scan.schema_ids(), scan.schema)
+        chunks = latest_of(scan.chunks(), scan.starts, config) if config.latest else scan.chunks()
+        for records, offsets in chunks:
+            yield TablePiece(builder.table_of(records), offsets, scan.topic_id)
+        builder.warn_of_undecoded()

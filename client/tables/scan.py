@@ -1,0 +1,206 @@
+"""Reads the committed records of a range of a topic, in chunks of bounded size, and fetches their schemas.
+
+The ends are fixed when the scan opens. The offsets of a chunk follow its last record and precede the next chunk's
+first one, so a scan that starts from them misses no record and repeats none.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Literal, TypeAlias
+
+from penstock.client.blocking.admin import Admin
+from penstock.client.blocking.consumer import Consumer
+from penstock.client.checks import invalid
+from penstock.client.clock import SystemClock, real_monotonic_s
+from penstock.client.consumer.fetched import FetchedBatch
+from penstock.client.errors import OffsetOutOfRangeError, RequestTimeoutError, UnknownSchemaError, UnknownTopicError
+from penstock.client.records import CommitPoint, Record, Timestamp, TopicPartition
+from penstock.client.schemas.codec import SchemaText
+from penstock.client.schemas.registry import SchemaRegistryClient
+from penstock.client.tables.options import Bootstrap, ParsedBound, TableConfig
+from penstock.protocol.reasons import Reason
+
+Offsets: TypeAlias = dict[int, CommitPoint]
+Chunk: TypeAlias = tuple[list[Record], Offsets]
+POLL_TIMEOUT_S = 0.2
+
+
+def chunked(steps: Iterable[Chunk], starts: Offsets, config: TableConfig) -> Iterator[Chunk]:
+    """Gather steps into chunks of the configured size. Each step has records, and the offsets that change after it."""
+    chunk: list[Record] = []
+    offsets, size = dict(starts), 0
+    for records, after in steps:
+        for first in range(0, len(records), config.max_rows):
+            some = records[first : first + config.max_rows]
+            if len(chunk) + len(some) > config.max_rows or size >= config.max_bytes:
+                yield chunk, dict(offsets)
+                chunk, size = [], 0
+            chunk += some
+            size += _size_of(some)
+            if after:
+                offsets[some[-1].partition] = CommitPoint(some[-1].offset + 1, some[-1].leader_epoch)
+        offsets |= after
+    yield chunk, offsets
+
+
+def _size_of(records: list[Record]) -> int:
+    size = 0
+    for _, _, _, _, key, value, headers, _ in records:
+        size += len(key or b"") + len(value or b"")
+        if headers:
+            size += sum(len(name) + len(data or b"") for name, data in headers)
+    return size
+
+
+def within(records: list[Record], end: int, since: ParsedBound, until: ParsedBound) -> list[Record]:
+    """Return the records of a batch that are in the range. Timestamps may be in any order."""
+    if records and records[-1].offset >= end:
+        records = [record for record in records if record.offset < end]
+    if isinstance(since, Timestamp):
+        records = [record for record in records if record.timestamp_ms >= since.ms]
+    if isinstance(until, Timestamp):
+        records = [record for record in records if record.timestamp_ms < until.ms]
+    return records
+
+
+class _ScanConsumer(Consumer):
+    """A consumer with the few steps that a scan needs beyond the public ones. Each runs on the event loop."""
+
+    def partitions_of(self, topic: str) -> range:
+        return range(len(self._run(self._runtime.topic(topic)).partitions))
+
+    def offsets_at(
+        self, partitions: Iterable[TopicPartition], at: ParsedBound, default: Literal["earliest", "latest"]
+    ) -> Offsets:
+        """Look up a bound. `default` is for the partitions that a mapping does not name."""
+        if isinstance(at, CommitPoint):
+            return {one.partition: at for one in partitions}
+        given, place = (at, default) if isinstance(at, dict) else ({}, at)
+        found = self._run(self._runtime.offsets(dict.fromkeys(partitions, place)))
+        return {one.partition: given.get(one.partition, CommitPoint(offset)) for one, offset in found.items()}
+
+    def begin(self, starts: Mapping[TopicPartition, CommitPoint]) -> None:
+        """Read from these offsets. With a leader epoch, the leader checks that its log has what was read before."""
+
+        async def add() -> None:
+            for partition, start in starts.items():
+                self._runtime.fetcher.add_partition(partition, start.offset, start.leader_epoch)
+
+        self._run(add())
+
+    def poll_until(self, ends: Mapping[TopicPartition, int]) -> tuple[list[FetchedBatch], int]:
+        """Return the next batches, and how many partitions are not at their ends yet. The others are dropped."""
+
+        async def poll() -> tuple[list[FetchedBatch], int]:
+            runtime = self._runtime
+            batches = await runtime.polling.poll_batches(100, POLL_TIMEOUT_S)
+            runtime.pause([one for one in runtime.assignment() if runtime.position(one) >= ends[one]])
+            return batches, len(runtime.assignment()) - len(runtime.paused())
+
+        return self._run(poll())
+
+    def schema(self, schema_id: int) -> SchemaText:
+        return self._run(SchemaRegistryClient(self._runtime.session, self.config.request_timeout_ms).schema(schema_id))
+
+
+class TopicScan:
+    """One pass over a range of a topic. Used from one thread."""
+
+    def __init__(self, bootstrap: Bootstrap, topic: str, config: TableConfig) -> None:
+        self.topic_id = b""
+        self.starts: Offsets = {}
+        self._ends: dict[TopicPartition, int] = {}
+        self._bootstrap, self._topic, self._config = bootstrap, topic, config
+        self._since, self._until = config.bounds(SystemClock().wall_ms())
+        self._consumer = _ScanConsumer(
+            bootstrap,
+            isolation="read_committed",
+            rack=config.rack,
+            start="earliest" if config.on_deleted == "skip" else None,
+            request_timeout_ms=config.request_timeout_ms,
+            credentials=config.credentials,
+            address_map=config.address_map,
+        )
+
+    def open(self) -> None:
+        """Connect, and find where each partition starts and ends. Raises PenstockError."""
+        consumer = self._consumer
+        consumer.open()
+        partitions = self._partitions()
+        self.topic_id = consumer.topic_id(self._topic)
+        self.starts = consumer.offsets_at(partitions, self._since, "earliest")
+        self._check_starts(consumer.end_offsets(partitions, "read_uncommitted"))
+        # A record before `until` may follow any later one, so a time does not end the scan.
+        stops = consumer.offsets_at(
+            partitions, "latest" if isinstance(self._until, Timestamp) else self._until, "latest"
+        )
+        ends = {one: min(end, stops[one.partition].offset) for one, end in consumer.end_offsets(partitions).items()}
+        self._ends = {one: end for one, end in ends.items() if self.starts[one.partition].offset < end}
+
+    def _partitions(self) -> list[TopicPartition]:
+        known, chosen = self._consumer.partitions_of(self._topic), self._config.partitions
+        named = [number for bound in (self._since, self._until) if isinstance(bound, dict) for number in bound]
+        for number in (*named, *(chosen or ())):
+            if number not in known:
+                raise invalid(f"topic {self._topic!r} has partitions 0 to {known[-1]}, not {number!r}")
+        return [TopicPartition(self._topic, number) for number in known if chosen is None or number in chosen]
+
+    def _check_starts(self, log_ends: Mapping[TopicPartition, int]) -> None:
+        for (topic, number), end in log_ends.items():
+            if (start := self.starts[number].offset) > end:
+                text = f"{topic}-{number} ends at offset {end}, before {start}"
+                cause = "the offset is of another topic, or the log has lost records"
+                raise OffsetOutOfRangeError(Reason.OFFSET_ABOVE_END, f"{text}: {cause}")
+
+    def close(self) -> None:
+        """End the connections."""
+        self._consumer.close()
+
+    def chunks(self) -> Iterator[Chunk]:
+        """Yield the records of the range. The last chunk has the offsets of its ends."""
+        return chunked(self._steps(), self.starts, self._config)
+
+    def _steps(self) -> Iterator[Chunk]:
+        self._consumer.begin({one: self.starts[one.partition] for one in self._ends})
+        if self._consumer.topic_id(self._topic) != self.topic_id:
+            raise UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {self._topic!r} was deleted while it was read")
+        unread = dict(self._ends)
+        for batch in self._batches():
+            partition = TopicPartition(batch.topic, batch.partition)
+            end = self._ends[partition]
+            if partition in unread and batch.base_offset < end:
+                after = CommitPoint(min(batch.last_offset + 1, end), batch.leader_epoch)
+                yield within(batch.to_records(), end, self._since, self._until), {batch.partition: after}
+                if after.offset >= end:
+                    del unread[partition]
+        yield [], {one.partition: CommitPoint(end) for one, end in unread.items()}  # their last records were deleted
+
+    def _batches(self) -> Iterator[FetchedBatch]:
+        timeout_ms = self._consumer.config.request_timeout_ms
+        unfinished, last_s = len(self._ends), real_monotonic_s()
+        while unfinished:
+            batches, unfinished = self._consumer.poll_until(self._ends)
+            if batches:
+                yield from batches
+                last_s = real_monotonic_s()
+            elif unfinished and real_monotonic_s() - last_s > timeout_ms / 1000:
+                text = f"{unfinished} partitions of topic {self._topic!r} sent nothing for {timeout_ms} ms"
+                raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, f"{text}; see `penstock cluster health`")
+
+    def schema_ids(self) -> dict[str, list[int]]:
+        """Return the ids of the versions of the subjects that begin like the topic's, oldest first."""
+        config = self._config
+        with Admin(
+            self._bootstrap,
+            timeout_ms=config.request_timeout_ms,
+            credentials=config.credentials,
+            address_map=config.address_map,
+        ) as admin:
+            subjects = admin.list_subjects(f"{self._topic}-", include_deleted=True).subjects
+        return {one.subject: [version.id for version in one.versions] for one in subjects}
+
+    def schema(self, schema_id: int) -> SchemaText | None:
+        """Return a schema. None: the registry has none with this id that the user may read."""
+        try:
+            return self._consumer.schema(schema_id)
+        except UnknownSchemaError:
+            return None

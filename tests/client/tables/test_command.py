@@ -1,0 +1,96 @@
+"""`penstock consume --output`, and programs without the extra."""
+
+import errno
+import json
+import signal
+import subprocess
+import sys
+
+import pyarrow.parquet as pq
+import pytest
+
+from penstock.client.cli import run
+from penstock.client.cli.records import consume_parquet
+from tests.client.tables.samples import send
+
+
+@pytest.fixture
+def consume(penstock_broker, penstock_topic, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    send(penstock_broker.bootstrap, penstock_topic, range(3), key=b"k")
+    return lambda line: run(["consume", penstock_topic, "--bootstrap-server", penstock_broker.bootstrap, *line.split()])
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [("", [0, 1, 2]), ("--latest", [2]), ("--max-records 2", [0, 1]), ("--partition 0 --offset 1 --until 2", [1])],
+)
+def test_the_file_has_the_range(consume, capsys, options, expected):
+    assert consume(f"--output t.parquet --format json {options}") == 0
+    assert json.loads(capsys.readouterr().out) == {"file": "t.parquet", "records": len(expected), "undecoded": 0}
+    assert pq.read_table("t.parquet")["n"].to_pylist() == expected
+
+
+def test_undecoded_records_are_counted_and_an_empty_range_is_a_file(consume, capsys):
+    assert consume("--output t.parquet --value-format schema") == 0
+    assert "wrote 3 records to t.parquet; 3 could not be decoded" in capsys.readouterr().out
+    assert consume("--output t.parquet --offset latest") == 0
+    assert len(pq.read_table("t.parquet")) == 0
+
+
+def fill_the_disk():
+    raise OSError(errno.ENOSPC, "No space left on device")
+
+
+@pytest.mark.parametrize(
+    ("fault", "text"),
+    [(lambda: signal.raise_signal(signal.SIGTERM), "t.parquet was not written"), (fill_the_disk, "No space left")],
+)
+def test_a_run_that_ends_early_leaves_the_former_file(consume, tmp_path, monkeypatch, capfd, fault, text):
+    def pieces(*arguments, read=consume_parquet.read_pieces, **options):
+        yield from read(*arguments, **options)
+        fault()
+
+    monkeypatch.setattr(consume_parquet, "read_pieces", pieces)
+    (tmp_path / "t.parquet").write_text("former")
+    assert consume("--output t.parquet") == 1
+    assert text in capfd.readouterr().err
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"t.parquet": "former"}
+
+
+@pytest.mark.parametrize(
+    ("line", "text"),
+    [
+        ("--output t.csv", "ends in .parquet"),
+        ("--output t.parquet --group g", "--group cannot be used with --output"),
+        ("--output t.parquet other", "several topics cannot"),
+        ("--output t.parquet --isolation read_uncommitted", "read_uncommitted cannot"),
+        ("--output t.parquet --format csv", "--format csv cannot"),
+        ("--latest", "--latest can be used with --output only"),
+    ],
+)
+def test_options_that_do_not_apply_are_refused(consume, capsys, line, text):
+    assert consume(line) == 2
+    assert text in capsys.readouterr().err
+
+
+WITHOUT_THE_EXTRA = """
+import sys
+sys.modules["pyarrow"] = None
+from penstock.client.cli import run
+import penstock.client.cli.records.consume
+assert not [name for name in sys.modules if "tables" in name and name.startswith("penstock")]
+from penstock.client import *
+try:
+    read_table("127.0.0.1:1", "t")
+except ImportError as error:
+    print(error, flush=True)
+sys.exit(run(["consume", "t", "--output", "t.parquet"]))
+"""
+
+
+def test_without_the_extra_the_error_names_it(tmp_path):
+    command = [sys.executable, "-c", WITHOUT_THE_EXTRA]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=tmp_path)
+    text = "reading tables needs pyarrow, which is not installed: pip install '/path/to/penstock[tables]'\n"
+    assert (done.returncode, done.stdout, done.stderr) == (1, text, f"penstock: {text}")

@@ -1,0 +1,98 @@
+"""examples/lake writes each record once."""
+
+import subprocess
+import sys
+from datetime import UTC, datetime, time
+from pathlib import Path
+
+import pyarrow as pa
+import pytest
+
+from penstock.client import CommitPoint, LogDivergedError, TablePiece, read_pieces
+from penstock.client.blocking import Admin
+from tests.client.tables.samples import send
+
+deltalake = pytest.importorskip("deltalake")
+from examples.lake.sink import DeltaSink  # noqa: E402 - it needs deltalake
+
+
+@pytest.fixture
+def at(penstock_broker):
+    return penstock_broker.bootstrap
+
+
+def stored(lake, column="n"):
+    rows = pa.table(
+        deltalake.QueryBuilder().register("t", deltalake.DeltaTable(lake)).execute("select * from t").read_all()
+    )
+    return sorted(rows[column].to_pylist(), key=lambda one: (one is None, one if isinstance(one, int) else str(one)))
+
+
+def catch_up(at, topic, lake):
+    return sum(DeltaSink(str(lake)).catch_up(at, topic, 100))
+
+
+def test_a_writer_that_is_killed_goes_on(at, penstock_broker, tmp_path):
+    topic = penstock_broker.new_topic(2)
+    for partition in (0, 1):
+        send(at, topic, range(partition, 40, 2), partition=partition)
+    command = [sys.executable, "-m", "examples.lake", at, topic, str(tmp_path), "--max-rows", "1"]
+    for commits in (1, 3):
+        with subprocess.Popen(command, stdout=subprocess.PIPE, cwd=Path(__file__).parents[3]) as writer:
+            said = [writer.stdout.readline() for _ in range(commits)]
+            writer.kill()
+        assert said == [b"committed 1 rows\n"] * commits
+    catch_up(at, topic, tmp_path)
+    assert stored(tmp_path) == list(range(40))
+
+
+@pytest.mark.parametrize("is_first_commit", [True, False])
+def test_a_second_writer_is_refused(at, penstock_topic, tmp_path, is_first_commit):
+    send(at, penstock_topic, [0])
+    if not is_first_commit:
+        catch_up(at, penstock_topic, tmp_path)
+    send(at, penstock_topic, [1])
+    first, second = DeltaSink(str(tmp_path)), DeltaSink(str(tmp_path))
+    list(first.catch_up(at, penstock_topic, 100))
+    with pytest.raises(deltalake.exceptions.CommitFailedError):
+        list(second.catch_up(at, penstock_topic, 100))
+    assert stored(tmp_path) == [0, 1]
+
+
+def test_added_partitions_and_a_new_topic_are_read_from_their_start(at, penstock_topic, tmp_path):
+    send(at, penstock_topic, [0, 1])
+    assert catch_up(at, penstock_topic, tmp_path) == 2
+    with Admin(at) as admin:
+        admin.add_partitions(penstock_topic, 2)
+        send(at, penstock_topic, [2], partition=1)
+        assert catch_up(at, penstock_topic, tmp_path) == 1
+        admin.delete_topic(penstock_topic)
+        admin.create_topic(penstock_topic)
+    send(at, penstock_topic, [3, 4, 5])
+    assert [catch_up(at, penstock_topic, tmp_path) for _ in range(2)] == [3, 0]
+    assert (stored(tmp_path), len(set(stored(tmp_path, "_topic_id")))) == (list(range(6)), 2)
+
+
+def test_a_table_with_records_of_a_lost_leader_does_not_go_on(at, penstock_topic, tmp_path):
+    send(at, penstock_topic, [0, 1])
+    (piece,) = read_pieces(at, penstock_topic, until=1)
+    lost = {0: CommitPoint(1, piece.offsets[0].leader_epoch + 1)}
+    DeltaSink(str(tmp_path)).append(TablePiece(piece.table, lost, piece.topic_id))
+    with pytest.raises(LogDivergedError):
+        catch_up(at, penstock_topic, tmp_path)
+
+
+def test_columns_are_added_but_never_cast(tmp_path):
+    sink = DeltaSink(str(tmp_path))
+
+    def append(offset, **columns):
+        sink.append(TablePiece(pa.table(columns), {0: CommitPoint(offset)}, b"id"))
+
+    append(1, n=pa.array([1], pa.int32()), open=[None], inner=[{"a": 1, "open": None}], items=[[]])
+    odd = {"big": pa.array([2**63], pa.uint64()), "clock": [time(1)], "at": [datetime.now(UTC)]}
+    append(2, n=[2**40], open=["x"], inner=[{"a": 2, "open": "x"}], items=[[{"a": 1}]], **odd)
+    with pytest.raises(TypeError, match="column 'n' is int64 and now needs double"):
+        append(3, n=[1.5])
+    assert (stored(tmp_path), stored(tmp_path, "open")) == ([1, 2**40], ["x", None])
+    assert stored(tmp_path, "inner") == [{"a": 1, "open": None}, {"a": 2, "open": "x"}]
+    assert stored(tmp_path, "items") == [[], [{"a": 1}]]
