@@ -9,6 +9,7 @@ from unittest import mock
 from penstock.node import main as penstockd
 from penstock.raft import cluster, journal
 from tests.chaos import broken_dropping, broken_groups, broken_queues, broken_store
+from tests.node.partitions.followers.mutants import CHANGES
 from tests.simulation.cluster import mutants as whole
 from tests.simulation.consensus import mutants as consensus
 
@@ -30,10 +31,12 @@ def _replace(mutant: consensus.Mutant) -> Iterator[None]:
 
 
 BUGS = {**broken_dropping.BUGS, **broken_groups.BUGS, **broken_queues.BUGS, **broken_store.BUGS}
+OF_FOLLOWERS = "high watermark for stable offset"
 BREAKS: Mapping[str, Callable[[], AbstractContextManager[None]]] = {
     **{mutant.name: partial(_replace, mutant) for mutant in consensus.MUTANTS},
     **{mutant.name: mutant.apply for mutant in whole.MUTANTS},
     **{name: bug.apply for name, bug in BUGS.items()},
+    OF_FOLLOWERS: CHANGES[OF_FOLLOWERS].applied,
 }
 """All that are built into a whole node or client: the code is broken while the context lasts."""
 
@@ -41,6 +44,7 @@ WHAT: Mapping[str, str] = {
     **{mutant.name: mutant.what for mutant in consensus.MUTANTS},
     **{mutant.name: mutant.what for mutant in whole.MUTANTS},
     **{name: bug.what for name, bug in BUGS.items()},
+    OF_FOLLOWERS: "followers serve records of open transactions (rule 86)",
 }
 """What is wrong then."""
 

@@ -21,6 +21,7 @@ from penstock.chaos.scenario import (
     GROUP_LIMITS,
     IN_ORDER,
     KEYED_JOBS,
+    NEAREST,
     QUEUE_LIMITS,
     SMALL_JOURNAL,
     dropping,
@@ -225,4 +226,5 @@ MUTANTS = (
     Mutant(("journal only written",), LOSE_POWER, BULKY, disk=DiskKind.EXT4),
     Mutant(("repaired with nothing",), DAMAGE_ALL, SEGMENTED, limits=SMALL_JOURNAL),
     Mutant(("never repaired",), DAMAGE_ALL, SEGMENTED, limits=SMALL_JOURNAL),
+    Mutant(("high watermark for stable offset",), KILL_LEADERS, NEAREST.only("transactors", "readers", "ends")),
 )
