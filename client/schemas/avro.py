@@ -7,7 +7,8 @@ from io import BytesIO
 from typing import Any, Literal
 
 from penstock.client.errors import InvalidSchemaError
-from penstock.client.schemas.codec import HEAD_BYTES, Decode, EncodingError, SchemaText, library
+from penstock.client.schemas.avro_limits import checked_end, needs_check
+from penstock.client.schemas.codec import HEAD_BYTES, Decode, EncodingError, SchemaText, check_depth, library
 from penstock.protocol.reasons import Reason
 from penstock.protocol.schemas import avro_types as types
 from penstock.protocol.schemas.avro_parsing import AvroSchemaParser, FieldDefaultChecker
@@ -173,6 +174,7 @@ class AvroCodec:
         self.schema = schema
         self._dump, self._load = dump, load
         self._parsed, self._reader = parse(schema, "writing"), parse(schema, "reading")
+        self._needs_check = needs_check(self._parsed)
 
     def encode(self, value: Any) -> bytes:
         """See SchemaCodec."""
@@ -180,6 +182,8 @@ class AvroCodec:
             return value  # as Confluent's serializers write it: without its length
         try:
             datum = value if self._dump is None else self._dump(value)
+            if self._needs_check:
+                check_depth(datum)
             self._validate(datum, self._parsed, raise_errors=True)  # the writer turns 12.7 into the integer 12
             out = BytesIO()
             self._avro.schemaless_writer(out, self._parsed, datum, strict_allow_default=True)
@@ -199,10 +203,13 @@ class AvroCodec:
 def decoder(writer: Any, reader: Any, load: Callable[[Any], Any] | None) -> Decode:
     """Return what reads data of the writer's schema. `reader` None: as it was written."""
     read = library("fastavro", "Avro").schemaless_reader
+    is_checked = needs_check(writer)
 
     def decode(data: bytes) -> Any:
         if writer == "bytes" and reader in (None, "bytes"):
             return data[HEAD_BYTES:]
+        if is_checked:
+            checked_end(writer, data, HEAD_BYTES)
         stream = BytesIO(data)
         stream.seek(HEAD_BYTES)
         if load is None:

@@ -46,6 +46,31 @@ class SchemaCodec(Protocol):
         """Return what reads data that was written with this schema. Raises ValueError if nothing can."""
 
 
+# ---- Limits how deeply a value is nested, because libraries follow it by recursion.
+
+MAX_VALUE_DEPTH = 200
+"""Each record, array and map is a level."""
+
+
+class TooDeepError(ValueError):
+    """A value has more than MAX_VALUE_DEPTH levels."""
+
+    def __str__(self) -> str:
+        """Name the limit."""
+        return f"it is nested more than {MAX_VALUE_DEPTH} levels deep"
+
+
+def check_depth(value: Any, depth: int = 0) -> None:
+    """Raise TooDeepError if a value that is inside `depth` others has too many levels, or contains itself."""
+    if isinstance(value, tuple) and len(value) == 2 and isinstance(value[0], str):
+        value = value[1]  # this is how fastavro names the branch of a union
+    if isinstance(value, Mapping | Sequence) and not isinstance(value, str | bytes | bytearray):
+        if depth == MAX_VALUE_DEPTH:
+            raise TooDeepError
+        for part in value.values() if isinstance(value, Mapping) else value:
+            check_depth(part, depth + 1)
+
+
 # ---- The frame around a key or value that has a schema: the same bytes that Confluent's serializers write. Pure.
 #
 #     byte 0       0
@@ -91,14 +116,14 @@ def encode_path(steps: Sequence[int]) -> bytes:
 
 def decode_path(data: bytes, start: int = HEAD_BYTES) -> tuple[list[int], int]:
     """Return the path that begins at `start`, and where the message begins. Raises NotFramedError."""
-    count, at = _read(data, start)
+    count, at = read_varint(data, start)
     if count == 0:
         return [0], at
     if not 0 < count <= MAX_STEPS:
         raise NotFramedError(f"the path to its message type has {count} steps")
     steps = []
     for _ in range(count):
-        step, at = _read(data, at)
+        step, at = read_varint(data, at)
         steps.append(step)
     return steps, at
 
@@ -112,8 +137,8 @@ def _varint(number: int) -> bytes:
     return bytes(out)
 
 
-def _read(data: bytes, at: int) -> tuple[int, int]:
-    """Read a zigzag varint. Return it and the place behind it."""
+def read_varint(data: bytes, at: int) -> tuple[int, int]:
+    """Read a zigzag varint. Return it and the place behind it. Raises NotFramedError."""
     number = 0
     for index, byte in enumerate(data[at : at + MAX_VARINT_BYTES]):
         number |= (byte & 0x7F) << 7 * index

@@ -11,7 +11,17 @@ from google.protobuf.message import Message
 from penstock.client.checks import invalid, one_of
 from penstock.client.errors import InvalidSchemaError
 from penstock.client.records import V
-from penstock.client.schemas.codec import FORMATS, HEAD_BYTES, Decode, Format, SchemaCodec, SchemaText
+from penstock.client.schemas.codec import (
+    FORMATS,
+    HEAD_BYTES,
+    MAX_VALUE_DEPTH,
+    Decode,
+    Format,
+    SchemaCodec,
+    SchemaText,
+    TooDeepError,
+    check_depth,
+)
 from penstock.protocol import text_files
 from penstock.protocol.reasons import Reason
 from penstock.protocol.text_files import FileError
@@ -138,10 +148,20 @@ class _WriterSchema(Schema[Any]):
 
             return avro.decoder(avro.parse(written), None, None)
         if written.format == "json":
-            return lambda data: json.loads(data[HEAD_BYTES:])
+            return _json_as_written
         from penstock.client.schemas import protobuf  # noqa: PLC0415 - the same
 
         return protobuf.written_decoder(written)
+
+
+def _json_as_written(data: bytes) -> Any:
+    try:
+        value = json.loads(data[HEAD_BYTES:])
+    except RecursionError:
+        raise TooDeepError from None
+    if data.count(b"[") + data.count(b"{") > MAX_VALUE_DEPTH:
+        check_depth(value)
+    return value
 
 
 def schema_of(given: Any) -> Schema[Any]:

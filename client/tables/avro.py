@@ -5,7 +5,6 @@ and each branch of a union is a record with one field.
 """
 
 import secrets
-from importlib import import_module
 from io import BytesIO
 from typing import Any
 
@@ -13,6 +12,7 @@ import fastavro
 import pyarrow as pa
 
 from penstock.client.schemas.avro import parse
+from penstock.client.schemas.avro_limits import checked_end, named_types, needs_check
 from penstock.client.schemas.codec import SchemaText
 from penstock.client.tables.arrow_types import MAX_DECIMAL_DIGITS, MAX_DEPTH, TEXT, FieldCounter, in_slices
 from penstock.client.tables.json_values import fitted
@@ -50,11 +50,10 @@ class AvroDecoder:
 
     def __init__(self, schema: SchemaText) -> None:
         """Raises InvalidSchemaError and ValueError."""
-        parsed = parse(schema)
-        marked = [one for one in (parsed if isinstance(parsed, list) else [parsed]) if isinstance(one, dict)]
-        self._named: dict[str, Any] = marked[0]["__named_schemas"] if marked else {}
+        self._parsed = parsed = parse(schema)
+        self._named, self._needs_check = named_types(parsed), needs_check(parsed)
         self._is_bytes = parsed == "bytes"
-        self._has_text = self._is_deep = False
+        self._has_text = False
         self._fields = FieldCounter()
         form, self.type = self._mapped(parsed, ())
         guard = {"type": "fixed", "name": "guard", "size": len(_GUARD)}
@@ -62,8 +61,6 @@ class AvroDecoder:
         items = form if self._is_record else _record({"value": form})
         items["fields"].append({"name": _GUARD_FIELD, "type": guard})
         self._stream = {"type": "array", "items": items, "__fastavro_parsed": True, "__named_schemas": self._named}
-        # The compiled reader has no limit of depth: a deeply nested value would overflow the stack of the process.
-        self._reader = import_module("fastavro._read_py") if self._is_deep else fastavro
 
     def decode(self, values: list[bytes]) -> pa.Array:
         """See Decoder."""
@@ -80,12 +77,14 @@ class AvroDecoder:
     def _read(self, values: list[bytes]) -> list[Any]:
         if self._is_bytes:
             return values  # serializers write these without their length
+        if self._needs_check and any(checked_end(self._parsed, value) < len(value) for value in values):
+            raise ValueError("it is longer than its schema says")  # the rest would be read unchecked, as the next value
         stream = BytesIO()
         fastavro.schemaless_writer(stream, "long", len(values))
         stream.writelines((_GUARD.join(values), _GUARD, b"\0"))
         stream.seek(0)
         try:
-            rows = self._reader.schemaless_reader(stream, self._stream, None)
+            rows: Any = fastavro.schemaless_reader(stream, self._stream, None)
         except EOFError:
             raise ValueError("it is shorter than its schema says") from None
         if len(rows) != len(values) or any(row[_GUARD_FIELD] != _GUARD for row in rows):
@@ -102,7 +101,7 @@ class AvroDecoder:
         if kind in _PLAIN:
             return self._scalar(form)
         if form.get("name") in around or len(around) >= MAX_DEPTH:
-            self._has_text = self._is_deep = True
+            self._has_text = True
             return form, TEXT
         inside = (*around, form.get("name", ""))
         if kind == "array":

@@ -209,8 +209,15 @@ def test_a_reference_of_avro_is_followed():
 def test_recursion_becomes_json_and_endless_depth_is_a_bad_record():
     schema = record_of(next=["null", "Row"])
     values = [avro(1, schema, {"next": {"next": {"next": None}}}), head_of(1) + b"\2" * 500_000 + b"\0"]
+    values += [head_of(1) + b"\0" + b"\2" * 500_000, values[0]]  # the depth is behind the end of the value
     table = table_of(values, {1: text_of("avro", schema)})
-    assert (table["next"].to_pylist(), bad_rows(table)) == (['{"next":{"next":null}}', None], [1])
+    assert (table["next"][0].as_py(), bad_rows(table)) == ('{"next":{"next":null}}', [1, 2])
+    assert table["_error"][1].as_py() == "value: it is nested more than 200 levels deep"
+
+
+def test_an_endless_array_of_nulls_is_a_bad_record():
+    schema = text_of("avro", record_of(nulls={"type": "array", "items": "null"}))
+    assert bad_rows(table_of([head_of(1) + b"\2\0", head_of(1) + b"\xfe\xff\x7f\0"], {1: schema})) == [1]
 
 
 def test_a_bad_avro_value_does_not_shift_the_others():
