@@ -185,7 +185,7 @@ def _text(value: Any, defaults: bool) -> bytes | None:
     if value is None or isinstance(value, bytes):
         return value
     text = value if isinstance(value, str) else json.dumps(plain(value, defaults=defaults), ensure_ascii=False)
-    return text.encode()
+    return text.encode(errors="backslashreplace")  # JSON can have half of a surrogate pair, and UTF-8 cannot
 
 
 def plain(value: Any, *, defaults: bool = False) -> Any:

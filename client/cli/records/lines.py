@@ -222,7 +222,7 @@ def encode_json_line(record: Record, encoding: BytesEncoding = BytesEncoding.RAW
         **encoded_field("value", record.value, encoding),
         "headers": headers_document(record.headers, encoding),
     }
-    return json.dumps(document, ensure_ascii=False).encode() + b"\n"
+    return json.dumps(document, ensure_ascii=False).encode(errors="backslashreplace") + b"\n"  # for lone surrogates
 
 
 def headers_document(headers: Headers, encoding: BytesEncoding) -> list[dict[str, str | None]]:

@@ -7,8 +7,9 @@ from io import BytesIO
 import fastavro
 import pytest
 
-from penstock.client import Schema
-from penstock.client.cli.records.formatters import plain
+from penstock.client import Record, Schema
+from penstock.client.cli.records.formatters import in_json, in_text, plain
+from penstock.client.cli.records.lines import encode_json_line
 from penstock.client.schemas.avro import AvroCodec
 from penstock.client.schemas.avro_limits import MAX_EMPTY_ITEMS
 from penstock.client.schemas.codec import MAX_VALUE_DEPTH, EncodingError, SchemaText, head_of
@@ -114,3 +115,10 @@ def test_json_as_written_is_no_deeper_than_the_command_can_print():
     for levels in (MAX_VALUE_DEPTH + 1, 250_000):
         with pytest.raises(ValueError, match=TOO_DEEP):
             decode(HEAD + b"[" * levels + b"]" * levels)
+
+
+def test_half_a_surrogate_pair_is_printed_as_its_escape():
+    value = Schema.as_written().decoder(SchemaText("json", "{}"))(HEAD + rb'{"cut": "\ud83d"}')
+    one = Record("t", 0, 0, 0, None, value, (), 0)
+    assert json.loads(in_text(lambda record: record.value)(one)) == value
+    assert json.loads(in_json(encode_json_line)(one))["value"] == value
