@@ -80,17 +80,18 @@ def _widened_scalar(one: pa.DataType, other: pa.DataType) -> pa.DataType:
     both = (one, other)
     if all(map(types.is_unsigned_integer, both)):
         return pa.uint64()
-    if all(map(types.is_integer, both)):
-        return pa.decimal128(20, 0) if pa.uint64() in both else pa.int64()
-    if all(types.is_integer(kind) or types.is_floating(kind) for kind in both):
+    if all(map(types.is_integer, both)) and pa.uint64() not in both:
+        return pa.int64()
+    if any(map(types.is_floating, both)) and all(types.is_integer(kind) or types.is_floating(kind) for kind in both):
         return pa.float64()
     if all(map(types.is_timestamp, both)) and one.tz == other.tz:
         return max(both, key=lambda kind: _UNITS.index(kind.unit))
     if all(map(types.is_time, both)):
         return pa.time64("us")
-    if all(map(types.is_decimal, both)):
-        scale = max(one.scale, other.scale)
-        digits = max(kind.precision - kind.scale for kind in both) + scale
+    numbers = [pa.decimal128(20, 0) if types.is_integer(kind) else kind for kind in both]
+    if all(map(types.is_decimal, numbers)):
+        scale = max(kind.scale for kind in numbers)
+        digits = max(kind.precision - kind.scale for kind in numbers) + scale
         return pa.decimal128(digits, scale) if digits <= MAX_DECIMAL_DIGITS else TEXT
     return pa.binary() if pa.binary() in both else TEXT
 

@@ -6,6 +6,7 @@ type is widened. Arrow never infers: it would take texts for times, and make any
 """
 
 import json
+import logging
 from collections import defaultdict
 from contextlib import suppress
 from datetime import date, datetime
@@ -29,6 +30,7 @@ _NULL = pa.null()
 _DECLARED = {"null": _NULL, "boolean": pa.bool_(), "integer": pa.int64(), "number": pa.float64(), "string": TEXT}
 _FORMATS = {"date-time": pa.timestamp("us", "UTC"), "date": pa.date32()}
 _INFERRED = {bool: pa.bool_(), int: pa.int64(), float: pa.float64()}
+_LOG = logging.getLogger("penstock.client")
 
 
 class JsonDecoder:
@@ -48,6 +50,12 @@ class JsonDecoder:
             found = [json.loads(value) for value in values]
             kind = self._type_for(found)
             array = pa.array([fitted(value, kind) for value in found], kind)
+        if types.is_struct(self.type) and kind == TEXT:
+            _LOG.warning(
+                "a JSON value is no object, or the objects have more than %d undeclared names: "
+                "from here on they are JSON text in _value or _key, and have no columns of their own",
+                MAX_INFERRED_FIELDS,
+            )
         self.type = kind
         return array
 
@@ -126,6 +134,8 @@ def _inferred_struct(objects: list[dict[str, Any]], declared: pa.DataType, depth
     for one in objects:
         for name, value in one.items():
             columns[name].append(value)
+    if any("\0" in name for name in columns):  # DuckDB and Polars would cut the name there
+        raise ValueError("the name of a field has a zero byte")
     known = {} if declared == _NULL else fields_of(declared)
     fields = known | {name: _inferred(values, known.get(name, _NULL), depth + 1) for name, values in columns.items()}
     return pa.struct(fields) if fields else _NULL  # Parquet and DuckDB have no struct without fields
@@ -144,6 +154,9 @@ def _bounded(kind: pa.DataType, declared: pa.DataType) -> tuple[pa.DataType, int
     known = {} if declared == _NULL else fields_of(declared)
     fields = {field.name: _bounded(field.type, known.get(field.name, _NULL)) for field in kind}
     count = sum(count for _, count in fields.values())
+    for name, (_, own) in sorted(fields.items(), key=lambda one: -one[1][1]):  # the largest fields give way first
+        if count > MAX_INFERRED_FIELDS and own > 1:
+            fields[name], count = (TEXT, 1), count - own + 1
     return (
         (TEXT, 1) if count > MAX_INFERRED_FIELDS else (pa.struct({name: one[0] for name, one in fields.items()}), count)
     )

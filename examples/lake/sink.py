@@ -10,6 +10,7 @@ Each commit has rows, and the offsets that follow them as Delta's application tr
 - Each offset has its leader epoch. If an unclean election has removed records that the table has, reading fails.
 """
 
+import re
 from collections.abc import Iterator
 
 import pyarrow as pa
@@ -19,6 +20,7 @@ from penstock.client import CommitPoint, TablePiece, concat_pieces, read_pieces
 from penstock.client.blocking import Admin
 
 NO_EPOCH = -1
+_START = CommitPoint(0)
 
 
 class DeltaSink:
@@ -36,7 +38,8 @@ class DeltaSink:
         for piece in read_pieces(bootstrap, topic, since=since, max_rows=max_rows):
             if piece.topic_id != known.topic_id:
                 raise RuntimeError(f"topic {topic!r} was created anew just now: start again")
-            if len(piece.table):
+            # Offsets move without rows past aborted transactions, which retention may delete later.
+            if any(point.offset > since.get(number, _START).offset for number, point in piece.offsets.items()):
                 self.append(piece)
                 yield len(piece.table)
 
@@ -55,7 +58,9 @@ class DeltaSink:
         for partition, (offset, epoch, _) in piece.offsets.items():
             versions = (offset, NO_EPOCH if epoch is None else epoch)
             transactions += map(Transaction, _names(piece.topic_id, partition), versions)
-        rows = piece.table.append_column("_topic_id", pa.repeat(piece.topic_id.hex(), len(piece.table)))
+        rows = piece.table if len(piece.table) else piece.table.select([])  # only rows fix the types of columns
+        rows = rows.rename_columns([re.sub("(?i)^_topic_id_*$", r"\g<0>_", name) for name in rows.column_names])
+        rows = rows.append_column("_topic_id", pa.repeat(piece.topic_id.hex(), len(piece.table)))
         commit = CommitProperties(app_transactions=transactions)
         write_deltalake(self._table, self._fitted(rows), mode="append", schema_mode="merge", commit_properties=commit)
 

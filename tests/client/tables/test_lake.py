@@ -9,7 +9,7 @@ import pyarrow as pa
 import pytest
 
 from penstock.client import CommitPoint, LogDivergedError, TablePiece, read_pieces
-from penstock.client.blocking import Admin
+from penstock.client.blocking import Admin, Producer
 from tests.client.tables.samples import send
 
 deltalake = pytest.importorskip("deltalake")
@@ -96,3 +96,21 @@ def test_columns_are_added_but_never_cast(tmp_path):
     assert (stored(tmp_path), stored(tmp_path, "open")) == ([1, 2**40], ["x", None])
     assert stored(tmp_path, "inner") == [{"a": 1, "open": None}, {"a": 2, "open": "x"}]
     assert stored(tmp_path, "items") == [[], [{"a": 1}]]
+
+
+def test_offsets_move_past_an_aborted_transaction(at, penstock_topic, tmp_path):
+    # Otherwise retention would delete it behind the offsets, and the sink would stop as if it had lost records.
+    with Producer(at, transactional_id=penstock_topic) as producer, producer.transaction() as transaction:
+        transaction.send(penstock_topic, b'{"n": -1}').result()
+        transaction.abort()
+    while (piece := next(read_pieces(at, penstock_topic))).offsets[0].offset < 2:  # until the partition has the marker
+        pass
+    assert [catch_up(at, penstock_topic, tmp_path) for _ in range(2)] == [0, 0]
+    assert DeltaSink(str(tmp_path)).offsets(piece.topic_id, 1) == piece.offsets
+    table = deltalake.DeltaTable(tmp_path)
+    assert (table.version(), [field.name for field in table.schema().fields]) == (1, ["_topic_id"])
+
+
+def test_a_field_may_be_named_like_the_column_of_the_sink(tmp_path):
+    DeltaSink(str(tmp_path)).append(TablePiece(pa.table({"_topic_id": ["mine"]}), {0: CommitPoint(1)}, b"\1"))
+    assert (stored(tmp_path, "_topic_id"), stored(tmp_path, "_topic_id_")) == (["01"], ["mine"])

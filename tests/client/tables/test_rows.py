@@ -349,3 +349,31 @@ def test_protobuf_with_several_types_and_bad_messages():
     table = table_of([line, line[:-1], head_of(1), head_of(1) + b"\2\x10", proto(1, ORDER, "id: 1")], {1: ORDER})
     assert (table["product"][0].as_py(), table["id"][4].as_py(), bad_rows(table)) == ("tea", 1, [1, 2, 3])
     assert fields_in(table_of([line], {1: ORDER})) == [{"product": "tea"}]
+
+
+def test_signed_and_unsigned_versions_of_a_protobuf_field_stay_numbers():
+    message = 'message_type {{ name: "M" field {{ name: "n" number: 1 type: TYPE_{} label: LABEL_OPTIONAL }} }}'
+    schemas = {1: proto_of(message.format("INT64")), 2: proto_of(message.format("UINT64"))}
+    table = table_of([proto(1, schemas[1], "n: -1"), proto(2, schemas[2], f"n: {2**64 - 1}")], schemas)
+    assert table["n"].to_pylist() == [-1, 2**64 - 1]
+
+
+def test_many_names_in_inner_objects_do_not_take_the_other_columns_away():
+    maker, names = builder(), [f"user{number}" for number in range(MAX_INFERRED_FIELDS - 100)]
+    values = [{"price": 1}, {"price": 2, "seen": dict.fromkeys(names, 1), "liked": dict.fromkeys(names[:200], 1)}]
+    table = concat_pieces([maker.table_of([record(0, json.dumps(one).encode())]) for one in values])
+    assert (table["price"].to_pylist(), table["seen"].type) == ([1, 2], pa.string())
+
+
+def test_a_warning_says_when_later_values_have_no_columns(caplog):
+    maker = builder()
+    for value in ({"price": 1}, dict.fromkeys(range(MAX_INFERRED_FIELDS), 1), {"price": 2}):
+        table = maker.table_of([record(0, json.dumps(value).encode())])
+    assert fields_in(table) == [{"price": None, "_value": '{"price":2}'}]
+    assert caplog.text.count("more than 500 undeclared names") == 1
+
+
+def test_a_name_with_a_zero_byte_is_a_bad_record():
+    # DuckDB and Polars get names as C strings, and would take this field for "a".
+    table = json_rows({"a": 1}, {"a\0b": 2})
+    assert (fields_in(table), bad_rows(table)) == ([{"a": 1}, {"a": None}], [1])
