@@ -71,6 +71,8 @@ MAX_REST_S = 5.0
 ISOLATIONS = {0: common.ISOLATION_READ_UNCOMMITTED, 1: common.ISOLATION_READ_COMMITTED}
 _SESSION = StateKey[FetchSession]()
 _REDIRECTS = StateKey[RecentRedirects]()
+_WAS_SENT_BACK = StateKey[bool]()
+"""Whether the last response on a connection has named a leader in place of an error (rule 92)."""
 
 
 class _DelayedFetch:
@@ -102,6 +104,7 @@ class _DelayedFetch:
         """Records and bytes of what was found."""
         self.found: dict[FetchPartitionKey, PartitionData] = {}
         self.leaders: set[LeaderHint] = set()
+        self.has_sent_back = False
 
     async def run(self) -> None:
         """Read until there is enough, or the request's time is over."""
@@ -279,10 +282,17 @@ class _DelayedFetch:
         if leader is None:
             return data
         self.leaders.add(leader)
-        knows_leader = self._wanted[place].current_leader_epoch == leader.leader_epoch
-        if self._locality == SAME_RACK and knows_leader and leader.node_id != self._services.config.node_id:
-            return data._replace(error_code=ErrorCode.NONE, preferred_read_replica=leader.node_id)  # rule 92
+        if leader.node_id != self._services.config.node_id and self._must_name(leader, self._wanted[place]):
+            self.has_sent_back = True
+            return data._replace(error_code=ErrorCode.NONE, preferred_read_replica=leader.node_id)
         return data._replace(current_leader=LeaderIdAndEpoch(*leader))
+
+    def _must_name(self, leader: LeaderHint, wanted: FetchPartition) -> bool:
+        """Return whether a refused consumer gets the leader as its preferred replica instead of an error (rule 92)."""
+        if wanted.current_leader_epoch >= 0:
+            return self._locality == SAME_RACK and wanted.current_leader_epoch == leader.leader_epoch
+        may_be_redirected = bool(self._request.rack_id) and self._services.config.kafka_read_from_followers
+        return may_be_redirected and not self._context.connection.state.get(_WAS_SENT_BACK)
 
 
 def _first_size(batches: list[LogBatch]) -> int:
@@ -324,6 +334,7 @@ async def handle(request: FetchRequest, context: RequestContext) -> FetchRespons
     finally:
         fetch.release()
     fetch.count()
+    state[_WAS_SENT_BACK] = fetch.has_sent_back
     found = fetch.found if session is None else session.changes(fetch.found)
     nodes = [NodeEndpoint(*node) for node in endpoints(context.advertised, fetch.leaders)]
     return FetchResponse(

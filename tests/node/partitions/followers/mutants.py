@@ -88,5 +88,11 @@ CHANGES = {
     "redirect is no change": Change(90, FetchSession, "changes", " or data.preferred_read_replica >= 0", ""),
     "always redirects": Change(91, RecentRedirects, "allow", "last = self._recent.get(key)", "last = None"),
     "pause counted from the redirect": Change(91, RecentRedirects, "allow", "=now_s + pause_s", "=last.at_s + pause_s"),
-    "sends back with an error": Change(92, _DelayedFetch, "_refused", " and knows_leader and", " and False and"),
+    "sends back with an error": Change(92, _DelayedFetch, "_must_name", "self._locality == SAME_RACK and", "False and"),
+    "only errors without an epoch": Change(
+        92, _DelayedFetch, "_must_name", "may_be_redirected and not", "False and not"
+    ),
+    "no error without an epoch": Change(
+        92, _DelayedFetch, "_must_name", " and not self._context.connection.state.get(_WAS_SENT_BACK)", ""
+    ),
 }

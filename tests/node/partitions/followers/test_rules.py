@@ -240,9 +240,24 @@ async def test_rule_92_a_follower_names_the_leader_to_a_client_that_knows_its_ep
     pair = await pair_with(1)
     data = await pair.follower.kafka(5)
     assert (data.error_code, data.preferred_read_replica) == (ErrorCode.NONE, 1)
-    for epoch in (-1, 0):
-        data = await pair.follower.kafka(5, epoch)
-        assert (data.error_code, data.current_leader) == (ErrorCode.NOT_LEADER_OR_FOLLOWER, (1, 1))
+    data = await pair.follower.kafka(5, epoch=0)
+    assert (data.error_code, data.current_leader) == (ErrorCode.NOT_LEADER_OR_FOLLOWER, (1, 1))
+
+
+async def test_rule_92_a_client_without_epochs_gets_the_leaders_name_and_the_error_in_turns() -> None:
+    """KafkaJS acts only on the name. aiokafka needs the error if the leader is a node that it does not know yet."""
+    pair = await pair_with(1)
+
+    async def answer(offset: int, rack: str) -> tuple[int, int]:
+        data = await pair.follower.kafka(offset, epoch=-1, rack=rack)
+        return data.error_code, data.preferred_read_replica
+
+    served, named, error = (ErrorCode.NONE, -1), (ErrorCode.NONE, 1), (ErrorCode.NOT_LEADER_OR_FOLLOWER, -1)
+    assert [await answer(offset, "b") for offset in (5, 5, 5, 0, 5, 5)] == [named, error, named, served, named, error]
+    assert [await answer(0, "c") for _ in range(2)] == [named, error]  # it was sent here while this node led
+    assert await answer(0, "") == error
+    pair.follower.config.kafka_read_from_followers = False
+    assert await answer(5, "b") == error
 
 
 async def test_only_consumers_of_its_rack_are_served_by_a_follower_and_all_are_counted() -> None:
