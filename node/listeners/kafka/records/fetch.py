@@ -182,7 +182,8 @@ class _DelayedFetch:
             self._services.state.get_or_create(_REDIRECTS, RecentRedirects),
             self._context.connection.id,
         )
-        if not redirects.allow(connection_id, leading.key, request.offset, loop_s()):
+        is_behind = request.offset < leading.last_stable_offset
+        if not redirects.allow(connection_id, leading.key, request.offset, loop_s(), is_behind=is_behind):
             return None
         return followers[(connection_id + leading.key.partition) % len(followers)]
 

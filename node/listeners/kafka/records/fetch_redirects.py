@@ -11,6 +11,8 @@ SHORTEST_PAUSE_S, LONGEST_PAUSE_S = 2.0, 60.0
 """A consumer that has got nothing from a follower stays at the leader for so long."""
 PAUSE_PER_LOST_S = 10
 """Within these limits, it stays at least so many times as long as it was away."""
+LONGEST_PAUSE_AFTER_STALL_S = 3600.0
+"""The upper limit for that time if records were waiting. Some clients try an unreachable follower for five minutes."""
 MAX_REDIRECTS = 50_000
 """A node remembers so many redirects, and forgets the oldest."""
 
@@ -32,11 +34,13 @@ class RecentRedirects:
     def __init__(self) -> None:
         self._recent: OrderedDict[tuple[int, PartitionKey], _Redirect] = OrderedDict()
 
-    def allow(self, connection_id: int, partition: PartitionKey, offset: int, now_s: float) -> bool:
+    def allow(
+        self, connection_id: int, partition: PartitionKey, offset: int, now_s: float, *, is_behind: bool = False
+    ) -> bool:
         """Return whether a consumer may be redirected now, and remember it if so (rule 91).
 
         One that has advanced at the follower may go there again at once. Java's client, for one, asks the leader
-        whenever its metadata expires.
+        whenever its metadata expires. `is_behind`: the partition has records that the consumer has not read.
         """
         key, pause_s = (connection_id, partition), 0.0
         last = self._recent.get(key)
@@ -45,8 +49,9 @@ class RecentRedirects:
                 return False
             pause_s = last.pause_s
         elif last is not None and offset == last.offset:
-            wanted_s = max(SHORTEST_PAUSE_S, 2 * last.pause_s, PAUSE_PER_LOST_S * (now_s - last.at_s))
-            pause_s = min(wanted_s, LONGEST_PAUSE_S)
+            longest_s = LONGEST_PAUSE_AFTER_STALL_S if is_behind else LONGEST_PAUSE_S
+            for_absence_s = min(PAUSE_PER_LOST_S * (now_s - last.at_s), longest_s)
+            pause_s = max(SHORTEST_PAUSE_S, min(2 * last.pause_s, LONGEST_PAUSE_S), for_absence_s)
             self._recent[key] = last._replace(pause_s=pause_s, paused_until_s=now_s + pause_s)
             return False
         self._recent[key] = _Redirect(now_s, offset, pause_s)

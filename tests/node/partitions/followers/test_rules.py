@@ -219,8 +219,9 @@ async def test_rule_91_a_consumer_that_got_nothing_from_the_follower_stays_for_a
             return (await pair.leader.kafka(offset)).preferred_read_replica == 2
 
     assert [await is_redirected(0, 0), await is_redirected(300, 1)] == [True, True]  # it has advanced there
-    assert [await is_redirected(now_s, offset) for now_s, offset in [(600, 1), (601, 2), (659, 3)]] == [False] * 3
-    assert await is_redirected(660, 3)
+    assert [await is_redirected(now_s, offset) for now_s, offset in [(600, 1), (601, 2), (3599, 3)]] == [False] * 3
+    assert await is_redirected(3600, 4)
+    assert [await is_redirected(now_s, 4) for now_s in (3900, 3959, 3960)] == [False, False, True]  # it was idle
 
 
 async def test_rule_91_the_pauses_grow_while_a_consumer_comes_back_at_once() -> None:
