@@ -68,6 +68,7 @@ from penstock.node.listeners.kafka.messages.txn_offset_commit import (
 from penstock.node.listeners.kafka.metadata import response
 from penstock.node.listeners.kafka.server.versions import APIS
 from penstock.node.partitions.batch_formats import KAFKA_LEVEL
+from penstock.node.process.counters import UNKNOWN_RACK, NodeCounters
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
@@ -125,6 +126,8 @@ class Refusing:
         locator = SimpleNamespace(
             topic_named=lambda name: IMAGE.topics[IMAGE.topic_ids[name]],
             topic_of=IMAGE.topics.__getitem__,
+            locality_of=lambda _: UNKNOWN_RACK,
+            counters=NodeCounters(),
             leader_of=self._refuse,
             known=self._refuse,
             late_schemas=SimpleNamespace(answer=lambda error: error),

@@ -70,6 +70,7 @@ def slot_of(stream: FollowerStream, number: int, *, cold: bool) -> tuple[Followe
     log = SimpleNamespace(state=SimpleNamespace(log_end_offset=5))
     replica: Any = SimpleNamespace(
         leading=lambda: SimpleNamespace(leader=leader, log=bounds),
+        stable_offset=lambda: None,
         tail=tail,
         log=log,
         key=PartitionKey(bytes(16), number),

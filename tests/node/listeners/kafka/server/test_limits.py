@@ -17,6 +17,7 @@ from penstock.node.listeners.kafka.server.connection import ARRIVAL_S, BASE_ITEM
 from penstock.node.listeners.kafka.server.versions import APIS
 from penstock.node.listeners.kafka.shared_limits import LIGHT_ITEMS
 from penstock.node.network import budget
+from penstock.node.process.counters import UNKNOWN_RACK
 from tests.floods.test_kafka import login, produce
 from tests.floods.test_kafka import request as written
 from tests.node.listeners.kafka.server.test_connection import Server, answer, large, request, server, until
@@ -202,6 +203,7 @@ def empty(server: Server, monkeypatch) -> Server:
     monkeypatch.setattr(fetch._DelayedFetch, "_watch", lambda _: [])
     monkeypatch.setattr(fetch, "endpoints", lambda *_: [])
     server.shared.services.image = None
+    server.shared.services.locator.locality_of = lambda _: UNKNOWN_RACK
     return server
 
 
