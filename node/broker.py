@@ -14,6 +14,7 @@ from functools import partial
 import grpc
 
 from penstock import __version__
+from penstock.client.backup.errors import BackupError
 from penstock.internal.v1 import metadata_pb2
 from penstock.node.cluster.clock_trust import ClockSkewDetector
 from penstock.node.cluster.controller import Controller, ControllerClient
@@ -30,7 +31,7 @@ from penstock.node.guard.access.web_tokens import JwksFileError
 from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.listeners.startup import start_listeners
 from penstock.node.network.tls.credentials import CertificateFileError, ClientListenerTls, InterNodeTls
-from penstock.node.partitions.cleanup.cleaner import RetentionCleaner, RetentionClock
+from penstock.node.partitions.cleanup.cleaner import RetentionCleaner, RetentionClock, local_retention, topic_retention
 from penstock.node.partitions.cleanup.log_compactor import CompactionLimits, LogCompactor
 from penstock.node.partitions.repair.repairer import Repairer
 from penstock.node.partitions.repair.service import RepairService
@@ -42,6 +43,8 @@ from penstock.node.partitions.replicas import (
     WriteOutcomeDispatcher,
 )
 from penstock.node.partitions.scrub.scrubber import Scrubber
+from penstock.node.partitions.tier.cache import TierCache
+from penstock.node.partitions.tier.manager import TierManager, TierManagerDependencies
 from penstock.node.parts.access import AccessControlSubsystem
 from penstock.node.parts.groups import ConsumerGroupSubsystem, GroupSubsystemDependencies
 from penstock.node.parts.health import HealthSubsystem, HealthSubsystemDependencies
@@ -298,10 +301,7 @@ class Broker:
         self._replicas.registrar = self._transactions.registrar
         stack.push_async_callback(self._replicas.close)
         wall = self._wall = RetentionClock.judged_by(self.clock_trust, machine_ms, monotonic_ms)
-        self._cleaner = RetentionCleaner(
-            self._replicas.partitions, lambda: self._view.image, wall, lambda: self._session.serving
-        )
-        stack.push_async_callback(self._cleaner.close)
+        self._start_retention(stack)
         self._compactor = LogCompactor(
             self._replicas.partitions,
             lambda: self._view.image,
@@ -357,6 +357,22 @@ class Broker:
         stack.callback(self._transactions.close)
         self._queues = self._new_queues(self._readers_forwarder)
         stack.callback(self._queues.close)
+
+    def _start_retention(self, stack: contextlib.AsyncExitStack) -> None:
+        replicas, location, is_serving = self._replicas, self.config.tier_location, lambda: self._session.serving
+        try:
+            store = self._platform.open_location(location) if location else None
+        except BackupError as error:
+            raise BrokerStartError(f"tier.location: {error}") from error
+        cache = TierCache(store, self.config.limits.tier_cache_bytes)
+        needs = TierManagerDependencies(
+            self._view, replicas.partitions, self._client.change_tiers, self._wall, is_serving, self._spawn
+        )
+        tiers = self._tiers = replicas.tiers = TierManager(location, cache, needs)
+        cleaner = partial(RetentionCleaner, replicas.partitions, lambda: self._view.image, self._wall, is_serving)
+        self._cleaner, self._local_cleaner = cleaner(topic_retention(tiers.expire)), cleaner(local_retention())
+        for part in (cache, self._cleaner, self._local_cleaner):
+            stack.push_async_callback(part.close)
 
     def _start_repairer(self, stack: contextlib.AsyncExitStack, channels: PeerChannelPool) -> None:
         self._repairer = Repairer(self._replicas, self._store, lambda: self._view.image, channels.present)
@@ -466,6 +482,7 @@ class Broker:
             access=self._access,
             quotas=self._quotas,
             links=self._links,
+            tiers=self._tiers,
             repairer=self._repairer,
             scrubber=self._scrubber,
             repairs=RepairService(self._store, self._compactor.wanted.add),
@@ -491,6 +508,7 @@ class Broker:
             config=self.config,
             platform=self._platform,
             writer=self._writer,
+            room_bytes=lambda: self._store.room.figures.capacity - self._store.room.figures.used,
             segment_refusal=lambda: self._store.room.segment_refusal,
             clock=self.clock_trust,
             certificates=[security.files for security in (self._tls, self._peer_tls) if security is not None],
@@ -614,6 +632,8 @@ class Broker:
             "watch the replicas": self._replicas.tick,
             "repair damaged blocks": self._repairer.tick,
             "delete old records": self._cleaner.tick,
+            "delete what the tiers have": self._local_cleaner.tick,
+            "watch the tiers": self._tiers.tick,
             "delete finished records": trimmer.tick,
             "watch the groups": self._groups.coordinators.tick,
             "watch the transactions": self._transactions.tick,

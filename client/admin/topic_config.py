@@ -71,7 +71,7 @@ def names_of_none(config: Mapping[str, ConfigValue] | None) -> list[DurationFiel
 def _is_none(setting: TopicSetting, value: ConfigValue) -> bool:
     """Return whether the value means none, also in Kafka's notation."""
     text = str(value).strip().lower()
-    return setting.default is None and (text in _NONE or text == str(_KAFKA_FOR_EVER))
+    return setting.default is None and (text in _NONE or text in {str(_KAFKA_FOR_EVER), str(setting.kafka_unlimited)})
 
 
 def reset_names(names: Iterable[str]) -> list[str]:
@@ -114,7 +114,7 @@ def _parsed(setting: TopicSetting, value: ConfigValue) -> int | float | str:
         case SettingType.INTEGER:
             return _integer(name, value, min(setting.least, 1), 2**31 - 1)
         case SettingType.BYTE_LIMIT:
-            return 0 if text == "-1" else _integer(name, value, 0, 2**63 - 1)
+            return 0 if text in {"-1", str(setting.kafka_unlimited)} else _integer(name, value, 0, 2**63 - 1)
         case SettingType.TEXT:
             return str(value)
         case SettingType.RATIO:

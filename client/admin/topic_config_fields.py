@@ -49,3 +49,11 @@ class TopicConfig:
     logs start where those of the source do. Only the mirror changes this setting."""
     finished_retention_ms: int | None = None
     """Older records are deleted once all queues of the topic have finished them: 0 to 10,000 years, or none."""
+    remote_storage: bool = False
+    """Backups to the nodes' `tier.location` become a part of the topic, so that old records can leave the disks. Not
+    with compaction or `finished_retention_ms`."""
+    local_retention_ms: int | None = None
+    """With `remote_storage`, older records leave the disks once a backup has them: 1 ms to 10,000 years, or none."""
+    local_retention_bytes: int = 0
+    """With `remote_storage`, all but this many bytes of a partition leave the disks once a backup has them. 0:
+    unlimited."""

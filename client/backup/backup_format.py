@@ -36,7 +36,7 @@ MAX_SPAN = 2**31
 
 
 class BackupSegment(NamedTuple):
-    """A segment's entry in a manifest. `name` is the SHA-256 of its content."""
+    """A segment's entry in a manifest. `name` is the SHA-256 of its content, or in a tier ends with that."""
 
     name: str
     start: int
@@ -44,6 +44,11 @@ class BackupSegment(NamedTuple):
     leader_epoch: int
     """Of the last batch."""
     size: int
+
+    @property
+    def path(self) -> str:
+        """The name of the object."""
+        return (TIER if "." in self.name else SEGMENTS) + self.name
 
 
 class SegmentWithContent(NamedTuple):
@@ -124,13 +129,15 @@ def _are_one(former: data_pb2.StoredBatch, batch: data_pb2.StoredBatch) -> bool:
 # It is written last, so a backup without one does not exist. It is JSON with a checksum of its own, and names all
 # other objects by their SHA-256.
 
-FORMAT = 2
-FORMAT_WITHOUT_QUEUES = 1
-"""A backup without queues has this one, so that older versions can restore it."""
+FORMAT = 3
+FORMAT_WITHOUT_TIERS, FORMAT_WITHOUT_QUEUES = 2, 1
+"""A backup has the lowest format that it needs, so that older versions can restore it."""
 FOLDER = "backups/"
 SUFFIX = ".json"
 SEGMENTS = "segments/"
 METADATA = "metadata/"
+TIER = "tier/"
+"""Versions without tiers do not look into this folder, so they never prune it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +147,8 @@ class PartitionBackup:
     log_start: int
     end: int
     segments: tuple[BackupSegment, ...]
+    index: str = ""
+    """If the segments are a tier, the object that lists them for nodes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,6 +211,11 @@ class BackupManifest:
                 yield from partition.segments
 
     @property
+    def indexes(self) -> list[str]:
+        """The index of each partition that is a tier."""
+        return [partition.index for topic in self.topics for partition in topic.partitions if partition.index]
+
+    @property
     def size(self) -> int:
         """Bytes of all segments."""
         return sum(segment.size for segment in self.segments)
@@ -210,7 +224,7 @@ class BackupManifest:
     def objects(self) -> dict[str, int | None]:
         """The names of all other objects, with their sizes where those are known."""
         unsized = dict.fromkeys(METADATA + name for name in (self.metadata, *(queue.state for queue in self.queues)))
-        return unsized | {SEGMENTS + one.name: one.size for one in self.segments}
+        return unsized | dict.fromkeys(self.indexes) | {one.path: one.size for one in self.segments}
 
 
 def name_at(created_ms: int) -> str:
@@ -225,10 +239,11 @@ def path_of(name: str) -> str:
 
 def encode_manifest(manifest: BackupManifest) -> bytes:
     """Return the stored form."""
-    fields = asdict(manifest)
+    fields = asdict(manifest, dict_factory=lambda pairs: dict(one for one in pairs if one != ("index", "")))
     if not manifest.queues:
         del fields["queues"]
-    backup, number = _text(fields), FORMAT if manifest.queues else FORMAT_WITHOUT_QUEUES
+    backup = _text(fields)
+    number = FORMAT if manifest.indexes else FORMAT_WITHOUT_TIERS if manifest.queues else FORMAT_WITHOUT_QUEUES
     return f'{{"format":{number},"sha256":"{name_of(backup.encode())}","backup":{backup}}}\n'.encode()
 
 
@@ -236,7 +251,7 @@ def decode_manifest(path: str, data: bytes) -> BackupManifest:
     """Read the stored form. Raises DamagedObjectError."""
     try:
         document = json.loads(data)
-        if document["format"] not in (FORMAT_WITHOUT_QUEUES, FORMAT):
+        if document["format"] not in (FORMAT_WITHOUT_QUEUES, FORMAT_WITHOUT_TIERS, FORMAT):
             raise DamagedObjectError(path, f"its format is {document['format']}, this version reads {FORMAT}: upgrade")
         backup = document["backup"]
         if name_of(_text(backup).encode()) != document["sha256"]:

@@ -8,15 +8,17 @@ first record.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Callable, Collection, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import asdict, dataclass, field
+from typing import Any
 
 from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.admin.queues import QueueSummary
 from penstock.client.backup.backup_format import (
     METADATA,
     SEGMENTS,
+    TIER,
     BackupManifest,
     BackupSegment,
     BackupSegmentBuilder,
@@ -27,6 +29,7 @@ from penstock.client.backup.backup_format import (
     SegmentWithContent,
     TopicBackup,
     encode_manifest,
+    merged,
     name_at,
     name_of,
     path_of,
@@ -41,12 +44,17 @@ from penstock.client.backup.backup_plan import (
 from penstock.client.backup.cluster import BackupAdmin, LogChangedError, LogStartMovedError
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.object_store import is_same_location
 from penstock.client.backup.queue_plan import saved_state
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
+from penstock.client.backup.tier_job import TierWriter
 from penstock.client.errors import UnknownGroupError, UnknownQueueError
 from penstock.client.network.failures import UnknownCallError
 from penstock.client.records import TopicPartition
+from penstock.internal.v1.data_pb2 import StoredBatch
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.topic_settings import TIER_SETTINGS
 from penstock.v1 import backup_service_pb2
 
 PARTITIONS_AT_ONCE = 4
@@ -73,6 +81,8 @@ class BackupProgress:
     """What the operator should know."""
     is_overtaken: bool = False
     """Records were deleted before they were read. An older backup may still have them."""
+    lost: list[LostOffsets] = field(default_factory=list)
+    """Records that have left the disks, and that their tier lacks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,49 +103,68 @@ class BackupJob:
     ) -> None:
         """`now_ms`: monotonic time."""
         self.progress = BackupProgress()
-        self._cluster = cluster
-        self._repository = place
+        self.cluster = cluster
+        self.repository = place
         self._limiter = pace
         self._now_ms = now_ms
-        self._present: dict[str, int] = {}
+        self.present: dict[str, int] = {}
         """Names and sizes of the objects that the repository has."""
+        self.skips_missing = False
+        self._former_manifest: BackupManifest | None = None
+        self._tiered: set[bytes] = set()
+        """The ids of the topics whose tier this repository is."""
 
-    async def run(self, patterns: Sequence[str]) -> BackupManifest:
-        """Make the backup. `patterns`: which topics. Raises BackupError and PenstockError."""
-        await self._cluster.check_administrator()
-        await self._cluster.check_own_addresses()
-        cluster_id = (await self._cluster.describe_cluster()).cluster_id
-        former = await self._former(cluster_id)
-        topics = self._topics(await self._cluster.list_topics(), patterns)
-        self._present = await self._readable(former)
+    async def run(
+        self, patterns: Sequence[str], *, takes_over: bool = False, skips_missing: bool = False
+    ) -> BackupManifest:
+        """Make the backup. `patterns`: which topics. Raises BackupError and PenstockError.
+
+        `takes_over`: the repository may have the tiers of another cluster, which is gone. `skips_missing`: readers are
+        to skip the records of segments that a tier has lost.
+        """
+        self.skips_missing = skips_missing
+        await self.cluster.check_administrator()
+        await self.cluster.check_own_addresses()
+        cluster_id = (await self.cluster.describe_cluster()).cluster_id
+        topics = self._topics(await self.cluster.list_topics(), patterns)
+        former = self._former_manifest = await self._former(cluster_id, takes_over=takes_over)
+        await self._find_tiers(topics, takes_over=takes_over)
+        self.present = await self._readable(former)
+        try:
+            return await self._make(cluster_id, topics, every=not patterns)
+        except (BackupError, PenstockError):
+            await self._save_tiers_alone(topics)
+            raise
+
+    async def _make(self, cluster_id: str, topics: Sequence[TopicDescription], *, every: bool) -> BackupManifest:
         committed = await self._committed({topic.name for topic in topics})
-        queues = await self._save_queues(topics, every=not patterns)
+        queues = await self._save_queues(topics, every=every)
         extents = await self._extents(topics)
-        entries = await self._cluster.read_metadata()
+        entries = await self.cluster.read_metadata()
         metadata = backup_service_pb2.RestoreMetadataRequest(entries=entries).SerializeToString()
-        await self._write(METADATA + name_of(metadata), metadata)
-        saved = await self._save(topics, extents, former)
+        await self.write(METADATA + name_of(metadata), metadata)
+        saved = await self._save(topics, extents, self._former_manifest)
         ends = {(topic.name, at): one.end for topic in saved for at, one in enumerate(topic.partitions)}
         offsets = tuple(_clamped(one, ends[one.topic, one.partition]) for one in committed)
-        created_ms = self._cluster.now_ms()
+        created_ms = self.cluster.now_ms()
         manifest = BackupManifest(
             name_at(created_ms), created_ms, cluster_id, name_of(metadata), saved, offsets, queues
         )
         await self._check_complete(manifest)
-        await self._repository.store.write(path_of(manifest.name), encode_manifest(manifest))
+        await self.repository.store.write(path_of(manifest.name), encode_manifest(manifest))
         return manifest
 
-    async def _former(self, cluster_id: str) -> BackupManifest | None:
+    async def _former(self, cluster_id: str, *, takes_over: bool = False) -> BackupManifest | None:
         """Return the last backup that can be read. A damaged one must not prevent new ones."""
-        names = await self._repository.names()
+        names = await self.repository.names()
         for name in reversed(names):
             try:
-                former = await self._repository.manifest(name)
+                former = await self.repository.manifest(name)
             except DamagedObjectError as error:
                 self.progress.notes.append(f"backup {name} cannot be read: {error}")
                 continue
-            if former.cluster_id != cluster_id:
-                address = self._repository.address
+            if former.cluster_id != cluster_id and not takes_over and await self.repository.owner() is None:
+                address = self.repository.address
                 text = f"{address} has backups of cluster {former.cluster_id!r}, and this is {cluster_id!r}"
                 raise BackupError(f"{text}: use another folder or prefix")
             return former
@@ -145,8 +174,8 @@ class BackupJob:
 
     async def _readable(self, former: BackupManifest | None) -> dict[str, int]:
         """Return the sizes of the objects that the new backup can take over."""
-        present = await self._repository.objects()
-        archived = set(await self._repository.archived(present if former is None else former.objects, present))
+        present = await self.repository.objects()
+        archived = set(await self.repository.archived(present if former is None else former.objects, present))
         if archived:
             text = f"the store has archived {len(archived):,} of the objects; what this backup needs is written again"
             self.progress.notes.append(f"{text}. Remove the bucket's rules by age, and use --keep")
@@ -162,12 +191,12 @@ class BackupJob:
 
     async def _committed(self, topics: set[str]) -> list[GroupOffsetBackup]:
         """Return the committed offsets of all groups."""
-        groups, at_once = await self._cluster.list_groups(), asyncio.Semaphore(GROUPS_AT_ONCE)
+        groups, at_once = await self.cluster.list_groups(), asyncio.Semaphore(GROUPS_AT_ONCE)
 
         async def of(group_id: str) -> list[GroupOffsetBackup]:
             async with at_once:
                 try:
-                    found = await self._cluster.group_offsets(group_id)
+                    found = await self.cluster.group_offsets(group_id)
                 except UnknownGroupError:  # it was deleted meanwhile
                     return []
             return [
@@ -181,7 +210,7 @@ class BackupJob:
     async def _save_queues(self, topics: Sequence[TopicDescription], *, every: bool) -> tuple[QueueBackup, ...]:
         """Write the states of the queues of these topics. `every`: also of queues that have begun in none of them."""
         try:
-            listed = await self._cluster.list_queues()
+            listed = await self.cluster.list_queues()
         except UnknownCallError:  # the cluster's version has no queues
             return ()
         sizes = {topic.topic_id: len(topic.partitions) for topic in topics}
@@ -189,12 +218,12 @@ class BackupJob:
 
         async def save(queue: QueueSummary) -> None:
             try:
-                state, others = saved_state(await self._cluster.read_queue_state(queue.name), sizes)
+                state, others = saved_state(await self.cluster.read_queue_state(queue.name), sizes)
             except UnknownQueueError:  # it was deleted meanwhile
                 return
             if state.partitions or every:
                 content, names = state.SerializeToString(), sorted({one.topic for one in state.partitions})
-                await self._write(METADATA + name_of(content), content)
+                await self.write(METADATA + name_of(content), content)
                 saved.append(QueueBackup(queue.name, asdict(queue.settings), tuple(names), others, name_of(content)))
 
         names = {topic.name for topic in topics}
@@ -205,9 +234,9 @@ class BackupJob:
     async def _extents(self, topics: Sequence[TopicDescription]) -> list[_PartitionRange]:
         """Return what each partition has now. What comes later is for the next backup."""
         partitions = {topic.name: len(topic.partitions) for topic in topics}
-        marks = await self._cluster.offsets(partitions, "latest", "read_uncommitted")
-        ends = await self._cluster.offsets(partitions, "latest", "read_committed")
-        starts = await self._cluster.offsets(partitions, "earliest", "read_committed")
+        marks = await self.cluster.offsets(partitions, "latest", "read_uncommitted")
+        ends = await self.cluster.offsets(partitions, "latest", "read_committed")
+        starts = await self.cluster.offsets(partitions, "earliest", "read_committed")
         open_in = {place.topic for place, mark in marks.items() if mark > ends[place]}
         text = "a transaction is open: the next backup has what follows its beginning"
         self.progress.notes += [f"topic {name}: {text}" for name in sorted(open_in)]
@@ -227,7 +256,7 @@ class BackupJob:
         whole = {
             segment.name
             for segment in (former.segments if former is not None else ())
-            if self._present.get(SEGMENTS + segment.name) == segment.size
+            if self.present.get(SEGMENTS + segment.name) == segment.size  # those of a tier are not among them
         }
         plans = [(extent, _takeover(extent, former, whole)) for extent in extents]
         self.progress.total_records = sum(extent.end - plan.position.offset for extent, plan in plans)
@@ -235,7 +264,11 @@ class BackupJob:
 
         async def save(planned: tuple[_PartitionRange, IncrementalBackupPlan]) -> None:
             extent, plan = planned
-            saved[TopicPartition(extent.topic.name, extent.partition)] = await self._save_partition(extent, plan)
+            place = TopicPartition(extent.topic.name, extent.partition)
+            if extent.topic.topic_id in self._tiered:
+                saved[place] = await self._save_tier(place, extent.topic.topic_id, extent.end)
+            else:
+                saved[place] = await self._save_partition(extent, plan)
 
         await for_each(plans, save, PARTITIONS_AT_ONCE)
         return tuple(
@@ -243,7 +276,7 @@ class BackupJob:
                 topic.name,
                 topic.topic_id.hex(),
                 topic.replication_factor,
-                {name: value for name, value in asdict(topic.config).items() if name != "mirror"},
+                _saved_config(topic),
                 tuple(saved[TopicPartition(topic.name, at)] for at in range(len(topic.partitions))),
             )
             for topic in topics
@@ -257,7 +290,7 @@ class BackupJob:
                 segments = [*plan.segments, *await self._read(extent, plan.position)]
             except LogChangedError as error:
                 place = {extent.topic.name: len(extent.topic.partitions)}
-                starts = await self._cluster.offsets(place, "earliest", "read_committed")
+                starts = await self.cluster.offsets(place, "earliest", "read_committed")
                 former_start, log_start = log_start, starts[TopicPartition(extent.topic.name, extent.partition)]
                 if not isinstance(error, LogStartMovedError) or log_start <= former_start:
                     attempts += 1
@@ -277,40 +310,118 @@ class BackupJob:
     async def _read(self, extent: _PartitionRange, position: ResumePosition) -> list[BackupSegment]:
         """Read a log up to its end, and write the segments."""
         segments: list[BackupSegment] = []
-        reader = self._cluster.reader(TopicPartition(extent.topic.name, extent.partition), extent.topic.topic_id)
-        builder = BackupSegmentBuilder()
-        async with aclosing(reader.read(position, extent.end)) as batches:
+        place, builder = TopicPartition(extent.topic.name, extent.partition), BackupSegmentBuilder()
+        async with aclosing(self.read_log(place, extent.topic.topic_id, position, extent.end)) as batches:
+            async for batch in batches:
+                await self._write_segment(builder.add(batch), segments)
+        await self._write_segment(builder.finish(), segments)
+        return segments
+
+    async def read_log(
+        self, partition: TopicPartition, topic_id: bytes, position: ResumePosition, end: int
+    ) -> AsyncGenerator[StoredBatch]:
+        """Yield committed batches at the pace of the backup, and count them."""
+        async with aclosing(self.cluster.reader(partition, topic_id).read(position, end)) as batches:
             async for batch in batches:
                 size, records = len(batch.kafka_batch or batch.batch), batch.last_offset + 1 - batch.base_offset
                 self.progress.read_bytes += size
                 self.progress.read_records += records
-                await self._write_segment(builder.add(batch), segments)
+                yield batch
                 wait_ms = self._limiter.wait_ms(size, self._now_ms())
                 if wait_ms:
                     await asyncio.sleep(wait_ms / 1000)
-        await self._write_segment(builder.finish(), segments)
-        return segments
 
     async def _write_segment(self, cut: SegmentWithContent | None, segments: list[BackupSegment]) -> None:
         if cut is not None:
-            await self._write(SEGMENTS + cut.segment.name, cut.content)
+            await self.write(SEGMENTS + cut.segment.name, cut.content)
             segments.append(cut.segment)
 
-    async def _write(self, path: str, content: bytes) -> None:
+    async def write(self, path: str, content: bytes) -> None:
         """Write an object, unless the repository has it."""
-        if self._present.get(path) == len(content):
+        if self.present.get(path) == len(content):
             return
-        await self._repository.store.write(path, content)
-        self._present[path] = len(content)
+        await self.repository.store.write(path, content)
+        self.present[path] = len(content)
         self.progress.written_bytes += len(content)
         self.progress.written_objects += 1
 
     async def _check_complete(self, manifest: BackupManifest) -> None:
         """Somebody may have pruned the repository meanwhile."""
-        present = await self._repository.objects()
-        missing = [name for name in manifest.objects if name not in present]
+        present = await self.repository.objects()
+        missing = [name for name in manifest.objects if name not in present and name in self.present]
         if missing:
             raise BackupError(f"{len(missing)} objects were deleted meanwhile, as {missing[0]}: run it again")
+
+    # ---- tiers
+
+    async def _find_tiers(self, topics: Sequence[TopicDescription], *, takes_over: bool) -> None:
+        """Decide which topics are saved as tiers. To a second location they are copied as all others are."""
+        tiers, address = await self.cluster.list_tiers(), self.repository.address
+        having = {tier.topic_id for tier in tiers.tiers}
+        wanted = {one.topic_id for one in topics if one.config.remote_storage and not one.config.mirror}
+        wanted |= having & {one.topic_id for one in topics}
+        if is_same_location(address, tiers.location):
+            self._tiered = wanted
+        elif wanted:
+            where = f"read their tiers from {tiers.location}" if tiers.location else "have no tier.location"
+            self.progress.notes.append(f"the nodes {where}, so this backup lets no record leave their disks")
+        if self._tiered or await self.repository.owner() is not None:
+            self.progress.notes += await self.repository.claim(tiers.cluster_uuid, takes_over=takes_over)
+
+    async def _save_tier(self, place: TopicPartition, topic_id: bytes, end: int | None) -> PartitionBackup:
+        """Continue a tier up to an offset. None: up to all that is committed."""
+        for _ in range(ATTEMPTS):
+            log = await self.cluster.describe_tier(place, topic_id)
+            if not is_same_location(self.repository.address, log.location):
+                text = f"the leader of partition {place.partition} of {place.topic!r} has another tier.location"
+                raise BackupError(f"{text} ({log.location or 'none'}): give all nodes the same")
+            if log.tier.index and log.tier.index not in self.present:  # another run may have written it meanwhile
+                self.present |= {name: one.size for name, one in (await self.repository.store.list(TIER)).items()}
+            if not log.tier.sequence and self._had_tier(place, topic_id):
+                await self.hold_former(f"the cluster has forgotten the tier of {place.topic!r}")
+            with suppress(LogChangedError):
+                writer = TierWriter(self, place, topic_id, log)
+                return await writer.save(log.last_stable_offset if end is None else min(end, log.last_stable_offset))
+        text = f"the tier of partition {place.partition} of {place.topic!r} changes all the time"
+        raise BackupError(f"{text}: does another backup write to this location?")
+
+    def _had_tier(self, place: TopicPartition, topic_id: bytes) -> bool:
+        known = former_partitions(self._former_manifest, topic_id.hex(), compacts=False)
+        return place.partition < len(known) and bool(known[place.partition].index)
+
+    async def _save_tiers_alone(self, topics: Sequence[TopicDescription]) -> None:
+        """Save what can be saved although the backup has failed: one bad partition must not fill the disks."""
+
+        async def save(found: tuple[TopicDescription, int]) -> None:
+            with suppress(BackupError, PenstockError):  # the health of the cluster names it
+                await self._save_tier(TopicPartition(found[0].name, found[1]), found[0].topic_id, None)
+
+        tiered = [topic for topic in topics if topic.topic_id in self._tiered]
+        if tiered:
+            await self.repository.owner()  # if the location itself fails, this ends the attempt
+        led = [(topic, one.partition) for topic in tiered for one in topic.partitions if one.leader is not None]
+        await for_each(led, save, PARTITIONS_AT_ONCE)
+
+    async def hold_former(self, reason: str) -> None:
+        """Keep the previous backup from being pruned."""
+        if self._former_manifest is not None:
+            self._note(await self.repository.hold(self._former_manifest.name, reason))
+
+    def note_lost(self, lost: LostOffsets, why: str) -> None:
+        """Tell the operator of records that neither the disks nor the tier have."""
+        self.progress.lost = merged([*self.progress.lost, lost])
+        self._note(f"topic {lost}: {why}")
+
+    def _note(self, text: str) -> None:
+        if text not in self.progress.notes:
+            self.progress.notes.append(text)
+
+
+def _saved_config(topic: TopicDescription) -> dict[str, Any]:
+    """Leave out what older versions do not know, unless it is set."""
+    config = asdict(topic.config)
+    unset = {"mirror", *(setting.name for setting in TIER_SETTINGS if not config[setting.name])}
+    return {name: value for name, value in config.items() if name not in unset}
 
 
 def _takeover(

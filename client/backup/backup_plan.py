@@ -12,8 +12,11 @@ from penstock.client.backup.backup_format import (
     TopicBackup,
     path_of,
 )
+from penstock.client.backup.tier_format import parse_name
+from penstock.v1.backup_service_pb2 import ListTiersResponse
 
-KEPT_MS = 24 * 3_600_000
+DAY_MS = 24 * 3_600_000
+KEPT_MS = DAY_MS
 """An object that no backup needs stays for so long: a backup that is being made may need it."""
 MIN_ARCHIVED_BYTES = 128 * 1024
 """By default, Amazon's rules leave smaller objects where they are."""
@@ -97,16 +100,46 @@ class BackupPrunePlan(NamedTuple):
 
 
 def pruning(
-    manifests: Sequence[BackupManifest], keep: int, stored: Mapping[str, StoredObjectInfo], now_ms: int
+    manifests: Sequence[BackupManifest],
+    keep: int,
+    stored: Mapping[str, StoredObjectInfo],
+    now_ms: int,
+    also: Collection[str] = (),
 ) -> BackupPrunePlan:
-    """Keep the last `keep` backups, and all that they need.
+    """Keep the last `keep` backups, those named in `also`, and all that they need.
 
-    `stored`: all other objects. What is younger than KEPT_MS stays.
+    `stored`: all other objects. What is younger than KEPT_MS stays. Tiers are left to `unneeded_in_tiers`.
     """
     ordered = sorted(manifests, key=lambda manifest: manifest.name)
-    first = max(0, len(ordered) - keep)
-    gone, left = ordered[:first], ordered[first:]
-    needed = {name for manifest in left for name in manifest.objects}
-    unneeded = [name for name, one in stored.items() if name not in needed and one.modified_ms <= now_ms - KEPT_MS]
-    names = tuple(manifest.name for manifest in gone)
+    names = tuple(one.name for one in ordered[: max(0, len(ordered) - keep)] if one.name not in also)
+    needed = {name for manifest in ordered if manifest.name not in names for name in manifest.objects}
+    old = (name for name, one in stored.items() if one.modified_ms <= now_ms - KEPT_MS)
+    unneeded = [name for name in old if name not in needed and parse_name(name) is None]
     return BackupPrunePlan(names, tuple(map(path_of, names)), tuple(sorted(unneeded)))
+
+
+def last_of_days(manifests: Iterable[BackupManifest], days: int) -> list[str]:
+    """Return the name of the last backup of each day, by UTC, for the latest days that have a backup."""
+    last = {one.created_ms // DAY_MS: one.name for one in sorted(manifests, key=lambda manifest: manifest.name)}
+    return list(last.values())[-days:] if days else []
+
+
+def unneeded_in_tiers(stored: Iterable[str], needed: Collection[str], cluster: ListTiersResponse) -> list[str]:
+    """Return the objects of tiers that nobody needs, and that nobody will need again (rule 100).
+
+    `stored` must be listed before the cluster is asked. `needed`: what its indexes and the kept backups name. An object
+    with a higher sequence than its partition's pointer may belong to a backup that is running.
+    """
+    if cluster.is_restoring:  # a restore may attach the objects of any backup
+        return []
+    topic_ids, sequences = (
+        set(cluster.topic_ids),
+        {(one.topic_id, one.partition): one.sequence for one in cluster.tiers},
+    )
+    names = ((path, parse_name(path)) for path in stored if path not in needed)
+    return sorted(
+        path
+        for path, name in names
+        if name is not None
+        and (name.topic_id not in topic_ids or name.sequence <= sequences.get((name.topic_id, name.partition), 0))
+    )

@@ -3,9 +3,9 @@
 They read and restore its metadata, and the batches of its logs as they are stored.
 """
 
-from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
-from typing import Literal
+from typing import Literal, TypeVar
 
 from penstock.client.admin import Admin
 from penstock.client.backup.backup_plan import ResumePosition
@@ -15,6 +15,7 @@ from penstock.client.consumer.cursor import NO_EPOCH
 from penstock.client.consumer.stored_stream import StoredBatchStream, StoredCursor
 from penstock.client.errors import RequestTimeoutError, UnavailableError, is_retriable, is_unknown
 from penstock.client.network.connection import BrokerConnection
+from penstock.client.network.failures import UnknownCallError
 from penstock.client.network.list_offsets import by_leader, list_offsets, refresh_leaders
 from penstock.client.network.retry import Backoff
 from penstock.client.network.session import ClientSession
@@ -110,12 +111,67 @@ class BackupLogReader:
             raise cursor.error
 
 
-# ---- Restoring a log.
+# ---- Restoring a log, and other calls to its leader.
+
+Answer = TypeVar("Answer")
 
 RESTORE_METHOD = "/penstock.v1.BackupService/RestoreBatches"
 ATTEMPT_TIMEOUT_MS = 30_000
 LATE_MS = 10_000
 """For so long a leader may not have heard yet that the topic is being restored from this backup."""
+
+
+class LeaderCaller:
+    """A caller of one partition's leader, which follows the partition to its new leader."""
+
+    def __init__(self, session: ClientSession, partition: TopicPartition, topic_id: bytes, timeout_ms: int) -> None:
+        """`timeout_ms`: for one call with all its attempts."""
+        self._session = session
+        self._partition = partition
+        self._topic_id = topic_id
+        self._timeout_ms = timeout_ms
+
+    async def call(
+        self,
+        rpc: Callable[[BrokerConnection], object],
+        request: object,
+        returns: type[Answer],
+        is_late: Callable[[PenstockError], bool] = lambda _: False,
+    ) -> Answer:
+        """Make a call that may be repeated. Raises RequestTimeoutError and errors of the leader.
+
+        `is_late`: whether an error may mean that the leader has not heard of a change yet.
+        """
+        clock, backoff = self._session.clock, Backoff(self._session.rng)
+        began = clock.monotonic_ms()
+        while True:
+            try:
+                return await self._attempt(rpc, request, returns)
+            except PenstockError as error:
+                may_be_late = is_late(error) and clock.monotonic_ms() < began + LATE_MS
+                if not (is_retriable(error) or is_unknown(error) or may_be_late):
+                    raise
+                left_ms = began + self._timeout_ms - clock.monotonic_ms()
+                if left_ms <= 0:
+                    name = f"partition {self._partition.partition} of {self._partition.topic!r}"
+                    text = f"{name} did not take the request for {self._timeout_ms} ms; last error: {error}"
+                    raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, text) from error
+            await clock.sleep_ms(backoff.next_ms())
+            await refresh_leaders(self._session, max(1, left_ms))
+
+    async def _attempt(
+        self, rpc: Callable[[BrokerConnection], object], request: object, returns: type[Answer]
+    ) -> Answer:
+        session = self._session
+        await session.metadata.topic(self._partition.topic, self._timeout_ms)
+        address = next(iter(by_leader(session, [self._partition])), None)
+        if address is None:
+            raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, "the partition has no leader now")
+        try:
+            return await session.caller.once(rpc, request, returns, address, ATTEMPT_TIMEOUT_MS, write=True)
+        except PenstockError as error:
+            session.metadata.catalog.learn_leader(self._topic_id, self._partition.partition, error.metadata)
+            raise
 
 
 class RestoreLogWriter:
@@ -124,54 +180,32 @@ class RestoreLogWriter:
     def __init__(
         self, session: ClientSession, partition: TopicPartition, target: tuple[bytes, str], timeout_ms: int
     ) -> None:
-        """`target`: the topic's id, and the backup from which it is restored. `timeout_ms`: for one call of `write`."""
-        self._session = session
+        """`target`: the topic's id, and the backup from which it is restored. `timeout_ms`: without any progress."""
         self._partition = partition
         self._topic_id, self._backup = target
-        self._timeout_ms = timeout_ms
+        self._leader = LeaderCaller(session, partition, self._topic_id, timeout_ms)
 
     async def write(self, batches: Sequence[data_pb2.StoredBatch]) -> int:
         """Append those of the batches that the log does not have yet. Return where it ends.
 
         Raises RequestTimeoutError and errors of the leader.
         """
-        clock, backoff = self._session.clock, Backoff(self._session.rng)
-        began = clock.monotonic_ms()
-        deadline = began + self._timeout_ms
         while True:
-            try:
-                return await self._attempt(batches)
-            except PenstockError as error:
-                left = _left(batches, error)
-                is_late = error.reason is Reason.INVALID_ARGUMENT and clock.monotonic_ms() < began + LATE_MS
-                if left is None and not (is_retriable(error) or is_unknown(error) or is_late):
-                    raise
-                batches = batches if left is None else left
-                left_ms = deadline - clock.monotonic_ms()
-                if left_ms <= 0:
-                    name = f"partition {self._partition.partition} of {self._partition.topic!r}"
-                    text = f"{name} took no records for {self._timeout_ms} ms; last error: {error}"
-                    raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, text) from error
-            await clock.sleep_ms(backoff.next_ms())
-            await refresh_leaders(self._session, max(1, left_ms))
-
-    async def _attempt(self, batches: Sequence[data_pb2.StoredBatch]) -> int:
-        session = self._session
-        await session.metadata.topic(self._partition.topic, self._timeout_ms)
-        address = next(iter(by_leader(session, [self._partition])), None)
-        if address is None:
-            raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, "the partition has no leader now")
-        request = data_pb2.RestoreBatchesRequest(
-            topic_id=self._topic_id, partition=self._partition.partition, backup=self._backup, batches=batches
-        )
-        try:
-            answer = await session.caller.once(
-                _restore, request, pb.RestoreBatchesResponse, address, ATTEMPT_TIMEOUT_MS, write=True
+            request = data_pb2.RestoreBatchesRequest(
+                topic_id=self._topic_id, partition=self._partition.partition, backup=self._backup, batches=batches
             )
-        except PenstockError as error:
-            session.metadata.catalog.learn_leader(self._topic_id, self._partition.partition, error.metadata)
-            raise
-        return answer.log_end_offset
+            try:
+                answer = await self._leader.call(_restore, request, pb.RestoreBatchesResponse, _is_invalid)
+            except PenstockError as error:
+                if (left := _left(batches, error)) is None:
+                    raise
+                batches = left
+            else:
+                return answer.log_end_offset
+
+
+def _is_invalid(error: PenstockError) -> bool:
+    return error.reason is Reason.INVALID_ARGUMENT
 
 
 def _left(batches: Sequence[data_pb2.StoredBatch], error: PenstockError) -> list[data_pb2.StoredBatch] | None:
@@ -297,6 +331,37 @@ class BackupAdmin(Admin):
         }
         found = await list_offsets(session, wanted, isolation, self._caller.timeout_ms)
         return {partition: one.offset for partition, one in found.items()}
+
+    async def list_tiers(self, *, is_latest: bool = False) -> pb.ListTiersResponse:
+        """Return the tiers of all partitions. A cluster of a version without tiers has none, and tells no UUID."""
+        try:
+            return await self._caller.read(
+                lambda c: services.BackupServiceStub(c.channel).ListTiers,
+                pb.ListTiersRequest(is_latest=is_latest, min_metadata_version=self._caller.version),
+                pb.ListTiersResponse,
+            )
+        except UnknownCallError:
+            return pb.ListTiersResponse()
+
+    async def describe_tier(self, partition: TopicPartition, topic_id: bytes) -> pb.DescribeTierResponse:
+        """Return what the partition's leader knows of its tier and its log."""
+        leader = LeaderCaller(self._caller.open_session(), partition, topic_id, self._caller.timeout_ms)
+        request = pb.DescribeTierRequest(topic_id=topic_id, partition=partition.partition)
+        return await leader.call(
+            lambda c: services.BackupServiceStub(c.channel).DescribeTier, request, pb.DescribeTierResponse, _is_invalid
+        )
+
+    async def attach_tier(self, partition: TopicPartition, request: pb.AttachTierRequest) -> None:
+        """Make an index the partition's tier. Raises LogChangedError if tier or log have changed meanwhile."""
+        leader = LeaderCaller(self._caller.open_session(), partition, request.topic_id, self._caller.timeout_ms)
+        try:
+            await leader.call(
+                lambda c: services.BackupServiceStub(c.channel).AttachTier, request, pb.AttachTierResponse
+            )
+        except PenstockError as error:
+            if error.reason is Reason.EXPECTED_OFFSET_MISMATCH:
+                raise LogChangedError(error.message) from error
+            raise
 
     def reader(self, partition: TopicPartition, topic_id: bytes) -> BackupLogReader:
         """Return a reader of a partition's log."""

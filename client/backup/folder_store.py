@@ -4,7 +4,9 @@ import asyncio
 import errno
 import os
 import secrets
+import threading
 from collections.abc import Collection, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -14,6 +16,7 @@ from penstock.client.backup.errors import BackupError, DamagedObjectError
 
 UNFINISHED = ".unfinished"
 """Ends the names of files that are being written. One that was left by an interruption is an object without a use."""
+RANGE_READERS = 64
 
 
 class FolderObjectStore:
@@ -21,6 +24,7 @@ class FolderObjectStore:
 
     def __init__(self, root: Path) -> None:
         self._root = root
+        self._readers = threading.Semaphore(RANGE_READERS)
 
     async def list(self, prefix: str) -> dict[str, StoredObjectInfo]:
         """See ObjectStore."""
@@ -39,9 +43,31 @@ class FolderObjectStore:
         """See ObjectStore."""
         return await asyncio.to_thread(self._read, name)
 
-    def _read(self, name: str) -> bytes:
+    async def read_range(self, name: str, position: int, length: int) -> bytes:
+        """See ObjectStore. It has a thread of its own: a mount that hangs must block neither others nor an exit."""
+        if not self._readers.acquire(blocking=False):
+            raise BackupError(f"folder {self._root}: {RANGE_READERS} earlier reads have not ended")
+        result: Future[bytes] = Future()
+
+        def read() -> None:
+            try:
+                if result.set_running_or_notify_cancel():
+                    result.set_result(self._read(name, position, length))
+            except BackupError as error:
+                result.set_exception(error)
+            finally:
+                self._readers.release()
+
+        threading.Thread(target=read, name="folder-read", daemon=True).start()
+        return await asyncio.wrap_future(result)
+
+    def _read(self, name: str, position: int = 0, length: int = -1) -> bytes:
         try:
-            return (self._root / name).read_bytes()
+            if length < 0:
+                return (self._root / name).read_bytes()
+            with (self._root / name).open("rb") as file:
+                file.seek(position)
+                return file.read(length)
         except FileNotFoundError as error:
             raise DamagedObjectError(name, "it is missing") from error
         except OSError as error:

@@ -1,5 +1,6 @@
 """What a store must do, and which one an address names."""
 
+import os
 from collections.abc import Collection
 from pathlib import Path
 from typing import Protocol
@@ -19,6 +20,10 @@ class ObjectStore(Protocol):
         """Return the content of an object. Raises DamagedObjectError if there is none, or it is archived."""
         ...
 
+    async def read_range(self, name: str, position: int, length: int) -> bytes:
+        """Return a part of an object, or less if it ends before. It is tried once. Raises what `read` raises."""
+        ...
+
     async def is_archived(self, name: str) -> bool:
         """Return whether an object that is listed cannot be read until the store has restored it from an archive."""
         ...
@@ -30,6 +35,15 @@ class ObjectStore(Protocol):
     async def delete(self, names: Collection[str]) -> None:
         """Delete objects. Those that do not exist are ignored."""
         ...
+
+
+def is_same_location(address: str, other: str) -> bool:
+    """Return whether two addresses are written alike, apart from slashes at the end and the working directory."""
+
+    def normal(text: str) -> str:
+        return text.rstrip("/") if "://" in text else os.path.abspath(text)
+
+    return bool(address and other) and normal(address) == normal(other)
 
 
 def open_store(address: str) -> ObjectStore:

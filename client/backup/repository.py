@@ -11,6 +11,7 @@ from penstock.client.backup.backup_format import (
     METADATA,
     SEGMENTS,
     SUFFIX,
+    TIER,
     BackupManifest,
     BackupSegment,
     LostOffsets,
@@ -22,11 +23,21 @@ from penstock.client.backup.backup_format import (
 )
 from penstock.client.backup.backup_plan import StoredObjectInfo, first_to_be_archived
 from penstock.client.backup.concurrency import for_each
-from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError
 from penstock.client.backup.object_store import ObjectStore, open_store
 from penstock.internal.v1 import data_pb2
+from penstock.protocol.printable import printable
 
 PROBES_AT_ONCE = 16
+NOTICE = "DO-NOT-DELETE.txt"
+"""A location with tiers has this object. Its last line is the UUID of the cluster that may write there (rule 105)."""
+_NOTICE_TEXT = """\
+This location has the ONLY COPY of old records of a Penstock cluster, which reads them from here.
+Do not delete, move, expire or archive anything in it. `penstock backup prune` deletes what is no longer needed.
+Only this cluster may write here:
+"""
+HELD = ".held"
+"""An object with a backup's name and this suffix keeps the backup from being pruned. It has the reason."""
 
 
 class BackupRepository:
@@ -41,10 +52,62 @@ class BackupRepository:
         found = await self.store.list(FOLDER)
         return sorted(path.removeprefix(FOLDER).removesuffix(SUFFIX) for path in found if path.endswith(SUFFIX))
 
+    async def held(self) -> set[str]:
+        """Return the names of the backups that are never pruned."""
+        found = await self.store.list(FOLDER)
+        return {path.removeprefix(FOLDER).removesuffix(HELD) for path in found if path.endswith(HELD)}
+
+    async def hold(self, name: str, reason: str) -> str:
+        """Keep a backup from being pruned. Return what the operator must know of that."""
+        path = FOLDER + name + HELD
+        text = f"backup {name} is never pruned, because {reason}. When nobody needs it, delete {path}"
+        await self.store.write(path, f"{text}\n".encode())
+        return text
+
+    async def owner(self) -> str | None:
+        """Return the UUID of the cluster whose tiers are here. None: there are none."""
+        try:
+            return (await self.store.read(NOTICE)).decode(errors="replace").rstrip().rpartition("\n")[2]
+        except ArchivedObjectError:
+            raise
+        except DamagedObjectError:
+            return None
+
+    async def claim(self, cluster_uuid: str, *, takes_over: bool = False) -> list[str]:
+        """Make this the location of a cluster's tiers. Return what the operator must know."""
+        if not cluster_uuid:
+            raise BackupError("the cluster tells no UUID yet: upgrade all its nodes, and try again")
+        owner, notes = await self.owner(), []
+        if not takes_over:
+            self.check_owner(owner, cluster_uuid)
+        if owner is not None and owner != cluster_uuid and (names := await self.names()):
+            notes.append(await self.hold(names[-1], f"it is the last one of the former cluster {printable(owner)}"))
+        if owner != cluster_uuid:
+            await self.store.write(NOTICE, f"{_NOTICE_TEXT}{cluster_uuid}\n".encode())
+        return notes
+
+    def check_owner(self, owner: str | None, cluster_uuid: str) -> None:
+        """Raise BackupError if the tiers here are those of another cluster (rule 105)."""
+        if owner is not None and owner != cluster_uuid:
+            text = f"{self.address} has the only copy of old records of cluster {printable(owner[:100])}"
+            way_out = "If that cluster is gone for good, run `backup create` or `backup restore` with --take-over"
+            raise BackupError(f"{text}, and this is {cluster_uuid or 'another one'}. {way_out}")
+
     async def manifest(self, name: str) -> BackupManifest:
         """Read the manifest of a backup. Raises DamagedObjectError."""
         path = backup_format.path_of(name)
         return backup_format.decode_manifest(path, await self.store.read(path))
+
+    async def manifests(self) -> tuple[list[BackupManifest], list["DamagedObject"]]:
+        """Return all manifests, and those that cannot be read."""
+        found: list[BackupManifest] = []
+        damaged: list[DamagedObject] = []
+        for name in await self.names():
+            try:
+                found.append(await self.manifest(name))
+            except DamagedObjectError as error:
+                damaged.append(DamagedObject(error.name, error.problem))
+        return found, damaged
 
     async def find(self, name: str | None) -> BackupManifest:
         """Return a backup by its name, or by the beginning of it. None: the latest one."""
@@ -78,7 +141,7 @@ class BackupRepository:
 
     async def objects(self) -> dict[str, StoredObjectInfo]:
         """Return all objects but the manifests."""
-        return await self.store.list(SEGMENTS) | await self.store.list(METADATA)
+        return await self.store.list(SEGMENTS) | await self.store.list(METADATA) | await self.store.list(TIER)
 
     async def archived(self, needed: Iterable[str], present: Mapping[str, StoredObjectInfo]) -> list[str]:
         """Return the present objects that are archived, if one of the oldest needed ones is: each costs a request."""
@@ -95,19 +158,19 @@ class BackupRepository:
         return sorted(found)
 
     async def read(self, path: str) -> bytes:
-        """Read an object that has the SHA-256 of its content as its name. Raises DamagedObjectError."""
+        """Read an object whose name ends with the SHA-256 of its content. Raises DamagedObjectError."""
         content = await self.store.read(path)
-        if name_of(content) != path.rpartition("/")[2]:
+        if name_of(content) != path[-64:]:
             raise DamagedObjectError(path, f"its content is damaged ({len(content)} bytes)")
         return content
 
     async def whole_batches(self, segment: BackupSegment) -> list[data_pb2.StoredBatch]:
         """Return what is left of a segment that may be damaged or missing."""
         try:
-            content = await self.store.read(SEGMENTS + segment.name)
+            content = await self.store.read(segment.path)
         except DamagedObjectError:
             return []
-        return [*batches_in(content)] if name_of(content) == segment.name else whole_batches(segment, content)
+        return [*batches_in(content)] if name_of(content) == segment.name[-64:] else whole_batches(segment, content)
 
 
 def incomplete(wanted: Mapping[str, int | None], present: Mapping[str, StoredObjectInfo]) -> list[DamagedObjectError]:
@@ -139,7 +202,7 @@ async def damaged_objects(
     repository: BackupRepository, manifests: Sequence[BackupManifest], done: Callable[[int], None]
 ) -> list[DamagedObject]:
     """Read each object of the backups once. `done` is called with the bytes of each. Raises BackupError."""
-    segments = {SEGMENTS + segment.name: segment for manifest in manifests for segment in manifest.segments}
+    segments = {segment.path: segment for manifest in manifests for segment in manifest.segments}
     names = dict.fromkeys(name for manifest in manifests for name in manifest.objects)
     found: list[DamagedObject] = []
 

@@ -13,13 +13,14 @@ from dataclasses import dataclass, field
 from penstock.client.admin.descriptions import TopicDescription
 from penstock.client.backup.backup_format import (
     METADATA,
-    SEGMENTS,
     BackupManifest,
     BackupSegment,
     GroupOffsetBackup,
     LostOffsets,
+    OffsetGap,
     QueueBackup,
     batches_in,
+    empty_batches,
     gaps,
     lost_in,
     merged,
@@ -29,6 +30,7 @@ from penstock.client.backup.backup_plan import chosen
 from penstock.client.backup.cluster import BackupAdmin, RestoreLogWriter
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError
+from penstock.client.backup.object_store import is_same_location
 from penstock.client.backup.queue_plan import state_at_start
 from penstock.client.backup.queue_restore import QueueRestore, queue_names
 from penstock.client.backup.rate_limiter import ByteRateLimiter
@@ -45,10 +47,12 @@ from penstock.client.backup.restore_plan import (
     requests,
     targets,
 )
+from penstock.client.backup.tier_job import attach_restored
 from penstock.client.errors import UnknownGroupError
 from penstock.client.records import CommitPoint, TopicPartition
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.errors import PenstockError
+from penstock.protocol.health_advice import ATTACHING, SKIPPING
 from penstock.protocol.topology import ClusterTopology
 from penstock.v1 import backup_service_pb2
 from penstock.v1.queue_service_pb2 import QueueStatePage
@@ -74,7 +78,7 @@ class BackupReader:
 
     async def check(self, logs: Sequence[PartitionToRestore]) -> None:
         """Look for segments that are missing, cut or archived. Other damage shows when they are read."""
-        wanted = {SEGMENTS + one.name: one.size for log in logs for one in log.saved.segments}
+        wanted = {one.path: one.size for log in logs for one in log.saved.segments}
         present = {name: one for name, one in (await self._repository.objects()).items() if name in wanted}
         damaged = incomplete(wanted, present)
         damaged += map(ArchivedObjectError, await self._repository.archived(wanted, present))
@@ -83,7 +87,7 @@ class BackupReader:
         names = {error.name for error in damaged}
         for log in logs if names else ():
             for segment in log.saved.segments:
-                if SEGMENTS + segment.name in names:
+                if segment.path in names:
                     self._note(await self._lost(log, segment))
         if damaged and not self._skips_damaged:
             raise await self._refusal(damaged[0], self.lost)
@@ -117,7 +121,7 @@ class BackupReader:
         Lost offsets get batches without records, so that the records behind them keep theirs.
         """
         try:
-            return batches_in(await self._repository.read(SEGMENTS + segment.name))
+            return batches_in(await self._repository.read(segment.path))
         except DamagedObjectError as error:
             lost = await self._lost(log, segment)
             if not self._skips_damaged:
@@ -167,6 +171,10 @@ class RestoreOptions:
     with_queues: bool = True
     skipped_groups: Sequence[str] = ()
     """Patterns of groups whose offsets are not restored."""
+    attaches: bool = False
+    """The records of tiers stay in the location, and the cluster reads them from there."""
+    takes_over: bool = False
+    """The location may have the tiers of another cluster, which is gone."""
 
 
 @dataclass(slots=True)
@@ -212,6 +220,7 @@ class RestoreJob:
         self.result.total_records = sum(one.end - one.log_start for target in found for one in target.topic.partitions)
         source = BackupReader(self._repository, manifest, skips_damaged=wishes.skips_damaged)
         await source.check(logs_of(found))
+        cluster_uuid = await self._check_location(wishes) if wishes.attaches else ""
         queues = QueueRestore(self._cluster, source.queue_state, self.result.notes)
         if wishes.with_queues and manifest.queues:
             self.result.queues = await queues.plan(
@@ -219,7 +228,7 @@ class RestoreJob:
             )
         if wishes.with_metadata:
             await self._restore_metadata(source, validate_only=validate_only)
-        mark = mark_of(manifest.name, skips_damaged=wishes.skips_damaged)
+        mark = mark_of(manifest.name, skips_damaged=wishes.skips_damaged, attaches=wishes.attaches)
         await self._create(
             [target for target in found if target.name not in present], mark, wishes, validate_only=validate_only
         )
@@ -227,6 +236,9 @@ class RestoreJob:
             for _, name in found:
                 if name in present and (wishes.config or present[name].config.restoring != mark):
                     await self._cluster.alter_topic(name, {**wishes.config, "restoring": mark})
+            if wishes.attaches:
+                self.result.notes += await self._repository.claim(cluster_uuid, takes_over=wishes.takes_over)
+                await self._repository.find(manifest.name)  # rule 100: pruning has not taken it, and waits from now on
             await self._fill(found, mark, source, wishes)
             for group, offsets in groups.items():
                 await self._commit(group, offsets)
@@ -234,6 +246,16 @@ class RestoreJob:
             for target in found:
                 await self._cluster.alter_topic(target.name, reset=["restoring"])
         self.result.lost, self.result.lost_queues = source.lost, list(source.lost_queues)
+
+    async def _check_location(self, wishes: RestoreOptions) -> str:
+        """Return the cluster's UUID. Raises BackupError unless it can have its tiers in the repository."""
+        tiers, address = await self._cluster.list_tiers(), self._repository.address
+        if not is_same_location(address, tiers.location):
+            text = f"--attach needs nodes with tier.location = {address!r}, and they have {tiers.location or 'none'}"
+            raise BackupError(f"{text}. Without --attach the records are copied")
+        if not wishes.takes_over:
+            self._repository.check_owner(await self._repository.owner(), tiers.cluster_uuid)
+        return tiers.cluster_uuid
 
     async def _restore_metadata(self, source: BackupReader, *, validate_only: bool) -> None:
         kept = await self._cluster.restore_metadata(await source.metadata(), validate_only=validate_only)
@@ -250,6 +272,8 @@ class RestoreJob:
             if factor < topic.replication_factor and options.replication_factor is None:
                 self.result.notes.append(f"topic {name} gets {factor} replicas instead of {topic.replication_factor}")
             config = config_of(topic, factor, options.config, mark)
+            if options.attaches and any(partition.index for partition in topic.partitions):
+                config["remote_storage"] = True
             await self._cluster.create_topic(name, len(topic.partitions), factor, config, validate_only=validate_only)
 
     # ---- records
@@ -260,8 +284,15 @@ class RestoreJob:
         ids = {topic.name: topic.topic_id for topic in await self._cluster.list_topics()}
 
         async def fill(log: PartitionToRestore) -> None:
-            writer = self._cluster.writer(TopicPartition(log.topic, log.partition), ids[log.topic], mark)
-            await self._fill_partition(writer, log, source, reads_all=options.skips_damaged)
+            place, saved = TopicPartition(log.topic, log.partition), log.saved
+            writer = self._cluster.writer(place, ids[log.topic], mark)
+            if not (options.attaches and saved.index):
+                await self._fill_partition(writer, log, source, reads_all=options.skips_damaged)
+                return
+            for filler in empty_batches(OffsetGap(await writer.write([]), saved.end)):
+                await writer.write([filler])
+            await attach_restored(self._cluster, self._repository, (place, ids[log.topic]), saved)
+            self.result.records += saved.end - saved.log_start
 
         await for_each(logs_of(found), fill, PARTITIONS_AT_ONCE)
         for target in found:
@@ -350,15 +381,15 @@ def _targets(
     """Return the topics to be restored. Those of an interrupted restore of this backup are among them."""
     found = targets(manifest, options.topics, options.renames)
     begun = {name: topic.config.restoring for name, topic in present.items()}
-    marks = [mark_of(manifest.name, skips_damaged=skips) for skips in (False, True)]
-    existing = [name for _, name in found if name in begun and begun[name] not in marks]
+    existing = [name for _, name in found if name in begun and begun[name].partition(" ")[0] != manifest.name]
     if existing and not options.skips_existing:
         text = f"nothing is overwritten, but these topics exist: {_some(existing)}"
         raise BackupError(f"{text}. Choose others (--topics), other names (--rename), or --skip-existing")
     left = [target for target in found if target.name not in existing]
     for topic, name in left:
-        if begun.get(name) == marks[True] and not options.skips_damaged:
-            raise BackupError(f"the restore of topic {name} was begun with --skip-damaged: use that again")
+        for option, is_given in ((SKIPPING, options.skips_damaged), (ATTACHING, options.attaches)):
+            if option in begun.get(name, "") and not is_given:
+                raise BackupError(f"the restore of topic {name} was begun with{option}: use that again")
         if name in present and len(present[name].partitions) != len(topic.partitions):
             raise BackupError(f"topic {name} has another number of partitions than in the backup: delete it")
     return left

@@ -15,6 +15,7 @@ from penstock.client.backup.backup_format import (
 from penstock.client.backup.backup_plan import chosen
 from penstock.client.backup.errors import BackupError
 from penstock.internal.v1 import data_pb2
+from penstock.protocol.health_advice import ATTACHING
 from penstock.protocol.health_advice import SKIPPING as SKIPPING
 from penstock.protocol.payload import plain
 
@@ -42,12 +43,12 @@ def logs_of(found: Iterable[TopicToRestore]) -> list[PartitionToRestore]:
     return [PartitionToRestore(name, index, one) for topic, name in found for index, one in enumerate(topic.partitions)]
 
 
-def mark_of(backup: str, *, skips_damaged: bool) -> str:
+def mark_of(backup: str, *, skips_damaged: bool, attaches: bool = False) -> str:
     """Return the setting `restoring` of a topic until it is complete.
 
     It says how the restore was begun: with another option, the rest of it would not tell what was left out before.
     """
-    return backup + SKIPPING if skips_damaged else backup
+    return backup + ATTACHING * attaches + SKIPPING * skips_damaged
 
 
 def targets(manifest: BackupManifest, patterns: Sequence[str], renames: Mapping[str, str]) -> list[TopicToRestore]:

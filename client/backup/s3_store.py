@@ -333,8 +333,16 @@ class S3ObjectStore:
         async def get() -> bytes:
             return bytes(await (await self._bucket.get_async(name)).bytes_async())
 
+        return await self._get(name, self._repeated(get))
+
+    async def read_range(self, name: str, position: int, length: int) -> bytes:
+        """See ObjectStore."""
+        request = partial(self._bucket.get_range_async, name, start=position, length=length)
+        return bytes(await self._get(name, self._repeated(request, once=True)))
+
+    async def _get(self, name: str, request: Awaitable[bytes]) -> bytes:
         try:
-            return await self._repeated(get)
+            return await request
         except _S3RequestError as error:
             if error.failure.code == _ARCHIVED:
                 raise ArchivedObjectError(name) from error
@@ -396,7 +404,7 @@ class S3ObjectStore:
             if not error.is_missing:
                 raise
 
-    async def _repeated(self, request: Callable[[], Awaitable[_T]]) -> _T:
+    async def _repeated(self, request: Callable[[], Awaitable[_T]], *, once: bool = False) -> _T:
         """Make a request until it succeeds, fails for a reason that lasts, or has failed for RETRY_TIMEOUT."""
         patience_s, pause_s = RETRY_TIMEOUT.total_seconds(), FIRST_PAUSE_S
         since_s = None
@@ -408,7 +416,7 @@ class S3ObjectStore:
                 self._has_answered |= bool(failure.status or failure.code)
                 if failure.is_from_proxy and self._has_succeeded:  # the address is right, and the store is away
                     failure = failure._replace(may_pass=True)
-                if not failure.may_pass:
+                if once or not failure.may_pass:
                     is_of_object = failure.code in _MISSING and not failure.is_from_proxy
                     is_missing = isinstance(error, FileNotFoundError) and is_of_object
                     raise _S3RequestError(self._address, failure, is_missing=is_missing) from error

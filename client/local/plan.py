@@ -85,6 +85,8 @@ class ClusterPlan:
     """Whether a topic is created when a client of Kafka first names it."""
     read_from_followers: bool = False
     """Whether Kafka's consumers are sent to a replica in their rack."""
+    tier_location: str = ""
+    """Where the nodes read the old records of tiered topics."""
 
     @property
     def voters(self) -> tuple[NodePlan, ...]:
@@ -184,6 +186,7 @@ def node_config(plan: ClusterPlan, node: NodePlan, data_dir: Path) -> str:
         *(("[kafka]",) if plan.auto_create_topics or plan.read_from_followers else ()),
         *(("auto_create_topics = true",) if plan.auto_create_topics else ()),
         *(("read_from_followers = true",) if plan.read_from_followers else ()),
+        *(("[tier]", f"location = {_quoted(plan.tier_location)}") if plan.tier_location else ()),
         "[voters]",
         *(f"{voter.node_id} = {_quoted(voter.peer)}" for voter in plan.voters),
         "[peer_override]",

@@ -22,11 +22,12 @@ from penstock.protocol.mirror_setting import (
     MirrorOrigin,
     MirrorSetting,
 )
-from penstock.protocol.topic_settings import TOPIC_SETTINGS
+from penstock.protocol.topic_settings import TIER_SETTINGS, TOPIC_SETTINGS
 from penstock.v1 import common_pb2, mirror_service_pb2
 from penstock.v1 import topic_service_pb2 as pb
 
 _OWN_SETTINGS = ("mirror", "restoring")
+_OF_TIERS = tuple(setting.field for setting in TIER_SETTINGS)
 _COMPACTING = frozenset({common_pb2.CLEANUP_POLICY_COMPACT, common_pb2.CLEANUP_POLICY_COMPACT_AND_DELETE})
 _WILDCARDS = frozenset("*?[")
 ORIGIN_CHARACTERS = 450
@@ -302,11 +303,11 @@ def config_of(source: SourceTopic, selection: TopicSelection, replication_factor
     """Return the settings of a copy, without `mirror`."""
     config, changes = pb.TopicConfig(), config_message(selection.config)
     config.CopyFrom(source.config)
-    config.explicit[:] = [one for one in config.explicit if not one.startswith(MIRROR_ENTRIES)]
+    config.explicit[:] = [one for one in config.explicit if not one.startswith(MIRROR_ENTRIES) and one not in _OF_TIERS]
     config.explicit.extend(filter(None, [selection.entry]))
     if config.HasField("min_insync_replicas"):
         config.min_insync_replicas = min(config.min_insync_replicas, replication_factor)
-    for name in (*(changed.name for changed, _ in changes.ListFields()), *names_of_none(selection.config)):
+    for name in (*(changed.name for changed, _ in changes.ListFields()), *names_of_none(selection.config), *_OF_TIERS):
         config.ClearField(name)  # type: ignore[arg-type]  # the name of a field
     config.MergeFrom(changes)
     return config
@@ -314,7 +315,7 @@ def config_of(source: SourceTopic, selection: TopicSelection, replication_factor
 
 def resets_for(config: pb.TopicConfig, present: TargetTopic) -> Iterator[str]:
     """Yield what AlterTopic must reset, so that the topic has these settings and no others."""
-    named = {one.name for one, _ in config.ListFields()}.union(_OWN_SETTINGS)
+    named = {one.name for one, _ in config.ListFields()}.union(_OWN_SETTINGS, _OF_TIERS)
     named |= {"finished_retention_time"} - {one.name for one, _ in present.config.ListFields()}  # new to older nodes
     yield from (setting.field for setting in TOPIC_SETTINGS if setting.field not in named)
     yield from (one.partition("=")[0] + "=" for one in present.explicit if "=" in one)

@@ -52,6 +52,8 @@ FOR_ONE_NODE = frozenset(
         "ConsumerService/ListOffsets",
         "TopicService/TrimPartitions",
         "BackupService/RestoreBatches",
+        "BackupService/DescribeTier",
+        "BackupService/AttachTier",
         "MirrorService/CopyBatches",
         "GroupService/Join",
         "GroupService/Heartbeat",

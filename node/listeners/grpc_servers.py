@@ -161,7 +161,7 @@ class GrpcServers:
         topic_service_pb2_grpc.add_TopicServiceServicer_to_server(topics, server)
         cluster_service_pb2_grpc.add_ClusterServiceServicer_to_server(self.cluster_service, server)
         restorer = MetadataRestorer(parts.view, parts.controller_client)
-        backup = BackupService(parts.locator, reader, restorer, parts.node_health.restores)
+        backup = BackupService(parts.locator, reader, restorer, parts.node_health.restores, parts.tiers)
         server.add_generic_rpc_handlers((producer.handler(), parts.consumer.handler(), backup.handler(), groups))
         parts.health.register(server)
         of_leaders: dict[str, Behavior] = {

@@ -27,17 +27,20 @@ from penstock.node.partitions.requests import (
     PendingAppend,
     TimestampAndOffset,
 )
+from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.node.partitions.transaction_ports import TransactionKey, TransactionRegistrationStatus
 from penstock.node.partitions.transactions import has_transactions, visible
-from penstock.node.process.clock import monotonic_ms, wall_ms
+from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
 from penstock.node.process.counters import NodeCounters, ReplicationWaitTimer, TopicTrafficCounters
-from penstock.protocol.batch import BatchHeader, header_of
+from penstock.protocol.batch import NO_TIMESTAMP, BatchHeader, header_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.markers import marker
 from penstock.protocol.reasons import Reason
 from penstock.protocol.tuples import new
+from penstock.raft.metadata.image import TopicInfo
 from penstock.storage import (
     DamagedBlockError,
+    Log,
     LogBatch,
     LogDroppedError,
     OffsetBelowStartError,
@@ -46,6 +49,7 @@ from penstock.storage import (
     StoreFullError,
     TransactionEnd,
 )
+from penstock.storage.layout import NO_MAXIMUM
 from penstock.storage.producers import DuplicateBatch, ProducerState, SequenceRefusal
 from penstock.v1 import common_pb2
 from penstock.v1.common_pb2 import ACKS_ALL
@@ -69,11 +73,24 @@ _PRODUCER_REASONS = {
 }
 
 
+class TierPort(Protocol):
+    """The part of the TierManager that replicas need."""
+
+    def tier_of(self, partition: "Partition", topic: TopicInfo) -> PartitionTier | None:
+        """Return what a replica's `tier` must be with these settings."""
+        ...
+
+    async def raise_start(self, partition: "Partition", start: int, timeout_s: float) -> None:
+        """Return when the metadata has no records below an offset."""
+        ...
+
+
 class PartitionDependencies(ReplicaDependencies[ReplicaShell], Protocol):
     """The part of the node that a partition needs."""
 
     searches: asyncio.Semaphore
     """Limits the threads in which all partitions search their logs."""
+    tiers: TierPort | None
 
 
 class Partition:
@@ -93,6 +110,8 @@ class Partition:
         self._watchers: dict[object, Callable[[], None]] = {}
         self.shell = ReplicaShell(key, dependencies, self)
         """The replica itself. Used by ReplicaManager and the streams, not by the API."""
+        self.tier: PartitionTier | None = None
+        """The records below the local start, if the topic has or had `remote_storage`."""
         self._follower_reader = FollowerReader(self.shell)
         self._producers = ProducerStateManager(self._load_producer, self._load_end)
         self._in_sync: OffsetWaitQueue[PendingAppend] = OffsetWaitQueue()
@@ -158,13 +177,24 @@ class Partition:
         """First offset of an undecided transaction, or else the high watermark (rule 38). The leader decides it."""
         follower = None if self.shell.core is None else self.shell.core.follower
         if follower is not None:
-            return max(follower.leader_stable or 0, self.log_start_offset)
-        return max(self._participant.last_stable_offset, self.log_start_offset)
+            return max(follower.leader_stable or 0, self.local_start)
+        return max(self._participant.last_stable_offset, self.local_start)
 
     @property
     def log_start_offset(self) -> int:
-        """First offset that is kept."""
+        """First offset that is kept, in the tier or on the disks. Clients hear of no other start (rule 94)."""
+        return self.local_start if self.tier is None else self.tier.log_start(self.local_start)
+
+    @property
+    def local_start(self) -> int:
+        """First offset on the disks, which rule 22 replicates."""
         return 0 if self.shell.core is None else self.shell.core.log.log_start_offset
+
+    @property
+    def announced_start(self) -> int:
+        """The local start when the move that this leader has begun is complete."""
+        leader = None if self.shell.core is None else self.shell.core.leader
+        return self.local_start if leader is None else max(self.local_start, leader.announced_start)
 
     @property
     def log_end_offset(self) -> int:
@@ -232,6 +262,8 @@ class Partition:
         end = self._readable_end(request)
         if end is None:
             return []
+        if self.tier is not None and request.offset < self.local_start:
+            return await self.tier.read(request, min(end, self.local_start))
         hot = self.shell.tail.read(request.offset, end, request.max_bytes)
         if hot is not None:
             if not has_transactions(hot):
@@ -239,6 +271,9 @@ class Partition:
             recent = self._participant.aborts.among(hot) if is_committed(request.isolation) else frozenset()
             if recent is not None:
                 return visible(hot, recent)
+        return await self._read_stored(request, end)
+
+    async def _read_stored(self, request: PartitionReadRequest, end: int) -> list[LogBatch]:
         try:
             found, aborted = await self._repaired(
                 partial(self.shell.read_decided, request.offset, end, request.max_bytes)
@@ -247,6 +282,8 @@ class Partition:
                 return found
             return visible(found, aborted if is_committed(request.isolation) else frozenset())
         except OffsetBelowStartError:  # the records were removed during the read
+            if self.is_leader and self.tier is not None and self.tier.log_start(end) <= request.offset:
+                return await self.tier.read(request, request.offset + 1)
             raise self._below_start(request.offset) from None
         except LogDroppedError:
             raise PenstockError(Reason.NOT_LEADER, f"partition {self.name} was removed from this node") from None
@@ -276,11 +313,13 @@ class Partition:
         log = self.shell.leading().log
         if request.last_fetched_epoch is not None:
             self._check_divergence(request.offset, request.last_fetched_epoch)
-        if request.offset < log.log_start_offset:  # rule 23: below and above are different errors
-            raise self._below_start(request.offset)
+        if request.offset < log.log_start_offset and request.offset < self.log_start_offset:
+            raise self._below_start(request.offset)  # rule 23: below and above are different errors
         if request.offset > log.log_end_offset:
             text = f"partition {self.name}: offset {request.offset} is above the log end {log.log_end_offset}"
             raise PenstockError(Reason.OFFSET_ABOVE_END, text, {"log_end_offset": str(log.log_end_offset)})
+        if self.tier is not None and self.tier.is_being_attached:
+            return None
         end = log.high_watermark
         if is_committed(request.isolation):
             end = self.last_stable_offset if self._knows_end() else log.log_start_offset
@@ -339,6 +378,7 @@ class Partition:
             return latest
         search = partial(log.search, 0, latest.offset, timestamp_ms=timestamp_ms, committed=is_committed(isolation))
         found = await self._repaired(partial(self._search, search))
+        found = await self._find_in_tier(log, 0, latest.offset if found is None else found[0], timestamp_ms) or found
         return latest if found is None else TimestampAndOffset(found[0], found[1], latest.leader_epoch)
 
     async def find_offset(self, offset: int, leader_epoch: int | None, isolation: int) -> TimestampAndOffset:
@@ -358,7 +398,22 @@ class Partition:
             return latest._replace(offset=max(offset, latest.offset))
         search = partial(log.search, offset, latest.offset, committed=is_committed(isolation))
         found = await self._repaired(partial(self._search, search))
+        try:
+            found = (
+                await self._find_in_tier(log, offset, latest.offset if found is None else found[0], NO_MAXIMUM) or found
+            )
+        except PenstockError as error:  # a reader may begin there all the same, and the lag of groups must not wait
+            if error.reason is not Reason.LEADER_NOT_AVAILABLE:
+                raise
+            return latest._replace(offset=max(offset, self.log_start_offset))
         return latest if found is None else TimestampAndOffset(found[0], found[1], latest.leader_epoch)
+
+    async def _find_in_tier(self, log: Log, start: int, end: int, timestamp_ms: int) -> tuple[int, int] | None:
+        """Search the tier after the log, so that records which leave the disk meanwhile are not missed (rule 101)."""
+        if self.tier is None:
+            return None
+        local_start = log.state.log_start_offset
+        return await self.tier.find(max(start, self.tier.log_start(local_start)), min(end, local_start), timestamp_ms)
 
     async def latest_time(self, leader_epoch: int | None, isolation: int) -> int | None:
         """Return the latest timestamp of a record, as the headers of batches have it. None or -1: there is none."""
@@ -366,7 +421,10 @@ class Partition:
         if log is None:
             return None
         search = partial(log.latest_time, end, committed=is_committed(isolation))
-        return await self._repaired(partial(self._search, search))
+        found = await self._repaired(partial(self._search, search))
+        if self.tier is not None and self.log_start_offset < log.state.log_start_offset:
+            return max(NO_TIMESTAMP if found is None else found, self.tier.pointer.max_timestamp_ms)
+        return found
 
     async def _search(self, search: Callable[[], Iterator[Found]]) -> Found | None:
         """Return what the last step yields. A thread takes a few steps at a time, so a cancelled search stops soon."""
@@ -528,6 +586,8 @@ class Partition:
         if core is None:
             return
         start, isr = core.log.log_start_offset, own if core.leader is None else core.leader.isr
+        if self.tier is not None:
+            start = self.tier.log_start(start)
         now_s = perf_counter()
         for item in items:
             base_offset, leader_epoch, append_time_ms, acks, duplicate, done, since_s, transaction, _ = item
@@ -640,6 +700,19 @@ class Partition:
         if start > core.log.high_watermark:
             text = f"partition {self.name}: offset {start} is above the high watermark {core.log.high_watermark}"
             raise PenstockError(Reason.OFFSET_ABOVE_END, text, {"high_watermark": str(core.log.high_watermark)})
+        if self.tier is None or self._dependencies.tiers is None:
+            return await self.trim_log(start, timeout_s)
+        deadline_s, leader = loop_s() + timeout_s, core.leader
+        await self._dependencies.tiers.raise_start(self, start, timeout_s)  # rule 98
+        if leader is not core.leader:
+            text = f"partition {self.name}: its leadership ended before the trim was confirmed"
+            raise PenstockError(Reason.OUTCOME_UNKNOWN, text)
+        local_start = await self.trim_log(start, deadline_s - loop_s())
+        return min(local_start, max(start, self.log_start_offset))
+
+    async def trim_log(self, start: int, timeout_s: float) -> int:
+        """Do the part of `trim` that concerns the disks. Return the local start."""
+        core = self._check_leading(None)
         start = max(start, core.log.log_start_offset)  # an earlier trim, too, must be confirmed before it is returned
         leader, changed = core.leader, asyncio.Event()
         unsubscribe = self.on_progress(changed.set)

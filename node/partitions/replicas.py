@@ -20,6 +20,7 @@ from typing import Protocol, TypeVar
 import grpc
 
 from penstock.node.partitions import Partition
+from penstock.node.partitions.partition import TierPort
 from penstock.node.partitions.replication.events import IsrProposal, LeaderAndIsr, ReplicaSessionKey
 from penstock.node.partitions.replication.fetcher import ReplicaFetcherManager
 from penstock.node.partitions.replication.proposals import Alter, AlterPartitionManager
@@ -124,6 +125,9 @@ class ReplicaManager:
 
     The broker connects it with store, writer, metadata and session.
     """
+
+    tiers: TierPort | None = None
+    """The broker sets it when it has the TierManager."""
 
     def __init__(
         self,
@@ -257,6 +261,7 @@ class ReplicaManager:
                     self._release(partition)
                     moved.append(partition.name)
             elif partition is not None:
+                partition.tier = None if self.tiers is None else self.tiers.tier_of(partition, topic)
                 partition.shell.on_view(_view_of(topic, info), node_epoch)
             elif topic.internal:  # coordinators look for their partitions only when the metadata changes
                 self._begin(key, node_epoch)
@@ -281,6 +286,7 @@ class ReplicaManager:
     def _begin(self, key: PartitionKey, node_epoch: int) -> None:
         topic, partition = self._acted[key.topic_id], self._create(key)
         partition.topic_name = topic.name
+        partition.tier = None if self.tiers is None else self.tiers.tier_of(partition, topic)
         partition.count_in(self.counters)
         partition.shell.on_view(_view_of(topic, topic.partitions[key.partition]), node_epoch)
 

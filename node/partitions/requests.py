@@ -1,7 +1,7 @@
 """Requests of the API to a partition, the queue in which they wait for an acknowledgement, and their results."""
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import Final, NamedTuple, TypeVar
 
 from penstock.node.partitions.transactions import PartitionTransaction
@@ -74,6 +74,8 @@ class PartitionReadRequest(NamedTuple):
     last_fetched_epoch: int | None = None
     from_follower: bool = False
     """The replica may serve it as a follower too."""
+    reader: Hashable | None = None
+    """The stream or connection that asks again when it is woken. Its reads never wait for the tier (rule 99)."""
 
 
 class TimestampAndOffset(NamedTuple):

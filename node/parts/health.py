@@ -43,6 +43,7 @@ from penstock.node.services.health.group_lags import GroupLagMonitor
 from penstock.node.services.health.mirror_health import Describe, MirrorHealthMonitor
 from penstock.node.services.health.progress import ProgressMonitor, ProgressSources
 from penstock.node.services.health.queue_health import QueueHealthMonitor, WatchedCoordinator
+from penstock.node.services.health.tier_health import TierHealthMonitor, TierHealthSources
 from penstock.node.services.rpc.server import MAX_CONNECTIONS
 from penstock.node.settings.config import NodeConfig
 from penstock.protocol.count_limits import Count, CountLimit
@@ -58,6 +59,7 @@ class HealthSubsystemDependencies:
     config: NodeConfig
     platform: HostPlatform
     writer: StoreWriterInterface
+    room_bytes: Callable[[], int]
     segment_refusal: Callable[[], str]
     clock: ClockSkewDetector
     certificates: Sequence[CertificateFiles]
@@ -98,6 +100,16 @@ class HealthSubsystem:
         self._grpc = PortConnectionCounter(ports, lambda: 2 * parts.platform.open_files()[0] >= MAX_CONNECTIONS)
         self._queues = QueueHealthMonitor(node_id, self._serving_coordinators, limits.session_timeout_ms)
         self.mirrors = MirrorHealthMonitor(lambda: parts.view.image, self._mirror_describer)
+        self.tiers = TierHealthMonitor(
+            TierHealthSources(
+                node_id,
+                bool(parts.config.tier_location),
+                limits.tier_unsaved_ms,
+                lambda: parts.view.image,
+                parts.replicas.partitions,
+                parts.room_bytes,
+            )
+        )
         identities = NodeIdentityMonitor(parts.raft)
         measured = HealthMonitorDependencies(
             node_id,
@@ -109,6 +121,7 @@ class HealthSubsystem:
             lambda: (
                 *self._queues.conditions,
                 *self.mirrors.conditions,
+                *self.tiers.conditions,
                 *identities.conditions(),
                 *of_segments(node_id, parts.segment_refusal()),
             ),
@@ -194,6 +207,7 @@ class HealthSubsystem:
         """Look at the node, and at the metadata once it has been current."""
         self._queues.tick(now_ms)
         self.mirrors.tick(now_ms)
+        self.tiers.tick(now_ms)
         self.vitals.tick(now_ms)
         self.traffic.tick(now_ms)
         self._progress.tick(now_ms)

@@ -15,6 +15,7 @@ from penstock.node.partitions.repair.repairer import Repairer
 from penstock.node.partitions.repair.service import RepairService
 from penstock.node.partitions.replicas import ReplicaManager
 from penstock.node.partitions.scrub.scrubber import Scrubber
+from penstock.node.partitions.tier.manager import TierManager
 from penstock.node.parts.access import AccessControlSubsystem
 from penstock.node.parts.groups import ConsumerGroupSubsystem
 from penstock.node.parts.health import HealthSubsystem
@@ -64,6 +65,7 @@ class BrokerComponents:
     access: AccessControlSubsystem
     quotas: QuotaManager
     links: LinkProber
+    tiers: TierManager
     repairer: Repairer
     scrubber: Scrubber
     repairs: RepairService

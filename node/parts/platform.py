@@ -19,6 +19,7 @@ from typing import Protocol, TypeVar
 import grpc
 
 from penstock._build import commit
+from penstock.client.backup.object_store import ObjectStore, open_store
 from penstock.node.cluster.peers import channel_to, refuses
 from penstock.node.network.http2.library import MissingLibraryError, load_nghttp2
 from penstock.node.partitions.cleanup.log_compactor import CompactionPlanner, CompactionProcess
@@ -112,6 +113,10 @@ class HostPlatform:
             lambda error: _hop(loop, on_fatal, error),
             sync_interval_ms,
         )
+
+    def open_location(self, address: str) -> ObjectStore:
+        """Return the location of the tiers. It connects to nothing yet. Raises BackupError."""
+        return open_store(address)
 
     def compaction_planner(self, config: NodeConfig) -> CompactionPlanner:
         """Return who plans compactions. The caller closes it."""

@@ -162,6 +162,10 @@ class NodeLimits:
     shutdown_delay_ms: int = 0
     """How long a stopping node goes on serving after it has reported that it is not ready, so that a proxy can send
     calls elsewhere."""
+    tier_cache_bytes: int = 64 * 1024 * 1024
+    """Memory for records that are read from [tiers](docs/operations/tiered-storage.md)."""
+    tier_unsaved_ms: int = 1_800_000
+    """The cluster is not healthy when new records of a tiered topic wait this long for a backup (30 minutes)."""
 
 
 class NamedListener(NamedTuple):
@@ -214,6 +218,8 @@ class NodeConfig:
     """Further ports for clients in other networks, by name. No other listener has one of their port numbers."""
     kafka_read_from_followers: bool = False
     """Whether a leader sends Kafka's consumers to a follower in the rack that they name."""
+    tier_location: str = ""
+    """Where the node reads records that have left its disk. Empty: nowhere."""
 
     def listen_addresses(self) -> dict[str, Endpoint]:
         """Return all addresses at which the node listens, by their keys, such as `listen.client`."""
@@ -442,6 +448,7 @@ def _build(reader: _ConfigFileReader) -> NodeConfig:
         kafka_advertise=advertise.get("kafka"),
         kafka_auto_create_topics=kafka.get("auto_create_topics", False),
         kafka_read_from_followers=kafka.get("read_from_followers", False),
+        tier_location=_tier_location(reader),
         schemas_listen=listen.get("schemas"),
         metrics_listen=listen.get("metrics"),
         console_listen=listen.get("console"),
@@ -451,6 +458,15 @@ def _build(reader: _ConfigFileReader) -> NodeConfig:
         peer_tls=peer_tls(reader, security),
         listeners=reader.named_listeners(),
     )
+
+
+def _tier_location(reader: _ConfigFileReader) -> str:
+    tier = reader.table.get("tier", {})
+    reader.known(tier, kinds("tier"), "tier.")
+    location: str = tier.get("location", "")
+    if location and not (location.startswith("s3://") or Path(location).is_absolute()):
+        raise reader.problem("tier.location", f"must be s3://BUCKET/PREFIX or an absolute path, not {location!r}")
+    return location
 
 
 def _security(reader: _ConfigFileReader) -> dict[str, Any]:

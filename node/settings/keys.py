@@ -115,6 +115,13 @@ KEYS = (
         "every node.",
     ),
     ConfigKey(
+        "tier.location",
+        str,
+        "none",
+        "Where backups keep the [old records](docs/operations/tiered-storage.md) of topics with `remote_storage`: "
+        "`s3://BUCKET/PREFIX`, or the absolute path of a shared folder; the same on every node.",
+    ),
+    ConfigKey(
         "security.tls",
         dict,
         "none",

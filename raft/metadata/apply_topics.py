@@ -10,6 +10,7 @@ from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.limits import MAX_PARTITIONS_PER_TOPIC
 from penstock.protocol.topology import ClusterTopology
 from penstock.raft.metadata.apply_nodes import ID_BYTES
+from penstock.raft.metadata.apply_tiers import adapt_tiers
 from penstock.raft.metadata.command import CommandRefused, malformed, stale
 from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import CompletedTopicCreation, PartitionInfo, TopicConfig, TopicInfo
@@ -125,6 +126,7 @@ def alter_topic_config(draft: MetadataImageBuilder, command: pb.AlterTopicConfig
     if command.config_epoch != topic.config_epoch:
         raise stale(f"the settings of topic {topic.name!r} have changed since")
     config = _config(command.config)
+    adapt_tiers(draft, topic, config)
     draft.put_topic(replace(topic, config=config, config_epoch=index))
     for info in topic.partitions:
         if info.elr and info.copies(info.isr) >= config.min_insync_replicas:

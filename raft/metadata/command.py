@@ -15,7 +15,7 @@ from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import common_pb2 as common
 
-SUPPORTED_LEVEL = 16
+SUPPORTED_LEVEL = 17
 """Highest feature level that this version supports. A command with a new meaning needs a higher one."""
 
 REASSIGNMENT_LEVEL = 2
@@ -82,6 +82,9 @@ THROTTLE_LEVEL = 16
 RESTART_LEVEL = 16
 """Nodes that support this level keep the reservation of a restart, whatever the level of their cluster (ADR 72)."""
 
+TIER_LEVEL = 17
+"""First feature level with tiered topics."""
+
 _LEVELS = {
     "genesis": 0,
     "reassign_partitions": REASSIGNMENT_LEVEL,
@@ -100,6 +103,7 @@ _LEVELS = {
     "alter_queue": QUEUE_LEVEL,
     "set_copy_throttle": THROTTLE_LEVEL,
     "reserve_restart": RESTART_LEVEL,
+    "set_tiers": TIER_LEVEL,
 }
 """The feature level that a kind of command needs, if it is not 1."""
 

@@ -40,6 +40,7 @@ class MetadataImageBuilder:
         self.voter_change = image.voter_change
         self.restart = image.restart
         self.copy_bytes_per_second = image.copy_bytes_per_second
+        self.tiers = image.tiers
         self._partitions: dict[bytes, dict[int, PartitionInfo]] = {}
         self._groups: dict[str, ConsumerGroupMetadata] | None = None
 
@@ -76,6 +77,12 @@ class MetadataImageBuilder:
         """Remove a topic."""
         self.topics = {topic_id: other for topic_id, other in self.topics.items() if topic_id != topic.topic_id}
         self.topic_ids = {name: topic_id for name, topic_id in self.topic_ids.items() if name != topic.name}
+        self.drop_tiers(topic.topic_id)
+
+    def drop_tiers(self, topic_id: bytes) -> None:
+        """Remove the pointers of a topic's tiers, if it has any."""
+        if topic_id in self.tiers:
+            self.tiers = {other: tiers for other, tiers in self.tiers.items() if other != topic_id}
 
     def remember(self, request_id: str, request: CompletedTopicCreation) -> None:
         """Remember what a request has created. Above the limit, forget the oldest request."""
@@ -128,4 +135,5 @@ class MetadataImageBuilder:
             voter_change=self.voter_change,
             restart=self.restart,
             copy_bytes_per_second=self.copy_bytes_per_second,
+            tiers=self.tiers,
         )

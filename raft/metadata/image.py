@@ -19,6 +19,7 @@ from penstock.raft.metadata.queues import QueueInfo
 from penstock.raft.metadata.quotas import QuotaTable
 from penstock.raft.metadata.schemas import EMPTY_REGISTRY, SchemaRegistryImage
 from penstock.raft.metadata.topic_config import TopicConfig
+from penstock.v1.backup_service_pb2 import TierPointer
 
 __all__ = [
     "EMPTY_IMAGE",
@@ -279,6 +280,8 @@ class MetadataImage:
     """A node that has run an older version may lack it, so applying a command never reads it (ADR 72)."""
     copy_bytes_per_second: int | None = None
     """It replaces the setting in each node's file. 0: no limit."""
+    tiers: Mapping[bytes, Mapping[int, TierPointer]] = field(default_factory=dict)
+    """By topic id and partition. They are not in `TopicInfo`, whose change makes nodes look at all its partitions."""
 
     @property
     def known_uuid(self) -> str:

@@ -2,6 +2,8 @@
 
 import sys
 from collections.abc import Iterable, Iterator, Mapping
+from copy import copy
+from itertools import groupby
 
 from google.protobuf.message import DecodeError
 
@@ -113,7 +115,9 @@ def encode_image(
     )
     last = pb.MetadataSnapshot(voter_change=_change_record(image.voter_change), cluster_uuid=image.cluster_uuid)
     operations = pb.MetadataSnapshot(
-        restart=_restart_record(image.restart), copy_bytes_per_second=image.copy_bytes_per_second
+        restart=_restart_record(image.restart),
+        copy_bytes_per_second=image.copy_bytes_per_second,
+        tiers=[tiers[index] for _, tiers in sorted(image.tiers.items()) for index in sorted(tiers)],
     )
     # The parts are in the order of their field numbers, so this equals a serialization of the complete message.
     return b"".join(
@@ -165,6 +169,10 @@ def decode_image(data: bytes) -> MetadataImage:
         voter_change=_change_of(snapshot.voter_change) if snapshot.HasField("voter_change") else None,
         restart=_restart_of(snapshot.restart) if snapshot.HasField("restart") else None,
         copy_bytes_per_second=snapshot.copy_bytes_per_second if snapshot.HasField("copy_bytes_per_second") else None,
+        tiers={
+            topic_id: {tier.partition: copy(tier) for tier in tiers}  # the original would keep the snapshot in memory
+            for topic_id, tiers in groupby(snapshot.tiers, lambda tier: tier.topic_id)
+        },
     )
 
 

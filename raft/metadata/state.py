@@ -18,6 +18,7 @@ from penstock.raft.metadata import (
     apply_partitions,
     apply_queues,
     apply_schemas,
+    apply_tiers,
     apply_topics,
 )
 from penstock.raft.metadata.command import RESTART_LEVEL, CommandRefused, body, decode, level_of, malformed
@@ -55,6 +56,7 @@ _HANDLERS: dict[str, Callable[[MetadataImageBuilder, Any, int], pb.MetadataResul
     "alter_acls": apply_access.alter_acls,
     "alter_quotas": apply_access.alter_quotas,
     "alter_queue": apply_queues.alter_queue,
+    "set_tiers": apply_tiers.set_tiers,
 }
 
 

@@ -67,6 +67,18 @@ class TopicConfig(TopicConfigFields):
         """Whether records are deleted when all queues have finished them (rule 82)."""
         return self.finished_retention_ms is not None and self.deletes and not (self.restoring or self.mirror)
 
+    @property
+    def is_tiered(self) -> bool:
+        """Whether backups are to become the tier of each partition. A mirrored topic gets one after its promotion."""
+        return self.remote_storage and not self.mirror
+
+    @property
+    def against_tier(self) -> str:
+        """What the topic has that does not work with a tier, in words. Empty: nothing."""
+        if self.compacts:
+            return "compaction"
+        return "" if self.finished_retention_ms is None else "finished_retention_time"
+
     def to_proto(self) -> pb.TopicConfig:
         """Return the settings in the API's form."""
         plain = {name: getattr(self, attribute) for name, attribute in _PLAIN.items()}
@@ -222,12 +234,24 @@ def _check_together(config: TopicConfig, asked: pb.TopicConfig) -> None:
         at_fault = "max_compaction_lag" if _is_set(asked, "max_compaction_lag") else "min_compaction_lag"
         text = f"max_compaction_lag {longest} ms is below min_compaction_lag {least} ms"
         raise InvalidConfigError(at_fault, text)
+    _check_tier(config, asked)
     if (
         not config.deletes
         and not (asked.restoring or config.mirror)
         and any(_is_set(asked, name) for name in _RETENTION - set(asked.explicit))
     ):
         _refuse_retention(config, asked)
+
+
+def _check_tier(config: TopicConfig, asked: pb.TopicConfig) -> None:
+    """Programs for Kafka name what they set. As in Kafka, they may set a local retention that has no effect."""
+    if config.remote_storage and config.against_tier:
+        raise InvalidConfigError("remote_storage", f"a topic cannot have both remote_storage and {config.against_tier}")
+    if config.remote_storage or asked.restoring or config.mirror:
+        return
+    for name in ("local_retention_time", "local_retention_bytes"):
+        if _is_set(asked, name) and name not in asked.explicit and getattr(config, _SETTINGS[name].attribute):
+            raise InvalidConfigError(name, f"{name} has no effect unless remote_storage is true: set that too")
 
 
 def _refuse_retention(config: TopicConfig, asked: pb.TopicConfig) -> None:

@@ -25,3 +25,6 @@ class TopicConfigFields:
     restoring: str = ""
     mirror: str = ""
     finished_retention_ms: int | None = None
+    remote_storage: bool = False
+    local_retention_ms: int | None = None
+    local_retention_bytes: int = 0

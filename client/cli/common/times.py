@@ -29,6 +29,14 @@ def parse_time(text: str, option: str) -> int:
         raise typer.BadParameter(str(error), param_hint=option) from error
 
 
+def parse_duration(text: str) -> int | None:
+    """Parse 30s or 1h30m into ms. None: it is no duration."""
+    try:
+        return -parse_moment(f"-{text}", 0) if text[-1:].isalpha() else None
+    except PositionSyntaxError:
+        return None
+
+
 def time_text(ms: int) -> str:
     """Return a time in UTC, as `parse_time` reads it; or ms since 1970 if it is in no year from 1 to 9999."""
     try:

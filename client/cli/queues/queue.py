@@ -16,6 +16,7 @@ from penstock.client import (
 )
 from penstock.client.cli.common.arguments import confirm, confirm_on_terminal, each, finish, with_errors
 from penstock.client.cli.common.output import EXIT_OK, OutputTable, ask, say, show
+from penstock.client.cli.common.times import parse_duration
 from penstock.client.cli.queues.queue_text import (
     PARTITION_COLUMNS,
     exact_duration,
@@ -30,7 +31,6 @@ from penstock.client.cli.queues.queue_text import (
     workers_table,
 )
 from penstock.client.cli.settings import Format, Settings, command
-from penstock.client.places import PositionSyntaxError, parse_moment
 from penstock.protocol import limits
 from penstock.protocol.printable import command_line, printable
 from penstock.protocol.reasons import Reason
@@ -205,17 +205,9 @@ MaxOpen = Annotated[
 ]
 
 
-def _duration_ms(text: str) -> int | None:
-    """Parse 30s or 1h30m. None: it is no duration."""
-    try:
-        return -parse_moment(f"-{text}", 0) if text[-1:].isalpha() else None
-    except PositionSyntaxError:
-        return None
-
-
 def lease_option(text: str | None) -> int | None:
     """Parse --lease into ms."""
-    ms = None if text is None else _duration_ms(text)
+    ms = None if text is None else parse_duration(text)
     if text is not None and (ms is None or not limits.MIN_LEASE_MS <= ms <= limits.MAX_LEASE_MS):
         bounds = f"{exact_duration(limits.MIN_LEASE_MS)} to {exact_duration(limits.MAX_LEASE_MS)}"
         raise typer.BadParameter(f"{text!r} is not a duration from {bounds}, like 30s or 5m", param_hint="--lease")
@@ -225,7 +217,7 @@ def lease_option(text: str | None) -> int | None:
 def _start_option(text: str | None) -> dict[str, Any]:
     if text in {None, "earliest", "latest"}:
         return {"start": text}
-    ms = _duration_ms(text[1:]) if text and text.startswith("-") else None
+    ms = parse_duration(text[1:]) if text and text.startswith("-") else None
     if ms is None:
         raise typer.BadParameter(f"{text!r} is not earliest, latest, or a time ago like -2h", param_hint="--start")
     return {"start": "by_duration", "start_duration_ms": ms}

@@ -1,26 +1,35 @@
 """`penstock backup`: makes, lists, checks, deletes and restores backups."""
 
 import asyncio
+import signal
+import sys
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Annotated, Any
 
 import typer
 
-from penstock.client.backup.backup_format import BackupManifest, LostOffsets
-from penstock.client.backup.backup_job import BackupJob
-from penstock.client.backup.backup_plan import pruning
+from penstock.client.backup import prune_job
+from penstock.client.backup.backup_format import FOLDER, BackupManifest, LostOffsets
+from penstock.client.backup.backup_job import BackupJob, BackupProgress
 from penstock.client.backup.cluster import BackupAdmin
-from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.errors import BackupError
+from penstock.client.backup.prune_job import KeptBackups
 from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.repository import BackupRepository, DamagedObject, damaged_objects
+from penstock.client.backup.repository import HELD, BackupRepository, DamagedObject, damaged_objects
 from penstock.client.backup.restore_job import RestoreJob, RestoreOptions, RestoreProgress
 from penstock.client.cli.common.arguments import bytes_option
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALTHY, Cell, OutputTable, say, show
 from penstock.client.cli.common.terminal import ProgressBar
+from penstock.client.cli.common.times import parse_duration
 from penstock.client.cli.settings import Settings, command
+from penstock.protocol.errors import PenstockError
 
 EXIT_INTERRUPTED = 130
+MIN_EVERY_MS = 1_000
+RETRY_MS = 30_000
+"""With --every, a failed backup is tried again after this time at the latest."""
 
 Place = Annotated[str, typer.Argument(metavar="PLACE", help="A folder, or s3://BUCKET/PREFIX.", show_default=False)]
 Name = Annotated[
@@ -35,6 +44,14 @@ Rate = Annotated[
     str | None, typer.Option("--rate", metavar="BYTES", help="Limit of bytes per second, as 50M. Default: none.")
 ]
 Keep = Annotated[int | None, typer.Option("--keep", min=1, metavar="N", help="Delete all but the last N backups.")]
+KeepDays = Annotated[
+    int,
+    typer.Option("--keep-days", min=0, metavar="N", help="Also keep the last backup of N days.", show_default=False),
+]
+TakeOver = Annotated[
+    bool,
+    typer.Option("--take-over", help="PLACE has the tiers of a cluster that is gone for good; this one inherits it."),
+]
 
 
 def pace_of(rate: str | None) -> ByteRateLimiter:
@@ -85,43 +102,113 @@ COLUMNS = ("backup", "topics", "partitions", "groups", "bytes", "queues")
 
 
 @command(app, "create", "bootstrap", "timeout")
-def create(settings: Settings, place: Place, *, topics: Topics = None, rate: Rate = None, keep: Keep = None) -> int:
+def create(  # noqa: PLR0913  the options of the command
+    settings: Settings,
+    place: Place,
+    *,
+    topics: Topics = None,
+    rate: Rate = None,
+    keep: Keep = None,
+    keep_days: KeepDays = 0,
+    every: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TIME", help="Run until stopped, and begin a backup so often, as 5m. Failures are logged."
+        ),
+    ] = None,
+    take_over: TakeOver = False,
+    skip_missing: Annotated[
+        bool, typer.Option("--skip-missing", help="Let readers skip the records of objects that a tier has lost.")
+    ] = False,
+) -> int:
     """Back up topics, committed offsets of groups, queues, schemas, users, ACLs and limits.
 
-    Only what PLACE does not have yet is written. The cluster stays in use. If it is interrupted, run it again.
+    Only what PLACE does not have yet is written. The cluster stays in use. If it is interrupted, run it again. If PLACE
+    is the nodes' tier.location, old records of topics with remote_storage may then leave the disks. Exit code 10: the
+    backup is made, but a tier has lost records.
 
     \b
     Examples:
       penstock backup create /backups/main --keep 14
-      penstock backup create s3://backups/main --rate 50M
+      penstock backup create s3://backups/main --every 5m --keep 3 --keep-days 14
     """
-    pace = pace_of(rate)
+    pace, every_ms = pace_of(rate), _every_option(every, is_for_once=take_over or skip_missing)
+    kept = KeptBackups(keep or 1, keep_days) if keep or keep_days else None
+    repository = BackupRepository(place)
 
     async def once(cluster: BackupAdmin) -> int:
-        repository = BackupRepository(place)
         job = BackupJob(cluster, repository, pace, now_ms)
         progress = job.progress
-
-        def state() -> tuple[int, str]:
-            return progress.read_records, f"{size_text(progress.read_bytes)} read"
-
-        with ProgressBar(state, None):
-            manifest = await job.run(topics or ())
-        for note in progress.notes:
-            say(note)
-        document = {**_document(manifest), "written_bytes": progress.written_bytes, "notes": progress.notes}
-        written = f"{count_text(progress.written_objects, 'object')} ({size_text(progress.written_bytes)}) written"
-        show(settings, document, OutputTable(COLUMNS, [_row(manifest)]), written)
-        if keep is not None and progress.is_overtaken:
+        try:
+            with ProgressBar(lambda: (progress.read_records, f"{size_text(progress.read_bytes)} read"), None):
+                manifest = await job.run(topics or (), takes_over=take_over, skips_missing=skip_missing)
+        finally:
+            for note in progress.notes:
+                say(note)
+        _show_created(settings, manifest, progress, is_service=every_ms is not None)
+        if kept is not None and progress.is_overtaken:
             say("--keep deletes no backup this time: an older one may have the records that this one lacks")
-        elif keep is not None:
+        elif kept is not None:
             try:
-                await _prune(repository, keep, validate_only=False)
-            except BackupError as error:
+                await prune_job.prune(repository, cluster, kept, _wall_ms(), validate_only=False)
+            except (BackupError, PenstockError) as error:
                 raise BackupError(f"backup {manifest.name} is complete, but --keep failed: {error}") from error
-        return EXIT_OK
+        return EXIT_UNHEALTHY if progress.lost else EXIT_OK
 
-    return with_cluster(settings, once)
+    return with_cluster(settings, once) if every_ms is None else asyncio.run(_repeat(settings, once, every_ms))
+
+
+def _every_option(text: str | None, *, is_for_once: bool) -> int | None:
+    """Read --every, in ms."""
+    if text is None:
+        return None
+    every_ms = parse_duration(text)
+    if every_ms is None or every_ms < MIN_EVERY_MS:
+        raise typer.BadParameter(f"{text!r} is not a duration of 1s or more, like 5m", param_hint="--every")
+    if is_for_once:
+        raise typer.BadParameter(
+            "run it once with --take-over or --skip-missing, and then without", param_hint="--every"
+        )
+    return every_ms
+
+
+async def _repeat(settings: Settings, once: Callable[[BackupAdmin], Awaitable[int]], every_ms: int) -> int:
+    """Make backups until SIGTERM or SIGINT. Each has new connections, and a failed one is soon tried again."""
+
+    async def for_ever() -> None:
+        while True:
+            due_ms = now_ms() + every_ms
+            try:
+                async with settings.admin(BackupAdmin) as cluster:
+                    await settings.check_identity(cluster)
+                    await once(cluster)
+            except (BackupError, PenstockError, OSError) as error:
+                due_ms = min(due_ms, now_ms() + RETRY_MS)
+                say(f"penstock: the backup failed, and is tried again: {error}")
+            await asyncio.sleep(max(0.0, due_ms - now_ms()) / 1000)
+
+    task = asyncio.create_task(for_ever())
+    for number in (signal.SIGTERM, signal.SIGINT):
+        with suppress(NotImplementedError):  # Windows
+            asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+    with suppress(asyncio.CancelledError):
+        await task
+    return EXIT_OK
+
+
+def _show_created(settings: Settings, manifest: BackupManifest, progress: BackupProgress, *, is_service: bool) -> None:
+    document = {**_document(manifest), "written_bytes": progress.written_bytes, "notes": progress.notes}
+    document["lost"] = [one._asdict() for one in progress.lost]
+    written = f"{count_text(progress.written_objects, 'object')} ({size_text(progress.written_bytes)}) written"
+    if is_service:
+        show(settings, document, f"backup {manifest.name}: {written}")
+        sys.stdout.flush()
+    else:
+        show(settings, document, OutputTable(COLUMNS, [_row(manifest)]), written)
+
+
+def _wall_ms() -> int:
+    return int(time.time() * 1000)
 
 
 @command(app, "list")
@@ -133,12 +220,16 @@ def list_(settings: Settings, place: Place) -> int:
     """
 
     async def once() -> int:
-        found, damaged = await _manifests(BackupRepository(place))
+        repository = BackupRepository(place)
+        found, damaged = await repository.manifests()
         for error in damaged:
             say(f"penstock: {error.name}: {error.problem}")
-        show(
-            settings, {"backups": [_document(one) for one in found]}, OutputTable(COLUMNS, [_row(one) for one in found])
-        )
+        owner, held = await repository.owner(), sorted(await repository.held() & {one.name for one in found})
+        notes = [f"Backup {name} is never pruned; {FOLDER}{name}{HELD} says why." for name in held]
+        if owner is not None:
+            notes.append(f"This location has the only copy of old records of cluster {owner}. Delete nothing by hand.")
+        document = {"backups": [_document(one) for one in found], "tiers_of": owner, "held": held}
+        show(settings, document, OutputTable(COLUMNS, [_row(one) for one in found]), *notes)
         return EXIT_FAILED if damaged else EXIT_OK
 
     return asyncio.run(once())
@@ -156,7 +247,7 @@ def verify(settings: Settings, place: Place, *, name: Name = None) -> int:
 
     async def once() -> int:
         repository = BackupRepository(place)
-        found, damaged = ([await repository.find(name)], []) if name else await _manifests(repository)
+        found, damaged = ([await repository.find(name)], []) if name else await repository.manifests()
         if not found and not damaged:
             raise BackupError(f"{place} has no backup")
         read = 0
@@ -187,51 +278,36 @@ def verify(settings: Settings, place: Place, *, name: Name = None) -> int:
     return asyncio.run(once())
 
 
-@command(app, "prune", "dry_run")
+@command(app, "prune", "bootstrap", "timeout", "dry_run")
 def prune(
     settings: Settings,
     place: Place,
     *,
     keep: Annotated[int, typer.Option("--keep", min=1, metavar="N", help="How many backups stay.", show_default=False)],
+    keep_days: KeepDays = 0,
 ) -> int:
     """Delete all but the last N backups, and what no other backup needs.
+
+    If PLACE has tiers, their cluster is asked what it needs, and nothing is deleted without its answer.
 
     \b
     Example: penstock backup prune /backups/main --keep 14
     """
 
-    async def once() -> int:
-        names, objects = await _prune(BackupRepository(place), keep, validate_only=settings.dry_run)
+    repository, kept = BackupRepository(place), KeptBackups(keep, keep_days)
+
+    async def once(cluster: BackupAdmin | None) -> int:
+        names, objects = await prune_job.prune(repository, cluster, kept, _wall_ms(), validate_only=settings.dry_run)
         verb = "would be deleted" if settings.dry_run else "deleted"
         text = f"{count_text(len(names), 'backup')} and {count_text(objects, 'object')} {verb}"
         show(settings, {"deleted": names, "objects": objects, "dry_run": settings.dry_run}, text)
         return EXIT_OK
 
-    return asyncio.run(once())
+    async def without_tiers() -> int | None:
+        return await once(None) if await repository.owner() is None else None
 
-
-async def _manifests(place: BackupRepository) -> tuple[list[BackupManifest], list[DamagedObject]]:
-    """Return all manifests, and those that cannot be read."""
-    found: list[BackupManifest] = []
-    damaged: list[DamagedObject] = []
-    for name in await place.names():
-        try:
-            found.append(await place.manifest(name))
-        except DamagedObjectError as error:
-            damaged.append(DamagedObject(error.name, error.problem))
-    return found, damaged
-
-
-async def _prune(place: BackupRepository, keep: int, *, validate_only: bool) -> tuple[list[str], int]:
-    """Return the names of the deleted backups, and the number of other deleted objects."""
-    found, damaged = await _manifests(place)
-    if damaged:  # nobody knows what it needs
-        raise BackupError(f"{damaged[0].name}: {damaged[0].problem}. Delete this manifest first if the backup is lost")
-    plan = pruning(found, keep, await place.objects(), int(time.time() * 1000))
-    if not validate_only:
-        await place.store.delete(plan.manifests)
-        await place.store.delete(plan.objects)
-    return list(plan.backups), len(plan.objects)
+    code = asyncio.run(without_tiers())
+    return with_cluster(settings, once) if code is None else code
 
 
 def _damage_table(damaged: list[DamagedObject], manifests: list[BackupManifest]) -> OutputTable:
@@ -297,6 +373,10 @@ def restore(  # noqa: PLR0913  the options of the command
     skip_damaged: Annotated[
         bool, typer.Option("--skip-damaged", help="Restore the rest of a damaged backup, and list what it has lost.")
     ] = False,
+    attach: Annotated[
+        bool, typer.Option("--attach", help="Copy no record of a tier: the cluster reads them from PLACE.")
+    ] = False,
+    take_over: TakeOver = False,
     rate: Rate = None,
 ) -> int:
     """Restore topics with their records at the same offsets, and all else that a backup has.
@@ -308,7 +388,12 @@ def restore(  # noqa: PLR0913  the options of the command
     Examples:
       penstock backup restore /backups/main
       penstock backup restore s3://backups/main --rename orders=orders-old
+      penstock backup restore s3://backups/main --attach --take-over
     """
+    if take_over and not attach:
+        raise typer.BadParameter(
+            "it needs --attach; a restore that copies leaves PLACE as it is", param_hint="--take-over"
+        )
     renames, changes = pairs_option(rename, "--rename"), pairs_option(config, "--config")
     options = RestoreOptions(
         topics=topics or (),
@@ -320,6 +405,8 @@ def restore(  # noqa: PLR0913  the options of the command
         skips_damaged=skip_damaged,
         with_queues=queues,
         skipped_groups=skip_groups or (),
+        attaches=attach,
+        takes_over=take_over,
     )
     pace = pace_of(rate)
 

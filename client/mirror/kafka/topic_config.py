@@ -10,14 +10,16 @@ from typing import NamedTuple
 
 from penstock.protocol.limits import MAX_DURATION_MS
 from penstock.protocol.printable import printable
-from penstock.protocol.topic_settings import TOPIC_SETTINGS, SettingType, TopicSetting
+from penstock.protocol.topic_settings import TIER_SETTINGS, TOPIC_SETTINGS, SettingType, TopicSetting
 from penstock.v1.common_pb2 import CLEANUP_POLICY_COMPACT, CLEANUP_POLICY_NONE
 from penstock.v1.topic_service_pb2 import TopicConfig
 
 MAX_KEPT = 50
 MAX_KEPT_CHARACTERS = 500
 """A node keeps so many settings as `name=value`, each of this length."""
-_SETTINGS = {setting.kafka_name: setting for setting in TOPIC_SETTINGS if setting.kafka_name}
+_SETTINGS = {
+    setting.kafka_name: setting for setting in TOPIC_SETTINGS if setting.kafka_name and setting not in TIER_SETTINGS
+}
 _ONLY_OWN = {"min.insync.replicas", "unclean.leader.election.enable"}
 """A broker's defaults for these suit its cluster, not the target."""
 _RETENTION = {"retention.ms", "retention.bytes"}

@@ -138,6 +138,8 @@ class ControllerClient:
     alter_access = ControllerRpc(Controller.alter_access, Effect.IDEMPOTENT, is_refused=_has_refusal)
     change_queue = ControllerRpc(Controller.change_queue, Effect.IDEMPOTENT, is_refused=_has_refusal)
     """As with groups, STALE may be the work of this very change."""
+    change_tiers = ControllerRpc(Controller.change_tiers, Effect.IDEMPOTENT)
+    """The same."""
 
     _ensure_internal_topic = ControllerRpc(Controller.ensure_internal_topic, Effect.NONE)
     _create_topic = ControllerRpc(Controller.create_topic, Effect.IDEMPOTENT)  # by its request_id

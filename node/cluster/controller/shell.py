@@ -103,6 +103,7 @@ _OVERTAKEN = {metadata.REFUSAL_STALE, metadata.REFUSAL_UNKNOWN_NODE}
 _OVERTAKEN_CREATION = _OVERTAKEN | {metadata.REFUSAL_TOPIC_EXISTS}
 """For internal topics: if another request created the topic first, plan again and return that topic."""
 _REASONS = {
+    metadata.REFUSAL_INVALID: Reason.INVALID_CONFIG,
     metadata.REFUSAL_UNSUPPORTED: Reason.UNSUPPORTED,
     metadata.REFUSAL_FOREIGN_CLUSTER: Reason.INVALID_ARGUMENT,
     metadata.REFUSAL_UNKNOWN_TOPIC: Reason.UNKNOWN_TOPIC,
@@ -753,6 +754,13 @@ class Controller:
         await self._reach_level(QUEUE_LEVEL, timeout_s)
         outcome = await self.submit(metadata.MetadataCommand(alter_queue=request.change), timeout_s)
         return pb.ChangeQueueResponse(result=outcome.result, metadata_version=outcome.index)
+
+    async def change_tiers(self, request: pb.ChangeTiersRequest, timeout_s: float) -> pb.ChangeTiersResponse:
+        """Replace pointers of tiers on request of their partitions' leader. It is tried once."""
+        self.active_core()
+        outcome = await self.submit(metadata.MetadataCommand(set_tiers=request.change), timeout_s)
+        raise_refusal(outcome)
+        return pb.ChangeTiersResponse(result=outcome.result, metadata_version=outcome.index)
 
     # ---- calls: topics
 

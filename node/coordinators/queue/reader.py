@@ -50,6 +50,7 @@ class QueueReader:
             known_end=read.known_end,
             peek=read.peeks,
             is_strict=not read.is_backlog,
+            asks_again=read.is_backlog,
         )
         return await self._read(request)
 

@@ -192,6 +192,9 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
         ),  # it changes nothing, but has what proves passwords
         "RestoreMetadata": MethodAccessRule(_cluster(ALTER), is_change=True),
         "RestoreBatches": MethodAccessRule(_restored, is_change=True),
+        "ListTiers": MethodAccessRule(_cluster(ALTER)),
+        "DescribeTier": MethodAccessRule(_cluster(ALTER)),
+        "AttachTier": MethodAccessRule(_restored),  # the audit log would get each partition every few minutes
     },
     "penstock.v1.MirrorService": {  # the writes never end, so the audit log has the changes of the setting instead
         "CopyBatches": MethodAccessRule(_mirrored(_items(WRITE, "partitions"))),

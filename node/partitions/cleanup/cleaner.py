@@ -43,6 +43,8 @@ class _NextRetentionCheck:
     """The log's first and cleaned offset for which both hold. A trim or a compaction may remove that batch."""
     again_ms: int = 0
     """Monotonic time before which the log is not checked again."""
+    limit: int | None = None
+    """What `RetentionScope.limit` has returned last."""
 
 
 class _DueRetentionCheck(NamedTuple):
@@ -84,6 +86,38 @@ class RetentionClock(NamedTuple):
         return now_ms if self.is_trusted() else None
 
 
+class RetentionScope(NamedTuple):
+    """One kind of retention: that of a topic, or the local one, by which records only leave the disks."""
+
+    policy: Callable[[TopicConfig], RetentionPolicy]
+    limit: Callable[[Partition], int | None]
+    """Returns the offset below which batches may go. None: all that are committed may."""
+    move: Callable[[Partition, int], None]
+
+
+def topic_retention(expire: Callable[[Partition, int], None]) -> RetentionScope:
+    """Return the retention of topics. `expire` deletes in a partition with a tier (rule 94).
+
+    While a tier has older records than the log, the log's first batch is not the next one to go.
+    """
+    return RetentionScope(
+        retention_of,
+        lambda partition: 0 if partition.log_start_offset < partition.local_start else None,
+        lambda partition, start: partition.move_start(start) if partition.tier is None else expire(partition, start),
+    )
+
+
+def local_retention() -> RetentionScope:
+    """Return the local retention, which stops at the end of the tier (rule 93)."""
+
+    def saved_end(partition: Partition) -> int:
+        return partition.tier.saved_end() if partition.tier is not None and partition.is_leader else 0
+
+    return RetentionScope(
+        local_retention_of, saved_end, lambda partition, start: partition.move_start(min(start, saved_end(partition)))
+    )
+
+
 class RetentionCleaner:
     """The deleter of old records in the logs that this node leads. The broker calls `tick` every few hundred ms."""
 
@@ -93,12 +127,14 @@ class RetentionCleaner:
         image: Callable[[], MetadataImage],
         wall: RetentionClock,
         is_serving: Callable[[], bool],
+        scope: RetentionScope | None = None,
     ) -> None:
         """`is_serving`: whether this node has a session with the controller. Otherwise nothing is deleted (rule 22)."""
         self._partitions = partitions
         self._image = image
         self._wall = wall
         self._is_serving = is_serving
+        self._scope = scope or topic_retention(Partition.move_start)
         self._topics: Mapping[bytes, TopicInfo] = {}
         self._limited: dict[bytes, RetentionPolicy] = {}
         """By topic id: the topics of `_topics` that have a retention."""
@@ -137,14 +173,16 @@ class RetentionCleaner:
         if topics is self._topics:
             return
         self._topics = topics
-        found = {topic_id: retention_of(topic.config) for topic_id, topic in topics.items()}
+        found = {topic_id: self._scope.policy(topic.config) for topic_id, topic in topics.items()}
         self._limited = {topic_id: retention for topic_id, retention in found.items() if not retention.is_unlimited}
 
     def _look(self, partition: Partition, known: _NextRetentionCheck, now_ms: int, wall_ms: int | None) -> None:
         key, log = partition.key, partition.shell.log
-        if log is None or now_ms < known.again_ms or key in self._due:
+        if log is None or key in self._due:
             return
-        if log.state.first_offset >= partition.high_watermark:  # no committed records
+        if known.limit != (limit := self._scope.limit(partition)):
+            known.limit, known.again_ms = limit, 0
+        if now_ms < known.again_ms or log.state.first_offset >= _end_of(known, partition.high_watermark):
             return
         if known.offsets != (offsets := (log.state.first_offset, log.state.cleaned_offset)):
             known.offsets, known.due_ms, known.due_bytes = offsets, 0, 0
@@ -171,19 +209,24 @@ class RetentionCleaner:
                     del self._due[due.partition.key]
             for due, choice in zip(portion, choices, strict=True):
                 if choice is not None and self._still_holds(due.partition.key, due.known.retention):
-                    _apply(due, choice)
+                    _apply(due, choice, self._scope.move)
 
     def _still_holds(self, key: PartitionKey, retention: RetentionPolicy) -> bool:
         """Whether what was decided before reading may be done now. Any time can have passed meanwhile (rule 22)."""
         topic = self._image().topics.get(key.topic_id)
-        return self._is_serving() and topic is not None and retention_of(topic.config) == retention
+        return self._is_serving() and topic is not None and self._scope.policy(topic.config) == retention
+
+
+def _end_of(known: _NextRetentionCheck, high_watermark: int) -> int:
+    return high_watermark if known.limit is None else min(known.limit, high_watermark)
 
 
 def _choose(due: _DueRetentionCheck, mark: int) -> RetentionDecision | None:
     """Determine which batches must go. Runs in another thread. None: the log cannot be read now."""
 
     def look(size_bytes: int, batches: Iterator[BatchSummary]) -> RetentionDecision:
-        return choose_log_start(islice(batches, AT_ONCE), size_bytes, mark, due.known.retention, due.wall_ms)
+        end = _end_of(due.known, mark)
+        return choose_log_start(islice(batches, AT_ONCE), size_bytes, end, due.known.retention, due.wall_ms)
 
     try:
         return due.log.look_at_oldest(mark, look, merged=True)
@@ -194,11 +237,11 @@ def _choose(due: _DueRetentionCheck, mark: int) -> RetentionDecision | None:
         return None
 
 
-def _apply(due: _DueRetentionCheck, choice: RetentionDecision) -> None:
+def _apply(due: _DueRetentionCheck, choice: RetentionDecision, move: Callable[[Partition, int], None]) -> None:
     """Move the log start behind the batches that go, and note when to check again."""
     known, start = due.known, choice.log_start_offset
-    if start is not None and start > due.partition.log_start_offset:
-        due.partition.move_start(start)
+    if start is not None and start > due.partition.local_start:
+        move(due.partition, start)
         known.offsets = (start, max(start, known.offsets[1]))  # as the move leaves them
         known.again_ms = 0 if choice.whole else known.again_ms
     if choice.due_ms is not None or choice.due_bytes is not None:
@@ -211,3 +254,10 @@ def retention_of(config: TopicConfig) -> RetentionPolicy:
     """Return a topic's retention. It is unlimited if the topic is only compacted, mirrored, or being restored."""
     is_limited = config.deletes and not (config.restoring or config.mirror)
     return RetentionPolicy(config.retention_time_ms, config.retention_bytes) if is_limited else RetentionPolicy(None, 0)
+
+
+def local_retention_of(config: TopicConfig) -> RetentionPolicy:
+    """Return how much of a topic stays on the disks when its tier has it."""
+    if not config.is_tiered or config.restoring:
+        return RetentionPolicy(None, 0)
+    return RetentionPolicy(config.local_retention_ms, config.local_retention_bytes)

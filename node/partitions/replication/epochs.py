@@ -33,6 +33,10 @@ class LeaderEpochCache:
         self.last_epoch = self._epochs[-1] if self._epochs else NO_EPOCH
         """The leader epoch of the last record, or -1."""
 
+    def starts(self) -> list[tuple[int, int]]:
+        """Return each epoch with the offset of its first record."""
+        return list(zip(self._epochs, self._starts, strict=True))
+
     def end_of(self, asked: int) -> LeaderEpochEnd | None:
         """Return the largest epoch that is not above `asked`, and where it ends (rule 2).
 

@@ -364,6 +364,11 @@ class LeaderCore:
 
     # ---- removal of old records
 
+    @property
+    def announced_start(self) -> int:
+        """Where the log is going to begin."""
+        return self._start.announced
+
     def will_delete(self, offset: int) -> bool:
         """Whether a log start above this offset was announced."""
         return offset < self._start.announced

@@ -85,7 +85,12 @@ def _read_of(request: pb.QueueReadRequest, start: int) -> PartitionReadRequest:
     has_epoch = request.HasField("last_fetched_epoch") and request.offset >= start
     last_epoch, offset = request.last_fetched_epoch if has_epoch else None, max(start, request.offset)
     return PartitionReadRequest(
-        offset, request.max_bytes or PEEK_BYTES, ISOLATION_READ_COMMITTED, request.leader_epoch, last_epoch
+        offset,
+        request.max_bytes or PEEK_BYTES,
+        ISOLATION_READ_COMMITTED,
+        request.leader_epoch,
+        last_epoch,
+        reader=METHOD if request.asks_again else None,
     )
 
 

@@ -1,4 +1,4 @@
-"""BackupService: metadata that other services do not show, and records at the offsets that they had.
+"""BackupService: metadata that other services do not show, records at the offsets that they had, and tiers.
 
 Restored batches are appended, replicated and synced as those of producers are.
 """
@@ -14,6 +14,7 @@ from penstock.internal.v1 import data_pb2 as twin
 from penstock.node.cluster.forwarding import after_write
 from penstock.node.cluster.metadata_restore import MetadataRestorer
 from penstock.node.partitions import AppendResult, Partition
+from penstock.node.partitions.tier.manager import TierManager
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.requests.locator import PartitionLocator
 from penstock.node.requests.validation import admit_restored
@@ -41,7 +42,9 @@ class BackupService:
         reader: MetadataReader,
         restorer: MetadataRestorer,
         activity: RestoreActivityTracker,
+        tiers: TierManager,
     ) -> None:
+        self._tiers = tiers
         self._locator = locator
         self._reader = reader
         self._restorer = restorer
@@ -83,6 +86,33 @@ class BackupService:
             raise self._locator.explain(error, request.topic_id, request.partition) from error
         return pb.RestoreBatchesResponse(log_end_offset=partition.log_end_offset)
 
+    async def list_tiers(self, request: pb.ListTiersRequest, context: Context) -> pb.ListTiersResponse:
+        """Return all pointers, from one image."""
+        image = await self._reader.at_least(request.min_metadata_version, context)
+        if request.is_latest:
+            image = await self._reader.latest(context)
+        return pb.ListTiersResponse(
+            cluster_uuid=image.cluster_uuid,
+            location=self._tiers.location,
+            tiers=[tier for tiers in image.tiers.values() for tier in tiers.values()],
+            topic_ids=image.topics,
+            is_restoring=any(topic.config.restoring for topic in image.topics.values()),
+        )
+
+    async def describe_tier(self, request: pb.DescribeTierRequest, context: Context) -> pb.DescribeTierResponse:
+        """Answer as the partition's leader."""
+        del context
+        return self._tiers.describe(self._locator.leader_of(request.topic_id, request.partition))
+
+    async def attach_tier(self, request: pb.AttachTierRequest, context: Context) -> pb.AttachTierResponse:
+        """Answer as the partition's leader, when the metadata has the index."""
+        try:
+            partition = self._locator.leader_of(request.topic_id, request.partition)
+            await self._tiers.attach(partition, request, _timeout(context))
+        except PenstockError as error:
+            raise self._locator.explain(error, request.topic_id, request.partition) from error
+        return pb.AttachTierResponse()
+
     def handler(self) -> grpc.GenericRpcHandler:
         """Return the service for a server. RestoreBatches uses twin messages, which keep batches as bytes."""
         respond: Callable[[Message], bytes] = lambda message: message.SerializeToString()  # noqa: E731
@@ -93,6 +123,9 @@ class BackupService:
                 "ReadMetadata": unary(self.read_metadata, pb.ReadMetadataRequest.FromString, respond),
                 "RestoreMetadata": unary(self.restore_metadata, pb.RestoreMetadataRequest.FromString, respond),
                 "RestoreBatches": unary(self.restore_batches, twin.RestoreBatchesRequest.FromString, respond),
+                "ListTiers": unary(self.list_tiers, pb.ListTiersRequest.FromString, respond),
+                "DescribeTier": unary(self.describe_tier, pb.DescribeTierRequest.FromString, respond),
+                "AttachTier": unary(self.attach_tier, pb.AttachTierRequest.FromString, respond),
             },
         )
 

@@ -391,6 +391,7 @@ class ConsumeStreamHandler:
                     leader_epoch=assignment.leader_epoch,
                     last_fetched_epoch=assignment.last_epoch,
                     from_follower=self._locality == SAME_RACK,
+                    reader=self._changed,
                 )
             )
             if not self._takes_kafka_batches:

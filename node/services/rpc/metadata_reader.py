@@ -66,6 +66,17 @@ class MetadataReader:
                 raise PenstockError(Reason.METADATA_BEHIND, text) from None
         return self.view.image
 
+    async def latest(self, context: Context) -> MetadataImage:
+        """Return metadata with all that was committed before this call. Raises NO_CONTROLLER."""
+        try:
+            if self._barrier is not None:
+                await self._barrier(_wait_s(context))
+        except (SubmitRefused, OutcomeUnknown) as error:
+            raise PenstockError(
+                Reason.NO_CONTROLLER, f"no controller confirms this node's metadata: {error}"
+            ) from error
+        return self.view.image
+
     async def _check_not_lost(self, version: int, context: Context) -> None:
         """Raise an error if the cluster lacks the version, not only this node: a barrier brings all commits."""
         if self._barrier is not None and loop_s() >= self._barrier_due_s:

@@ -6,8 +6,8 @@ from typing import NamedTuple, Protocol
 
 from penstock.protocol.printable import command_line, shell_word
 
-SKIPPING = " --skip-damaged"
-"""Follows the backup's name in a topic's setting `restoring`, if the restore was begun with this option."""
+ATTACHING, SKIPPING = " --attach", " --skip-damaged"
+"""They follow the backup's name in a topic's setting `restoring`, if the restore was begun with these options."""
 _PLACES = re.compile(r"(?P<command>penstock \w+ [\w-]+) \{(?P<argument>\w+)\} ?(?P<options>[^`{]*)|\{(?P<word>\w+)\}")
 """Where a remedy has a name: as the argument of a command, or elsewhere."""
 
@@ -204,6 +204,25 @@ ADVICE: Mapping[str, Advice] = {
         "nobody can publish to these topics yet, and `penstock mirror run` does not copy them",
         "nothing, while `penstock mirror promote` runs. If it was interrupted, run it again",
     ),
+    "TIER_NOT_SAVED": Advice(
+        "no record is lost, but new ones stay on the disks until these are full",
+        "start the service that runs `penstock backup create LOCATION --every 5m`, or read its log. If it runs, let it "
+        "run more often, or end the transaction that is open",
+    ),
+    "TIER_BEHIND": Advice(
+        "nothing yet, but if backups do not keep up with the producers, the disk fills",
+        "let `penstock backup create` run more often or without `--rate`, or lower the local retention of topics",
+    ),
+    "TIER_UNREADABLE": Advice(
+        "readers of these old records wait; new records are written and read as usual",
+        "check the location and the node's credentials. `penstock backup create LOCATION` names the objects that are "
+        "missing, and `penstock backup verify LOCATION` those that are damaged",
+    ),
+    "TIER_WITHOUT_LOCATION": Advice(
+        "all records stay on the disks, whatever the local retention says",
+        "set `tier.location` in the file of each node and start the service that saves there, or reset the "
+        "topic's setting `remote_storage`",
+    ),
     "MOVES_WAIT": Advice(
         "nothing changes: the partitions stay where they are",
         "start the node; or turn the moves back: `penstock topic reassignments` lists them, and "
@@ -358,8 +377,8 @@ def _filled(place: re.Match[str], names: Mapping[str, str]) -> str:
     if place["command"]:
         return command_line(place["command"], names[place["argument"]], options=place["options"])
     text = names[place["word"]]
-    option = SKIPPING if place["word"] == "backup" and text.endswith(SKIPPING) else ""
-    return shell_word(text.removesuffix(option)) + option
+    name = text.removesuffix(SKIPPING).removesuffix(ATTACHING) if place["word"] == "backup" else text
+    return shell_word(name) + text.removeprefix(name)
 
 
 def advice_for_all(problems: Sequence[Problem]) -> Advice | None:

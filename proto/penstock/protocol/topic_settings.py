@@ -36,7 +36,7 @@ class SettingType(IntEnum):
     INTEGER = auto()
     """From `least` to `most`, which is below 2^31."""
     BYTE_LIMIT = auto()
-    """Bytes, below 2^63. 0 means no limit, for which Kafka writes -1."""
+    """Bytes, below 2^63. 0 means no limit."""
     TEXT = auto()
     """Up to `most` characters."""
     RATIO = auto()
@@ -83,7 +83,7 @@ class TopicSetting:
     legend: str = ""
     """What the numbers of the choices mean, for the refusal of another number."""
     kafka_unlimited: int = 2**63 - 1
-    """How Kafka writes a duration of None."""
+    """How Kafka writes a duration of None, or a byte limit of 0."""
     console_unlimited: str = "any"
     """How the console shows it."""
     affects_old_records: bool = False
@@ -151,6 +151,7 @@ TOPIC_SETTINGS: tuple[TopicSetting, ...] = (
         default=0,
         feature_level=1,
         kafka_name="retention.bytes",
+        kafka_unlimited=-1,
         text="A partition's oldest batches are deleted while the committed ones after them hold at least this many"
         " bytes. 0: unlimited.",
         summary="Of each partition. The oldest records are deleted when there are more bytes. 0: unlimited.",
@@ -300,4 +301,41 @@ TOPIC_SETTINGS: tuple[TopicSetting, ...] = (
         text="Older records are deleted once all queues of the topic have finished them: 0 to 10,000 years, or none.",
         summary="Older records are deleted once every queue has finished them.",
     ),
+    TopicSetting(
+        "remote_storage",
+        SettingType.BOOLEAN,
+        default=False,
+        feature_level=17,
+        kafka_name="remote.storage.enable",
+        text="Backups to the nodes' `tier.location` become a part of the topic, so that old records can leave the "
+        "disks. Not with compaction or `finished_retention_ms`.",
+        summary="Old records may be kept in the location of the backups alone.",
+    ),
+    TopicSetting(
+        "local_retention_ms",
+        SettingType.DURATION,
+        default=None,
+        feature_level=17,
+        kafka_name="local.retention.ms",
+        api_name="local_retention_time",
+        least=1,
+        kafka_unlimited=-2,
+        console_unlimited="for ever",
+        text="With `remote_storage`, older records leave the disks once a backup has them: 1 ms to 10,000 years, or "
+        "none.",
+        summary="Older records leave the disks once a backup has them.",
+    ),
+    TopicSetting(
+        "local_retention_bytes",
+        SettingType.BYTE_LIMIT,
+        default=0,
+        feature_level=17,
+        kafka_name="local.retention.bytes",
+        kafka_unlimited=-2,
+        text="With `remote_storage`, all but this many bytes of a partition leave the disks once a backup has them. "
+        "0: unlimited.",
+        summary="Of each partition. What is more leaves the disks once a backup has it. 0: unlimited.",
+    ),
 )
+TIER_SETTINGS = tuple(one for one in TOPIC_SETTINGS if one.name.startswith(("remote_", "local_")))
+"""The settings of tiered storage. They concern the location of one cluster, so a mirror does not copy them."""

@@ -160,3 +160,274 @@ class RestoreBatchesResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RestoreBatchesResponse: _TypeAlias = RestoreBatchesResponse  # noqa: Y015
+
+@_typing.final
+class TierPointer(_message.Message):
+    """What the metadata has of the records of a partition that are in the location of the backups."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    START_EPOCH_FIELD_NUMBER: _builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
+    INDEX_BYTES_FIELD_NUMBER: _builtins.int
+    SEQUENCE_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    END_EPOCH_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    MAX_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.bytes
+    partition: _builtins.int
+    version: _builtins.int
+    """the metadata version of its last change"""
+    start_offset: _builtins.int
+    """Records below it are deleted. Trims and retention raise it before they delete anything from a disk."""
+    start_epoch: _builtins.int
+    """the leader epoch of the record before start_offset; -1: there is none"""
+    index: _builtins.str
+    """The following fields describe the index. They are 0 or empty until the first one is attached.
+    the name of its object
+    """
+    index_bytes: _builtins.int
+    sequence: _builtins.int
+    """rises with each index"""
+    end_offset: _builtins.int
+    end_epoch: _builtins.int
+    """the leader epoch of the record before end_offset"""
+    size_bytes: _builtins.int
+    """of all its segments"""
+    max_timestamp_ms: _builtins.int
+    """no record of it is later"""
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.bytes = ...,
+        partition: _builtins.int = ...,
+        version: _builtins.int = ...,
+        start_offset: _builtins.int = ...,
+        start_epoch: _builtins.int = ...,
+        index: _builtins.str = ...,
+        index_bytes: _builtins.int = ...,
+        sequence: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        end_epoch: _builtins.int = ...,
+        size_bytes: _builtins.int = ...,
+        max_timestamp_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_epoch", b"end_epoch", "end_offset", b"end_offset", "index", b"index", "index_bytes", b"index_bytes", "max_timestamp_ms", b"max_timestamp_ms", "partition", b"partition", "sequence", b"sequence", "size_bytes", b"size_bytes", "start_epoch", b"start_epoch", "start_offset", b"start_offset", "topic_id", b"topic_id", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TierPointer: _TypeAlias = TierPointer  # noqa: Y015
+
+@_typing.final
+class ListTiersRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IS_LATEST_FIELD_NUMBER: _builtins.int
+    MIN_METADATA_VERSION_FIELD_NUMBER: _builtins.int
+    is_latest: _builtins.bool
+    """The answer has all that was committed before the call. That needs a controller."""
+    min_metadata_version: _builtins.int
+    def __init__(
+        self,
+        *,
+        is_latest: _builtins.bool = ...,
+        min_metadata_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_latest", b"is_latest", "min_metadata_version", b"min_metadata_version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListTiersRequest: _TypeAlias = ListTiersRequest  # noqa: Y015
+
+@_typing.final
+class ListTiersResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_UUID_FIELD_NUMBER: _builtins.int
+    LOCATION_FIELD_NUMBER: _builtins.int
+    TIERS_FIELD_NUMBER: _builtins.int
+    TOPIC_IDS_FIELD_NUMBER: _builtins.int
+    IS_RESTORING_FIELD_NUMBER: _builtins.int
+    cluster_uuid: _builtins.str
+    location: _builtins.str
+    """the setting tier.location of the node that answers"""
+    is_restoring: _builtins.bool
+    """a topic is being restored"""
+    @_builtins.property
+    def tiers(self) -> _containers.RepeatedCompositeFieldContainer[Global___TierPointer]: ...
+    @_builtins.property
+    def topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """of all topics"""
+
+    def __init__(
+        self,
+        *,
+        cluster_uuid: _builtins.str = ...,
+        location: _builtins.str = ...,
+        tiers: _abc.Iterable[Global___TierPointer] | None = ...,
+        topic_ids: _abc.Iterable[_builtins.bytes] | None = ...,
+        is_restoring: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_uuid", b"cluster_uuid", "is_restoring", b"is_restoring", "location", b"location", "tiers", b"tiers", "topic_ids", b"topic_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListTiersResponse: _TypeAlias = ListTiersResponse  # noqa: Y015
+
+@_typing.final
+class DescribeTierRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.bytes
+    partition: _builtins.int
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.bytes = ...,
+        partition: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DescribeTierRequest: _TypeAlias = DescribeTierRequest  # noqa: Y015
+
+@_typing.final
+class DescribeTierResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LOCATION_FIELD_NUMBER: _builtins.int
+    TIER_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    LOCAL_START_OFFSET_FIELD_NUMBER: _builtins.int
+    LOCAL_BASE_OFFSET_FIELD_NUMBER: _builtins.int
+    LAST_STABLE_OFFSET_FIELD_NUMBER: _builtins.int
+    LOG_END_OFFSET_FIELD_NUMBER: _builtins.int
+    EPOCHS_FIELD_NUMBER: _builtins.int
+    location: _builtins.str
+    """the setting tier.location of the leader"""
+    start_offset: _builtins.int
+    """the next index must begin at or below it"""
+    local_start_offset: _builtins.int
+    """the first offset on the leader's disk"""
+    local_base_offset: _builtins.int
+    """the base offset of the batch that has it"""
+    last_stable_offset: _builtins.int
+    log_end_offset: _builtins.int
+    @_builtins.property
+    def tier(self) -> Global___TierPointer:
+        """absent: the partition has none yet"""
+
+    @_builtins.property
+    def epochs(self) -> _containers.RepeatedCompositeFieldContainer[Global___LeaderEpochStart]:
+        """all that the log has had, in order"""
+
+    def __init__(
+        self,
+        *,
+        location: _builtins.str = ...,
+        tier: Global___TierPointer | None = ...,
+        start_offset: _builtins.int = ...,
+        local_start_offset: _builtins.int = ...,
+        local_base_offset: _builtins.int = ...,
+        last_stable_offset: _builtins.int = ...,
+        log_end_offset: _builtins.int = ...,
+        epochs: _abc.Iterable[Global___LeaderEpochStart] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["tier", b"tier"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epochs", b"epochs", "last_stable_offset", b"last_stable_offset", "local_base_offset", b"local_base_offset", "local_start_offset", b"local_start_offset", "location", b"location", "log_end_offset", b"log_end_offset", "start_offset", b"start_offset", "tier", b"tier"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DescribeTierResponse: _TypeAlias = DescribeTierResponse  # noqa: Y015
+
+@_typing.final
+class LeaderEpochStart(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    leader_epoch: _builtins.int
+    start_offset: _builtins.int
+    def __init__(
+        self,
+        *,
+        leader_epoch: _builtins.int = ...,
+        start_offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader_epoch", b"leader_epoch", "start_offset", b"start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LeaderEpochStart: _TypeAlias = LeaderEpochStart  # noqa: Y015
+
+@_typing.final
+class AttachTierRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    FORMER_SEQUENCE_FIELD_NUMBER: _builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
+    INDEX_BYTES_FIELD_NUMBER: _builtins.int
+    RESTORED_START_OFFSET_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.bytes
+    partition: _builtins.int
+    former_sequence: _builtins.int
+    """of the pointer that is replaced"""
+    index: _builtins.str
+    index_bytes: _builtins.int
+    restored_start_offset: _builtins.int
+    """Only for a topic that is being restored: its log has no records, and the tier takes their place from this offset on."""
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.bytes = ...,
+        partition: _builtins.int = ...,
+        former_sequence: _builtins.int = ...,
+        index: _builtins.str = ...,
+        index_bytes: _builtins.int = ...,
+        restored_start_offset: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_restored_start_offset", b"_restored_start_offset", "restored_start_offset", b"restored_start_offset"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_restored_start_offset", b"_restored_start_offset", "former_sequence", b"former_sequence", "index", b"index", "index_bytes", b"index_bytes", "partition", b"partition", "restored_start_offset", b"restored_start_offset", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__restored_start_offset: _TypeAlias = _typing.Literal["restored_start_offset"]  # noqa: Y015
+    _WhichOneofArgType__restored_start_offset: _TypeAlias = _typing.Literal["_restored_start_offset", b"_restored_start_offset"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__restored_start_offset) -> _WhichOneofReturnType__restored_start_offset | None: ...
+
+Global___AttachTierRequest: _TypeAlias = AttachTierRequest  # noqa: Y015
+
+@_typing.final
+class AttachTierResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AttachTierResponse: _TypeAlias = AttachTierResponse  # noqa: Y015

@@ -51,6 +51,21 @@ class BackupServiceStub(object):
                 request_serializer=penstock_dot_v1_dot_backup__service__pb2.RestoreBatchesRequest.SerializeToString,
                 response_deserializer=penstock_dot_v1_dot_backup__service__pb2.RestoreBatchesResponse.FromString,
                 _registered_method=True)
+        self.ListTiers = channel.unary_unary(
+                '/penstock.v1.BackupService/ListTiers',
+                request_serializer=penstock_dot_v1_dot_backup__service__pb2.ListTiersRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_backup__service__pb2.ListTiersResponse.FromString,
+                _registered_method=True)
+        self.DescribeTier = channel.unary_unary(
+                '/penstock.v1.BackupService/DescribeTier',
+                request_serializer=penstock_dot_v1_dot_backup__service__pb2.DescribeTierRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_backup__service__pb2.DescribeTierResponse.FromString,
+                _registered_method=True)
+        self.AttachTier = channel.unary_unary(
+                '/penstock.v1.BackupService/AttachTier',
+                request_serializer=penstock_dot_v1_dot_backup__service__pb2.AttachTierRequest.SerializeToString,
+                response_deserializer=penstock_dot_v1_dot_backup__service__pb2.AttachTierResponse.FromString,
+                _registered_method=True)
 
 
 class BackupServiceServicer(object):
@@ -80,6 +95,28 @@ class BackupServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListTiers(self, request, context):
+        """Returns the tiers of all partitions, and what else decides which objects of a location are needed. Any node answers.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DescribeTier(self, request, context):
+        """Returns what a backup needs to continue the tier of a partition. Answered by the partition's leader.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AttachTier(self, request, context):
+        """Makes an index the tier of a partition. Answered by the partition's leader, which reads the index from its own
+        location. EXPECTED_OFFSET_MISMATCH: tier or log have changed since DescribeTier. It may be repeated.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_BackupServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -97,6 +134,21 @@ def add_BackupServiceServicer_to_server(servicer, server):
                     servicer.RestoreBatches,
                     request_deserializer=penstock_dot_v1_dot_backup__service__pb2.RestoreBatchesRequest.FromString,
                     response_serializer=penstock_dot_v1_dot_backup__service__pb2.RestoreBatchesResponse.SerializeToString,
+            ),
+            'ListTiers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListTiers,
+                    request_deserializer=penstock_dot_v1_dot_backup__service__pb2.ListTiersRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_backup__service__pb2.ListTiersResponse.SerializeToString,
+            ),
+            'DescribeTier': grpc.unary_unary_rpc_method_handler(
+                    servicer.DescribeTier,
+                    request_deserializer=penstock_dot_v1_dot_backup__service__pb2.DescribeTierRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_backup__service__pb2.DescribeTierResponse.SerializeToString,
+            ),
+            'AttachTier': grpc.unary_unary_rpc_method_handler(
+                    servicer.AttachTier,
+                    request_deserializer=penstock_dot_v1_dot_backup__service__pb2.AttachTierRequest.FromString,
+                    response_serializer=penstock_dot_v1_dot_backup__service__pb2.AttachTierResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -182,6 +234,87 @@ class BackupService(object):
             '/penstock.v1.BackupService/RestoreBatches',
             penstock_dot_v1_dot_backup__service__pb2.RestoreBatchesRequest.SerializeToString,
             penstock_dot_v1_dot_backup__service__pb2.RestoreBatchesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListTiers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.BackupService/ListTiers',
+            penstock_dot_v1_dot_backup__service__pb2.ListTiersRequest.SerializeToString,
+            penstock_dot_v1_dot_backup__service__pb2.ListTiersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DescribeTier(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.BackupService/DescribeTier',
+            penstock_dot_v1_dot_backup__service__pb2.DescribeTierRequest.SerializeToString,
+            penstock_dot_v1_dot_backup__service__pb2.DescribeTierResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AttachTier(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.v1.BackupService/AttachTier',
+            penstock_dot_v1_dot_backup__service__pb2.AttachTierRequest.SerializeToString,
+            penstock_dot_v1_dot_backup__service__pb2.AttachTierResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -43,6 +43,14 @@ class BackupServiceStub:
     """Appends batches at the offsets that they have, to a topic that is being restored. Answered by the partition's leader
     when every in-sync replica has them.
     """
+    ListTiers: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.ListTiersRequest, _backup_service_pb2.ListTiersResponse]
+    """Returns the tiers of all partitions, and what else decides which objects of a location are needed. Any node answers."""
+    DescribeTier: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.DescribeTierRequest, _backup_service_pb2.DescribeTierResponse]
+    """Returns what a backup needs to continue the tier of a partition. Answered by the partition's leader."""
+    AttachTier: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.AttachTierRequest, _backup_service_pb2.AttachTierResponse]
+    """Makes an index the tier of a partition. Answered by the partition's leader, which reads the index from its own
+    location. EXPECTED_OFFSET_MISMATCH: tier or log have changed since DescribeTier. It may be repeated.
+    """
 
 @_typing.type_check_only
 class BackupServiceAsyncStub(BackupServiceStub):
@@ -58,6 +66,14 @@ class BackupServiceAsyncStub(BackupServiceStub):
     RestoreBatches: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.RestoreBatchesRequest, _backup_service_pb2.RestoreBatchesResponse]  # type: ignore[assignment]
     """Appends batches at the offsets that they have, to a topic that is being restored. Answered by the partition's leader
     when every in-sync replica has them.
+    """
+    ListTiers: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.ListTiersRequest, _backup_service_pb2.ListTiersResponse]  # type: ignore[assignment]
+    """Returns the tiers of all partitions, and what else decides which objects of a location are needed. Any node answers."""
+    DescribeTier: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.DescribeTierRequest, _backup_service_pb2.DescribeTierResponse]  # type: ignore[assignment]
+    """Returns what a backup needs to continue the tier of a partition. Answered by the partition's leader."""
+    AttachTier: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.AttachTierRequest, _backup_service_pb2.AttachTierResponse]  # type: ignore[assignment]
+    """Makes an index the tier of a partition. Answered by the partition's leader, which reads the index from its own
+    location. EXPECTED_OFFSET_MISMATCH: tier or log have changed since DescribeTier. It may be repeated.
     """
 
 class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -89,6 +105,32 @@ class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_backup_service_pb2.RestoreBatchesResponse, _abc.Awaitable[_backup_service_pb2.RestoreBatchesResponse]]:
         """Appends batches at the offsets that they have, to a topic that is being restored. Answered by the partition's leader
         when every in-sync replica has them.
+        """
+
+    @_abc_1.abstractmethod
+    def ListTiers(
+        self,
+        request: _backup_service_pb2.ListTiersRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_backup_service_pb2.ListTiersResponse, _abc.Awaitable[_backup_service_pb2.ListTiersResponse]]:
+        """Returns the tiers of all partitions, and what else decides which objects of a location are needed. Any node answers."""
+
+    @_abc_1.abstractmethod
+    def DescribeTier(
+        self,
+        request: _backup_service_pb2.DescribeTierRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_backup_service_pb2.DescribeTierResponse, _abc.Awaitable[_backup_service_pb2.DescribeTierResponse]]:
+        """Returns what a backup needs to continue the tier of a partition. Answered by the partition's leader."""
+
+    @_abc_1.abstractmethod
+    def AttachTier(
+        self,
+        request: _backup_service_pb2.AttachTierRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_backup_service_pb2.AttachTierResponse, _abc.Awaitable[_backup_service_pb2.AttachTierResponse]]:
+        """Makes an index the tier of a partition. Answered by the partition's leader, which reads the index from its own
+        location. EXPECTED_OFFSET_MISMATCH: tier or log have changed since DescribeTier. It may be repeated.
         """
 
 def add_BackupServiceServicer_to_server(servicer: BackupServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

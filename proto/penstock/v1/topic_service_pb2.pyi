@@ -48,6 +48,9 @@ class TopicConfig(_message.Message):
     EXPLICIT_FIELD_NUMBER: _builtins.int
     MIRROR_FIELD_NUMBER: _builtins.int
     FINISHED_RETENTION_TIME_FIELD_NUMBER: _builtins.int
+    REMOTE_STORAGE_FIELD_NUMBER: _builtins.int
+    LOCAL_RETENTION_TIME_FIELD_NUMBER: _builtins.int
+    LOCAL_RETENTION_BYTES_FIELD_NUMBER: _builtins.int
     min_insync_replicas: _builtins.int
     """In-sync replicas that an acks=ALL append needs. Default: 2 where the replication factor is 3 or more, else 1."""
     cleanup_policy: _common_pb2.CleanupPolicy.ValueType
@@ -71,6 +74,10 @@ class TopicConfig(_message.Message):
     """Where the topic is copied from, and the token of the process that may do so (docs/protocol/mirrors.md); empty: it is not
     mirrored. Until then it takes records from MirrorService alone, and retention does not apply. Only a new topic can get it.
     """
+    remote_storage: _builtins.bool
+    """Backups to the location of the nodes become the topic's tier, from which leaders read what has left their disks."""
+    local_retention_bytes: _builtins.int
+    """With remote_storage: the same for all but so many bytes of each partition; 0: no limit."""
     @_builtins.property
     def retention_time(self) -> _duration_pb2.Duration:
         """Records older than this may be dropped; absent: kept for ever."""
@@ -107,6 +114,10 @@ class TopicConfig(_message.Message):
     def finished_retention_time(self) -> _duration_pb2.Duration:
         """Records older than this are deleted once every queue that reads the topic has finished them; absent: they stay."""
 
+    @_builtins.property
+    def local_retention_time(self) -> _duration_pb2.Duration:
+        """With remote_storage: older records leave the disks once the tier has them; absent: they stay."""
+
     def __init__(
         self,
         *,
@@ -129,13 +140,18 @@ class TopicConfig(_message.Message):
         explicit: _abc.Iterable[_builtins.str] | None = ...,
         mirror: _builtins.str | None = ...,
         finished_retention_time: _duration_pb2.Duration | None = ...,
+        remote_storage: _builtins.bool | None = ...,
+        local_retention_time: _duration_pb2.Duration | None = ...,
+        local_retention_bytes: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation", "_max_batch_bytes", b"_max_batch_bytes", "_min_dirty_ratio", b"_min_dirty_ratio", "_min_insync_replicas", b"_min_insync_replicas", "_mirror", b"_mirror", "_restoring", b"_restoring", "_retention_bytes", b"_retention_bytes", "_unclean_leader_election", b"_unclean_leader_election", "_value_schema_validation", b"_value_schema_validation", "delete_retention_time", b"delete_retention_time", "finished_retention_time", b"finished_retention_time", "key_schema_validation", b"key_schema_validation", "max_batch_bytes", b"max_batch_bytes", "max_compaction_lag", b"max_compaction_lag", "min_compaction_lag", b"min_compaction_lag", "min_dirty_ratio", b"min_dirty_ratio", "min_insync_replicas", b"min_insync_replicas", "mirror", b"mirror", "restoring", b"restoring", "retention_bytes", b"retention_bytes", "retention_time", b"retention_time", "timestamp_after_max", b"timestamp_after_max", "timestamp_before_max", b"timestamp_before_max", "unclean_leader_election", b"unclean_leader_election", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation", "_local_retention_bytes", b"_local_retention_bytes", "_max_batch_bytes", b"_max_batch_bytes", "_min_dirty_ratio", b"_min_dirty_ratio", "_min_insync_replicas", b"_min_insync_replicas", "_mirror", b"_mirror", "_remote_storage", b"_remote_storage", "_restoring", b"_restoring", "_retention_bytes", b"_retention_bytes", "_unclean_leader_election", b"_unclean_leader_election", "_value_schema_validation", b"_value_schema_validation", "delete_retention_time", b"delete_retention_time", "finished_retention_time", b"finished_retention_time", "key_schema_validation", b"key_schema_validation", "local_retention_bytes", b"local_retention_bytes", "local_retention_time", b"local_retention_time", "max_batch_bytes", b"max_batch_bytes", "max_compaction_lag", b"max_compaction_lag", "min_compaction_lag", b"min_compaction_lag", "min_dirty_ratio", b"min_dirty_ratio", "min_insync_replicas", b"min_insync_replicas", "mirror", b"mirror", "remote_storage", b"remote_storage", "restoring", b"restoring", "retention_bytes", b"retention_bytes", "retention_time", b"retention_time", "timestamp_after_max", b"timestamp_after_max", "timestamp_before_max", b"timestamp_before_max", "unclean_leader_election", b"unclean_leader_election", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation", "_max_batch_bytes", b"_max_batch_bytes", "_min_dirty_ratio", b"_min_dirty_ratio", "_min_insync_replicas", b"_min_insync_replicas", "_mirror", b"_mirror", "_restoring", b"_restoring", "_retention_bytes", b"_retention_bytes", "_unclean_leader_election", b"_unclean_leader_election", "_value_schema_validation", b"_value_schema_validation", "cleanup_policy", b"cleanup_policy", "delete_retention_time", b"delete_retention_time", "explicit", b"explicit", "finished_retention_time", b"finished_retention_time", "key_schema_validation", b"key_schema_validation", "max_batch_bytes", b"max_batch_bytes", "max_compaction_lag", b"max_compaction_lag", "min_compaction_lag", b"min_compaction_lag", "min_dirty_ratio", b"min_dirty_ratio", "min_insync_replicas", b"min_insync_replicas", "mirror", b"mirror", "restoring", b"restoring", "retention_bytes", b"retention_bytes", "retention_time", b"retention_time", "timestamp_after_max", b"timestamp_after_max", "timestamp_before_max", b"timestamp_before_max", "timestamp_type", b"timestamp_type", "unclean_leader_election", b"unclean_leader_election", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation", "_local_retention_bytes", b"_local_retention_bytes", "_max_batch_bytes", b"_max_batch_bytes", "_min_dirty_ratio", b"_min_dirty_ratio", "_min_insync_replicas", b"_min_insync_replicas", "_mirror", b"_mirror", "_remote_storage", b"_remote_storage", "_restoring", b"_restoring", "_retention_bytes", b"_retention_bytes", "_unclean_leader_election", b"_unclean_leader_election", "_value_schema_validation", b"_value_schema_validation", "cleanup_policy", b"cleanup_policy", "delete_retention_time", b"delete_retention_time", "explicit", b"explicit", "finished_retention_time", b"finished_retention_time", "key_schema_validation", b"key_schema_validation", "local_retention_bytes", b"local_retention_bytes", "local_retention_time", b"local_retention_time", "max_batch_bytes", b"max_batch_bytes", "max_compaction_lag", b"max_compaction_lag", "min_compaction_lag", b"min_compaction_lag", "min_dirty_ratio", b"min_dirty_ratio", "min_insync_replicas", b"min_insync_replicas", "mirror", b"mirror", "remote_storage", b"remote_storage", "restoring", b"restoring", "retention_bytes", b"retention_bytes", "retention_time", b"retention_time", "timestamp_after_max", b"timestamp_after_max", "timestamp_before_max", b"timestamp_before_max", "timestamp_type", b"timestamp_type", "unclean_leader_election", b"unclean_leader_election", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key_schema_validation: _TypeAlias = _typing.Literal["key_schema_validation"]  # noqa: Y015
     _WhichOneofArgType__key_schema_validation: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation"]  # noqa: Y015
+    _WhichOneofReturnType__local_retention_bytes: _TypeAlias = _typing.Literal["local_retention_bytes"]  # noqa: Y015
+    _WhichOneofArgType__local_retention_bytes: _TypeAlias = _typing.Literal["_local_retention_bytes", b"_local_retention_bytes"]  # noqa: Y015
     _WhichOneofReturnType__max_batch_bytes: _TypeAlias = _typing.Literal["max_batch_bytes"]  # noqa: Y015
     _WhichOneofArgType__max_batch_bytes: _TypeAlias = _typing.Literal["_max_batch_bytes", b"_max_batch_bytes"]  # noqa: Y015
     _WhichOneofReturnType__min_dirty_ratio: _TypeAlias = _typing.Literal["min_dirty_ratio"]  # noqa: Y015
@@ -144,6 +160,8 @@ class TopicConfig(_message.Message):
     _WhichOneofArgType__min_insync_replicas: _TypeAlias = _typing.Literal["_min_insync_replicas", b"_min_insync_replicas"]  # noqa: Y015
     _WhichOneofReturnType__mirror: _TypeAlias = _typing.Literal["mirror"]  # noqa: Y015
     _WhichOneofArgType__mirror: _TypeAlias = _typing.Literal["_mirror", b"_mirror"]  # noqa: Y015
+    _WhichOneofReturnType__remote_storage: _TypeAlias = _typing.Literal["remote_storage"]  # noqa: Y015
+    _WhichOneofArgType__remote_storage: _TypeAlias = _typing.Literal["_remote_storage", b"_remote_storage"]  # noqa: Y015
     _WhichOneofReturnType__restoring: _TypeAlias = _typing.Literal["restoring"]  # noqa: Y015
     _WhichOneofArgType__restoring: _TypeAlias = _typing.Literal["_restoring", b"_restoring"]  # noqa: Y015
     _WhichOneofReturnType__retention_bytes: _TypeAlias = _typing.Literal["retention_bytes"]  # noqa: Y015
@@ -155,6 +173,8 @@ class TopicConfig(_message.Message):
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__key_schema_validation) -> _WhichOneofReturnType__key_schema_validation | None: ...
     @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__local_retention_bytes) -> _WhichOneofReturnType__local_retention_bytes | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__max_batch_bytes) -> _WhichOneofReturnType__max_batch_bytes | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__min_dirty_ratio) -> _WhichOneofReturnType__min_dirty_ratio | None: ...
@@ -162,6 +182,8 @@ class TopicConfig(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__min_insync_replicas) -> _WhichOneofReturnType__min_insync_replicas | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__mirror) -> _WhichOneofReturnType__mirror | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__remote_storage) -> _WhichOneofReturnType__remote_storage | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__restoring) -> _WhichOneofReturnType__restoring | None: ...
     @_typing.overload

@@ -143,7 +143,6 @@ _KAFKA_RULES = {
     "preallocate": _FLAG,
     "remote.log.copy.disable": _FLAG,
     "remote.log.delete.on.disable": _FLAG,
-    "remote.storage.enable": _FLAG,
     "segment.bytes": _int(14),  # as in Kafka 3
     "segment.index.bytes": _int(4),
     "segment.jitter.ms": _long(0),
@@ -212,7 +211,7 @@ def _mapping(setting: TopicSetting) -> KafkaConfigMapping:
             return mapping(
                 _long(-MAX_LONG - 1),
                 lambda text: 0 if int(text) < 0 else max(1, int(text)),
-                lambda value: str(value or -1),
+                lambda value: str(value or setting.kafka_unlimited),
             )
         case SettingType.TEXT:
             return mapping(ConfigValidator(ConfigType.STRING, "text", str), str)

@@ -214,6 +214,7 @@ class _DelayedFetch:
             epoch if epoch >= 0 else None,
             last_epoch if last_epoch >= 0 else None,
             from_follower=self._locality == SAME_RACK,
+            reader=("kafka", self._context.connection.id),
         )
         if place not in self.found and (follower := self._nearer(leading, request)) is not None:
             self._is_urgent = True

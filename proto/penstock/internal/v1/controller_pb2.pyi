@@ -86,6 +86,50 @@ class ChangeQueueResponse(_message.Message):
 Global___ChangeQueueResponse: _TypeAlias = ChangeQueueResponse  # noqa: Y015
 
 @_typing.final
+class ChangeTiersRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHANGE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def change(self) -> _metadata_pb2.SetTiers: ...
+    def __init__(
+        self,
+        *,
+        change: _metadata_pb2.SetTiers | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ChangeTiersRequest: _TypeAlias = ChangeTiersRequest  # noqa: Y015
+
+@_typing.final
+class ChangeTiersResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RESULT_FIELD_NUMBER: _builtins.int
+    METADATA_VERSION_FIELD_NUMBER: _builtins.int
+    metadata_version: _builtins.int
+    """includes the change"""
+    @_builtins.property
+    def result(self) -> _metadata_pb2.MetadataResult: ...
+    def __init__(
+        self,
+        *,
+        result: _metadata_pb2.MetadataResult | None = ...,
+        metadata_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["result", b"result"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["metadata_version", b"metadata_version", "result", b"result"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ChangeTiersResponse: _TypeAlias = ChangeTiersResponse  # noqa: Y015
+
+@_typing.final
 class AlterAccessRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

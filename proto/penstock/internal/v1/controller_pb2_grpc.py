@@ -150,6 +150,11 @@ class ControllerServiceStub(object):
                 request_serializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeQueueRequest.SerializeToString,
                 response_deserializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeQueueResponse.FromString,
                 _registered_method=True)
+        self.ChangeTiers = channel.unary_unary(
+                '/penstock.internal.v1.ControllerService/ChangeTiers',
+                request_serializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeTiersRequest.SerializeToString,
+                response_deserializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeTiersResponse.FromString,
+                _registered_method=True)
 
 
 class ControllerServiceServicer(object):
@@ -306,6 +311,13 @@ class ControllerServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ChangeTiers(self, request, context):
+        """Replaces the pointers of tiers; asked by the leader of their partitions.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ControllerServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -423,6 +435,11 @@ def add_ControllerServiceServicer_to_server(servicer, server):
                     servicer.ChangeQueue,
                     request_deserializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeQueueRequest.FromString,
                     response_serializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeQueueResponse.SerializeToString,
+            ),
+            'ChangeTiers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ChangeTiers,
+                    request_deserializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeTiersRequest.FromString,
+                    response_serializer=penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeTiersResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1047,6 +1064,33 @@ class ControllerService(object):
             '/penstock.internal.v1.ControllerService/ChangeQueue',
             penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeQueueRequest.SerializeToString,
             penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeQueueResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ChangeTiers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/penstock.internal.v1.ControllerService/ChangeTiers',
+            penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeTiersRequest.SerializeToString,
+            penstock_dot_internal_dot_v1_dot_controller__pb2.ChangeTiersResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -68,6 +68,8 @@ class ControllerServiceStub:
     """Changes users, ACLs and quotas; asked by the node that has checked who may do so."""
     ChangeQueue: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ChangeQueueRequest, _controller_pb2.ChangeQueueResponse]
     """Creates, changes or deletes a queue; asked by the node that has checked the change."""
+    ChangeTiers: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ChangeTiersRequest, _controller_pb2.ChangeTiersResponse]
+    """Replaces the pointers of tiers; asked by the leader of their partitions."""
 
 @_typing.type_check_only
 class ControllerServiceAsyncStub(ControllerServiceStub):
@@ -109,6 +111,8 @@ class ControllerServiceAsyncStub(ControllerServiceStub):
     """Changes users, ACLs and quotas; asked by the node that has checked who may do so."""
     ChangeQueue: _aio.UnaryUnaryMultiCallable[_controller_pb2.ChangeQueueRequest, _controller_pb2.ChangeQueueResponse]  # type: ignore[assignment]
     """Creates, changes or deletes a queue; asked by the node that has checked the change."""
+    ChangeTiers: _aio.UnaryUnaryMultiCallable[_controller_pb2.ChangeTiersRequest, _controller_pb2.ChangeTiersResponse]  # type: ignore[assignment]
+    """Replaces the pointers of tiers; asked by the leader of their partitions."""
 
 class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
     """What nodes ask of the controller, on its peer listener. A node that is not the controller refuses with NO_CONTROLLER."""
@@ -285,5 +289,13 @@ class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_controller_pb2.ChangeQueueResponse, _abc.Awaitable[_controller_pb2.ChangeQueueResponse]]:
         """Creates, changes or deletes a queue; asked by the node that has checked the change."""
+
+    @_abc_1.abstractmethod
+    def ChangeTiers(
+        self,
+        request: _controller_pb2.ChangeTiersRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_controller_pb2.ChangeTiersResponse, _abc.Awaitable[_controller_pb2.ChangeTiersResponse]]:
+        """Replaces the pointers of tiers; asked by the leader of their partitions."""
 
 def add_ControllerServiceServicer_to_server(servicer: ControllerServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

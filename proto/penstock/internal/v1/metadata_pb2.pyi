@@ -8,6 +8,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from penstock.v1 import backup_service_pb2 as _backup_service_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -147,6 +148,7 @@ class MetadataCommand(_message.Message):
     ALTER_QUEUE_FIELD_NUMBER: _builtins.int
     RESERVE_RESTART_FIELD_NUMBER: _builtins.int
     SET_COPY_THROTTLE_FIELD_NUMBER: _builtins.int
+    SET_TIERS_FIELD_NUMBER: _builtins.int
     feature_level: _builtins.int
     """The feature level that a cluster must have reached for this command. Above the cluster's: refused. Above what the
     software knows: it stops.
@@ -243,6 +245,10 @@ class MetadataCommand(_message.Message):
     def set_copy_throttle(self) -> Global___SetCopyThrottle:
         """feature level 16"""
 
+    @_builtins.property
+    def set_tiers(self) -> Global___SetTiers:
+        """feature level 17"""
+
     def __init__(
         self,
         *,
@@ -277,12 +283,13 @@ class MetadataCommand(_message.Message):
         alter_queue: Global___AlterQueue | None = ...,
         reserve_restart: Global___ReserveRestart | None = ...,
         set_copy_throttle: Global___SetCopyThrottle | None = ...,
+        set_tiers: Global___SetTiers | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node", "reserve_restart", b"reserve_restart", "set_copy_throttle", b"set_copy_throttle"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node", "reserve_restart", b"reserve_restart", "set_copy_throttle", b"set_copy_throttle", "set_tiers", b"set_tiers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "feature_level", b"feature_level", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node", "reserve_restart", b"reserve_restart", "set_copy_throttle", b"set_copy_throttle"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_partitions", b"add_partitions", "admit_voter", b"admit_voter", "allocate_producer_ids", b"allocate_producer_ids", "alter_acls", b"alter_acls", "alter_groups", b"alter_groups", "alter_isr", b"alter_isr", "alter_queue", b"alter_queue", "alter_quotas", b"alter_quotas", "alter_replicas", b"alter_replicas", "alter_topic_config", b"alter_topic_config", "alter_users", b"alter_users", "change_voters", b"change_voters", "complete_reassignments", b"complete_reassignments", "configure_schemas", b"configure_schemas", "create_topic", b"create_topic", "delete_schemas", b"delete_schemas", "delete_topic", b"delete_topic", "drain_node", b"drain_node", "elect_leaders", b"elect_leaders", "feature_level", b"feature_level", "fence_node", b"fence_node", "genesis", b"genesis", "identify_cluster", b"identify_cluster", "kind", b"kind", "note_store_state", b"note_store_state", "raise_feature_level", b"raise_feature_level", "reassign_partitions", b"reassign_partitions", "register_node", b"register_node", "register_schema", b"register_schema", "remove_node", b"remove_node", "reserve_restart", b"reserve_restart", "set_copy_throttle", b"set_copy_throttle", "set_tiers", b"set_tiers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["genesis", "raise_feature_level", "register_node", "fence_node", "drain_node", "admit_voter", "create_topic", "alter_topic_config", "add_partitions", "delete_topic", "alter_isr", "elect_leaders", "alter_replicas", "allocate_producer_ids", "reassign_partitions", "complete_reassignments", "note_store_state", "alter_groups", "register_schema", "delete_schemas", "configure_schemas", "alter_users", "alter_acls", "alter_quotas", "remove_node", "change_voters", "identify_cluster", "alter_queue", "reserve_restart", "set_copy_throttle"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["genesis", "raise_feature_level", "register_node", "fence_node", "drain_node", "admit_voter", "create_topic", "alter_topic_config", "add_partitions", "delete_topic", "alter_isr", "elect_leaders", "alter_replicas", "allocate_producer_ids", "reassign_partitions", "complete_reassignments", "note_store_state", "alter_groups", "register_schema", "delete_schemas", "configure_schemas", "alter_users", "alter_acls", "alter_quotas", "remove_node", "change_voters", "identify_cluster", "alter_queue", "reserve_restart", "set_copy_throttle", "set_tiers"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -810,6 +817,9 @@ class StoredTopicConfig(_message.Message):
     EXPLICIT_FIELD_NUMBER: _builtins.int
     MIRROR_FIELD_NUMBER: _builtins.int
     FINISHED_RETENTION_MS_FIELD_NUMBER: _builtins.int
+    REMOTE_STORAGE_FIELD_NUMBER: _builtins.int
+    LOCAL_RETENTION_MS_FIELD_NUMBER: _builtins.int
+    LOCAL_RETENTION_BYTES_FIELD_NUMBER: _builtins.int
     min_insync_replicas: _builtins.int
     cleanup_policy: _builtins.int
     """penstock.v1.CleanupPolicy"""
@@ -840,6 +850,11 @@ class StoredTopicConfig(_message.Message):
     """Feature level 14."""
     finished_retention_ms: _builtins.int
     """feature level 15; absent: none"""
+    remote_storage: _builtins.bool
+    """Feature level 17."""
+    local_retention_ms: _builtins.int
+    """absent: none"""
+    local_retention_bytes: _builtins.int
     @_builtins.property
     def explicit(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Feature level 10.
@@ -868,10 +883,13 @@ class StoredTopicConfig(_message.Message):
         explicit: _abc.Iterable[_builtins.str] | None = ...,
         mirror: _builtins.str | None = ...,
         finished_retention_ms: _builtins.int | None = ...,
+        remote_storage: _builtins.bool | None = ...,
+        local_retention_ms: _builtins.int | None = ...,
+        local_retention_bytes: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_delete_retention_ms", b"_delete_retention_ms", "_finished_retention_ms", b"_finished_retention_ms", "_key_schema_validation", b"_key_schema_validation", "_max_compaction_lag_ms", b"_max_compaction_lag_ms", "_min_compaction_lag_ms", b"_min_compaction_lag_ms", "_min_dirty_ratio", b"_min_dirty_ratio", "_mirror", b"_mirror", "_restoring", b"_restoring", "_retention_time_ms", b"_retention_time_ms", "_timestamp_after_max_ms", b"_timestamp_after_max_ms", "_timestamp_before_max_ms", b"_timestamp_before_max_ms", "_value_schema_validation", b"_value_schema_validation", "delete_retention_ms", b"delete_retention_ms", "finished_retention_ms", b"finished_retention_ms", "key_schema_validation", b"key_schema_validation", "max_compaction_lag_ms", b"max_compaction_lag_ms", "min_compaction_lag_ms", b"min_compaction_lag_ms", "min_dirty_ratio", b"min_dirty_ratio", "mirror", b"mirror", "restoring", b"restoring", "retention_time_ms", b"retention_time_ms", "timestamp_after_max_ms", b"timestamp_after_max_ms", "timestamp_before_max_ms", b"timestamp_before_max_ms", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_delete_retention_ms", b"_delete_retention_ms", "_finished_retention_ms", b"_finished_retention_ms", "_key_schema_validation", b"_key_schema_validation", "_local_retention_bytes", b"_local_retention_bytes", "_local_retention_ms", b"_local_retention_ms", "_max_compaction_lag_ms", b"_max_compaction_lag_ms", "_min_compaction_lag_ms", b"_min_compaction_lag_ms", "_min_dirty_ratio", b"_min_dirty_ratio", "_mirror", b"_mirror", "_remote_storage", b"_remote_storage", "_restoring", b"_restoring", "_retention_time_ms", b"_retention_time_ms", "_timestamp_after_max_ms", b"_timestamp_after_max_ms", "_timestamp_before_max_ms", b"_timestamp_before_max_ms", "_value_schema_validation", b"_value_schema_validation", "delete_retention_ms", b"delete_retention_ms", "finished_retention_ms", b"finished_retention_ms", "key_schema_validation", b"key_schema_validation", "local_retention_bytes", b"local_retention_bytes", "local_retention_ms", b"local_retention_ms", "max_compaction_lag_ms", b"max_compaction_lag_ms", "min_compaction_lag_ms", b"min_compaction_lag_ms", "min_dirty_ratio", b"min_dirty_ratio", "mirror", b"mirror", "remote_storage", b"remote_storage", "restoring", b"restoring", "retention_time_ms", b"retention_time_ms", "timestamp_after_max_ms", b"timestamp_after_max_ms", "timestamp_before_max_ms", b"timestamp_before_max_ms", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_delete_retention_ms", b"_delete_retention_ms", "_finished_retention_ms", b"_finished_retention_ms", "_key_schema_validation", b"_key_schema_validation", "_max_compaction_lag_ms", b"_max_compaction_lag_ms", "_min_compaction_lag_ms", b"_min_compaction_lag_ms", "_min_dirty_ratio", b"_min_dirty_ratio", "_mirror", b"_mirror", "_restoring", b"_restoring", "_retention_time_ms", b"_retention_time_ms", "_timestamp_after_max_ms", b"_timestamp_after_max_ms", "_timestamp_before_max_ms", b"_timestamp_before_max_ms", "_value_schema_validation", b"_value_schema_validation", "cleanup_policy", b"cleanup_policy", "delete_retention_ms", b"delete_retention_ms", "explicit", b"explicit", "finished_retention_ms", b"finished_retention_ms", "key_schema_validation", b"key_schema_validation", "max_batch_bytes", b"max_batch_bytes", "max_compaction_lag_ms", b"max_compaction_lag_ms", "min_compaction_lag_ms", b"min_compaction_lag_ms", "min_dirty_ratio", b"min_dirty_ratio", "min_insync_replicas", b"min_insync_replicas", "mirror", b"mirror", "restoring", b"restoring", "retention_bytes", b"retention_bytes", "retention_time_ms", b"retention_time_ms", "timestamp_after_max_ms", b"timestamp_after_max_ms", "timestamp_before_max_ms", b"timestamp_before_max_ms", "timestamp_type", b"timestamp_type", "unclean_leader_election", b"unclean_leader_election", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_delete_retention_ms", b"_delete_retention_ms", "_finished_retention_ms", b"_finished_retention_ms", "_key_schema_validation", b"_key_schema_validation", "_local_retention_bytes", b"_local_retention_bytes", "_local_retention_ms", b"_local_retention_ms", "_max_compaction_lag_ms", b"_max_compaction_lag_ms", "_min_compaction_lag_ms", b"_min_compaction_lag_ms", "_min_dirty_ratio", b"_min_dirty_ratio", "_mirror", b"_mirror", "_remote_storage", b"_remote_storage", "_restoring", b"_restoring", "_retention_time_ms", b"_retention_time_ms", "_timestamp_after_max_ms", b"_timestamp_after_max_ms", "_timestamp_before_max_ms", b"_timestamp_before_max_ms", "_value_schema_validation", b"_value_schema_validation", "cleanup_policy", b"cleanup_policy", "delete_retention_ms", b"delete_retention_ms", "explicit", b"explicit", "finished_retention_ms", b"finished_retention_ms", "key_schema_validation", b"key_schema_validation", "local_retention_bytes", b"local_retention_bytes", "local_retention_ms", b"local_retention_ms", "max_batch_bytes", b"max_batch_bytes", "max_compaction_lag_ms", b"max_compaction_lag_ms", "min_compaction_lag_ms", b"min_compaction_lag_ms", "min_dirty_ratio", b"min_dirty_ratio", "min_insync_replicas", b"min_insync_replicas", "mirror", b"mirror", "remote_storage", b"remote_storage", "restoring", b"restoring", "retention_bytes", b"retention_bytes", "retention_time_ms", b"retention_time_ms", "timestamp_after_max_ms", b"timestamp_after_max_ms", "timestamp_before_max_ms", b"timestamp_before_max_ms", "timestamp_type", b"timestamp_type", "unclean_leader_election", b"unclean_leader_election", "value_schema_validation", b"value_schema_validation"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__delete_retention_ms: _TypeAlias = _typing.Literal["delete_retention_ms"]  # noqa: Y015
     _WhichOneofArgType__delete_retention_ms: _TypeAlias = _typing.Literal["_delete_retention_ms", b"_delete_retention_ms"]  # noqa: Y015
@@ -879,6 +897,10 @@ class StoredTopicConfig(_message.Message):
     _WhichOneofArgType__finished_retention_ms: _TypeAlias = _typing.Literal["_finished_retention_ms", b"_finished_retention_ms"]  # noqa: Y015
     _WhichOneofReturnType__key_schema_validation: _TypeAlias = _typing.Literal["key_schema_validation"]  # noqa: Y015
     _WhichOneofArgType__key_schema_validation: _TypeAlias = _typing.Literal["_key_schema_validation", b"_key_schema_validation"]  # noqa: Y015
+    _WhichOneofReturnType__local_retention_bytes: _TypeAlias = _typing.Literal["local_retention_bytes"]  # noqa: Y015
+    _WhichOneofArgType__local_retention_bytes: _TypeAlias = _typing.Literal["_local_retention_bytes", b"_local_retention_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__local_retention_ms: _TypeAlias = _typing.Literal["local_retention_ms"]  # noqa: Y015
+    _WhichOneofArgType__local_retention_ms: _TypeAlias = _typing.Literal["_local_retention_ms", b"_local_retention_ms"]  # noqa: Y015
     _WhichOneofReturnType__max_compaction_lag_ms: _TypeAlias = _typing.Literal["max_compaction_lag_ms"]  # noqa: Y015
     _WhichOneofArgType__max_compaction_lag_ms: _TypeAlias = _typing.Literal["_max_compaction_lag_ms", b"_max_compaction_lag_ms"]  # noqa: Y015
     _WhichOneofReturnType__min_compaction_lag_ms: _TypeAlias = _typing.Literal["min_compaction_lag_ms"]  # noqa: Y015
@@ -887,6 +909,8 @@ class StoredTopicConfig(_message.Message):
     _WhichOneofArgType__min_dirty_ratio: _TypeAlias = _typing.Literal["_min_dirty_ratio", b"_min_dirty_ratio"]  # noqa: Y015
     _WhichOneofReturnType__mirror: _TypeAlias = _typing.Literal["mirror"]  # noqa: Y015
     _WhichOneofArgType__mirror: _TypeAlias = _typing.Literal["_mirror", b"_mirror"]  # noqa: Y015
+    _WhichOneofReturnType__remote_storage: _TypeAlias = _typing.Literal["remote_storage"]  # noqa: Y015
+    _WhichOneofArgType__remote_storage: _TypeAlias = _typing.Literal["_remote_storage", b"_remote_storage"]  # noqa: Y015
     _WhichOneofReturnType__restoring: _TypeAlias = _typing.Literal["restoring"]  # noqa: Y015
     _WhichOneofArgType__restoring: _TypeAlias = _typing.Literal["_restoring", b"_restoring"]  # noqa: Y015
     _WhichOneofReturnType__retention_time_ms: _TypeAlias = _typing.Literal["retention_time_ms"]  # noqa: Y015
@@ -904,6 +928,10 @@ class StoredTopicConfig(_message.Message):
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__key_schema_validation) -> _WhichOneofReturnType__key_schema_validation | None: ...
     @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__local_retention_bytes) -> _WhichOneofReturnType__local_retention_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__local_retention_ms) -> _WhichOneofReturnType__local_retention_ms | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__max_compaction_lag_ms) -> _WhichOneofReturnType__max_compaction_lag_ms | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__min_compaction_lag_ms) -> _WhichOneofReturnType__min_compaction_lag_ms | None: ...
@@ -911,6 +939,8 @@ class StoredTopicConfig(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__min_dirty_ratio) -> _WhichOneofReturnType__min_dirty_ratio | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__mirror) -> _WhichOneofReturnType__mirror | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__remote_storage) -> _WhichOneofReturnType__remote_storage | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__restoring) -> _WhichOneofReturnType__restoring | None: ...
     @_typing.overload
@@ -1095,9 +1125,61 @@ class NodeEpoch(_message.Message):
 Global___NodeEpoch: _TypeAlias = NodeEpoch  # noqa: Y015
 
 @_typing.final
-class AlterIsr(_message.Message):
-    """Changes asked for by leaders; each succeeds or fails by itself."""
+class SetTiers(_message.Message):
+    """Changes asked for by leaders; each succeeds or fails by itself.
+    Replaces the pointers of tiers. Each change has its own result.
+    """
 
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHANGES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___TierChange]: ...
+    def __init__(
+        self,
+        *,
+        changes: _abc.Iterable[Global___TierChange] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetTiers: _TypeAlias = SetTiers  # noqa: Y015
+
+@_typing.final
+class TierChange(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TIER_FIELD_NUMBER: _builtins.int
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    CONFIG_EPOCH_FIELD_NUMBER: _builtins.int
+    leader_epoch: _builtins.int
+    """of the leader that asks"""
+    config_epoch: _builtins.int
+    """of the settings by which it has decided"""
+    @_builtins.property
+    def tier(self) -> _backup_service_pb2.TierPointer:
+        """with the version of the pointer that it replaces; 0: there is none"""
+
+    def __init__(
+        self,
+        *,
+        tier: _backup_service_pb2.TierPointer | None = ...,
+        leader_epoch: _builtins.int = ...,
+        config_epoch: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["tier", b"tier"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_epoch", b"config_epoch", "leader_epoch", b"leader_epoch", "tier", b"tier"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TierChange: _TypeAlias = TierChange  # noqa: Y015
+
+@_typing.final
+class AlterIsr(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     CHANGES_FIELD_NUMBER: _builtins.int
@@ -2704,6 +2786,7 @@ class MetadataSnapshot(_message.Message):
     QUEUES_FIELD_NUMBER: _builtins.int
     RESTART_FIELD_NUMBER: _builtins.int
     COPY_BYTES_PER_SECOND_FIELD_NUMBER: _builtins.int
+    TIERS_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """1"""
     version: _builtins.int
@@ -2754,6 +2837,10 @@ class MetadataSnapshot(_message.Message):
     def restart(self) -> Global___RestartRecord:
         """absent: none. At every feature level; older versions drop it"""
 
+    @_builtins.property
+    def tiers(self) -> _containers.RepeatedCompositeFieldContainer[_backup_service_pb2.TierPointer]:
+        """by topic_id and partition"""
+
     def __init__(
         self,
         *,
@@ -2774,10 +2861,11 @@ class MetadataSnapshot(_message.Message):
         queues: _abc.Iterable[Global___QueueRecord] | None = ...,
         restart: Global___RestartRecord | None = ...,
         copy_bytes_per_second: _builtins.int | None = ...,
+        tiers: _abc.Iterable[_backup_service_pb2.TierPointer] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "access", b"access", "copy_bytes_per_second", b"copy_bytes_per_second", "quotas", b"quotas", "restart", b"restart", "schemas", b"schemas", "voter_change", b"voter_change"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "access", b"access", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "copy_bytes_per_second", b"copy_bytes_per_second", "feature_level", b"feature_level", "format", b"format", "groups", b"groups", "next_producer_id", b"next_producer_id", "nodes", b"nodes", "queues", b"queues", "quotas", b"quotas", "requests", b"requests", "restart", b"restart", "schemas", b"schemas", "topics", b"topics", "version", b"version", "voter_change", b"voter_change"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second", "access", b"access", "cluster_id", b"cluster_id", "cluster_uuid", b"cluster_uuid", "copy_bytes_per_second", b"copy_bytes_per_second", "feature_level", b"feature_level", "format", b"format", "groups", b"groups", "next_producer_id", b"next_producer_id", "nodes", b"nodes", "queues", b"queues", "quotas", b"quotas", "requests", b"requests", "restart", b"restart", "schemas", b"schemas", "tiers", b"tiers", "topics", b"topics", "version", b"version", "voter_change", b"voter_change"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__copy_bytes_per_second: _TypeAlias = _typing.Literal["copy_bytes_per_second"]  # noqa: Y015
     _WhichOneofArgType__copy_bytes_per_second: _TypeAlias = _typing.Literal["_copy_bytes_per_second", b"_copy_bytes_per_second"]  # noqa: Y015

@@ -302,6 +302,7 @@ class QueueReadRequest(_message.Message):
     PEEK_FIELD_NUMBER: _builtins.int
     IS_STRICT_FIELD_NUMBER: _builtins.int
     WHILE_RESTORING_FIELD_NUMBER: _builtins.int
+    ASKS_AGAIN_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     partition: _builtins.int
     leader_epoch: _builtins.int
@@ -320,6 +321,8 @@ class QueueReadRequest(_message.Message):
     """no batch that is larger than max_bytes"""
     while_restoring: _builtins.bool
     """also if the topic is being restored, and so may not be complete"""
+    asks_again: _builtins.bool
+    """the answer does not wait for records of the tier, and has no batches until they are loaded"""
     def __init__(
         self,
         *,
@@ -335,10 +338,11 @@ class QueueReadRequest(_message.Message):
         peek: _builtins.bool = ...,
         is_strict: _builtins.bool = ...,
         while_restoring: _builtins.bool = ...,
+        asks_again: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_last_fetched_epoch", b"_last_fetched_epoch", "last_fetched_epoch", b"last_fetched_epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last_fetched_epoch", b"_last_fetched_epoch", "is_strict", b"is_strict", "known_end", b"known_end", "known_start", b"known_start", "last_fetched_epoch", b"last_fetched_epoch", "leader_epoch", b"leader_epoch", "max_bytes", b"max_bytes", "offset", b"offset", "partition", b"partition", "peek", b"peek", "topic_id", b"topic_id", "wait_ms", b"wait_ms", "while_restoring", b"while_restoring"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last_fetched_epoch", b"_last_fetched_epoch", "asks_again", b"asks_again", "is_strict", b"is_strict", "known_end", b"known_end", "known_start", b"known_start", "last_fetched_epoch", b"last_fetched_epoch", "leader_epoch", b"leader_epoch", "max_bytes", b"max_bytes", "offset", b"offset", "partition", b"partition", "peek", b"peek", "topic_id", b"topic_id", "wait_ms", b"wait_ms", "while_restoring", b"while_restoring"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__last_fetched_epoch: _TypeAlias = _typing.Literal["last_fetched_epoch"]  # noqa: Y015
     _WhichOneofArgType__last_fetched_epoch: _TypeAlias = _typing.Literal["_last_fetched_epoch", b"_last_fetched_epoch"]  # noqa: Y015

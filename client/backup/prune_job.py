@@ -1,0 +1,64 @@
+"""Deletes old backups, and the objects that neither a backup nor the cluster needs.
+
+The order makes it safe (rule 100): it lists the objects, deletes the manifests, asks the cluster, and deletes objects.
+"""
+
+from typing import NamedTuple
+
+from penstock.client.backup.backup_format import BackupManifest
+from penstock.client.backup.backup_plan import last_of_days, pruning, unneeded_in_tiers
+from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.repository import BackupRepository
+from penstock.client.backup.tier_job import read_index
+from penstock.v1.backup_service_pb2 import ListTiersResponse
+
+
+class KeptBackups(NamedTuple):
+    """Which backups stay: the last ones, and the last one of each of some days."""
+
+    last: int
+    days: int = 0
+
+
+async def prune(
+    repository: BackupRepository, cluster: BackupAdmin | None, kept: KeptBackups, now_ms: int, *, validate_only: bool
+) -> tuple[list[str], int]:
+    """Return the names of the deleted backups, and the number of other deleted objects. Raises BackupError.
+
+    `cluster`: None if the location has no tiers. Then none of their objects is deleted.
+    """
+    owner = await repository.owner()
+    if cluster is not None and owner is not None:
+        repository.check_owner(owner, (await cluster.list_tiers()).cluster_uuid)
+    stored = await repository.objects()
+    manifests, damaged = await repository.manifests()
+    if damaged:  # nobody knows what it needs
+        raise BackupError(f"{damaged[0].name}: {damaged[0].problem}. Delete this manifest first if the backup is lost")
+    plan = pruning(
+        manifests, kept.last, stored, now_ms, {*last_of_days(manifests, kept.days), *await repository.held()}
+    )
+    if not validate_only:
+        await repository.store.delete(plan.manifests)
+    objects = list(plan.objects)
+    if cluster is not None and owner is not None:
+        tiers = await cluster.list_tiers(is_latest=True)
+        repository.check_owner(await repository.owner(), tiers.cluster_uuid)
+        left = [manifest for manifest in manifests if manifest.name not in plan.backups]
+        objects += unneeded_in_tiers(stored, await _needed(repository, left, tiers), tiers)
+    if not validate_only:
+        await repository.store.delete(objects)
+    return list(plan.backups), len(objects)
+
+
+async def _needed(repository: BackupRepository, kept: list[BackupManifest], tiers: ListTiersResponse) -> set[str]:
+    """Return the objects of the kept backups and of all pointers. A manifest names all segments of its indexes."""
+    needed = {path for manifest in kept for path in manifest.objects}
+    for tier in tiers.tiers:
+        if tier.index and tier.index not in needed:
+            try:
+                index = await read_index(repository, tier.index)
+            except DamagedObjectError as error:
+                raise BackupError(f"{error}. So nobody knows what the cluster needs: run `backup create`") from error
+            needed |= {tier.index, *(entry.path(tier.partition) for entry in index.entries())}
+    return needed

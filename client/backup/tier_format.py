@@ -1,0 +1,208 @@
+"""What lets a node read parts of a backup: a table of blocks in each segment, and an index for each partition. Pure.
+
+Backups write both, and nodes read both. All numbers are big-endian. An object of a tier is named
+`TOPIC_ID.PARTITION.SEQUENCE.SHA256`, with the sequence of the index that is to name it first (rule 97).
+"""
+
+import re
+import struct
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import accumulate, pairwise
+from typing import NamedTuple
+
+import google_crc32c
+
+from penstock.client.backup.backup_format import TIER, BackupSegment, SegmentWithContent, batches_in, name_of
+from penstock.client.backup.errors import DamagedObjectError
+from penstock.internal.v1.data_pb2 import StoredBatch
+from penstock.protocol.batch import NO_TIMESTAMP
+from penstock.protocol.payload import check_payload
+from penstock.protocol.record_set import varint
+from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND
+
+BLOCK_BYTES, BLOCK_BATCHES = 1024 * 1024, 1_000
+"""A block has at most so much, unless it is a single batch. A node reads and checks one block at a time."""
+MAX_INDEX_BYTES = 64 * 1024 * 1024
+"""It is enough for about 6 TB in one partition."""
+INDEX_SUFFIX = ".index"
+_INDEX_HEAD = b"Penstock tier index 1\n"
+_TABLE_TAG = bytes([15 << 3 | 2])
+"""RestoreBatchesRequest has no such field, so a restore passes over the table."""
+_BLOCK = struct.Struct(">qqIII")
+_ENTRY = struct.Struct(">qqqqiIII16s32s")
+_NAME = re.compile(rf"{TIER}([0-9a-f]{{32}})\.(\d{{1,9}})\.(\d{{1,9}})(\{INDEX_SUFFIX})?\.[0-9a-f]{{64}}")
+
+
+class TierObjectName(NamedTuple):
+    """What the name of a segment or an index tells."""
+
+    topic_id: bytes
+    partition: int
+    sequence: int
+    is_index: bool = False
+
+    def path(self, sha256: str) -> str:
+        """Return the name of the object with this checksum, in its location."""
+        return f"{TIER}{self.topic_id.hex()}.{self.partition}.{self.sequence}{INDEX_SUFFIX * self.is_index}.{sha256}"
+
+
+def parse_name(path: str) -> TierObjectName | None:
+    """Return the parts of a name. None: it is not that of a tier's object."""
+    found = _NAME.fullmatch(path)
+    return found and TierObjectName(bytes.fromhex(found[1]), int(found[2]), int(found[3]), bool(found[4]))
+
+
+# ---- Segments
+
+
+class Block(NamedTuple):
+    """A row of a segment's table: consecutive batches, which are a serialized RestoreBatchesRequest by themselves."""
+
+    end: int
+    max_time_ms: int
+    position: int
+    size: int
+    crc: int
+
+
+class IndexEntry(NamedTuple):
+    """A segment in an index. All its batches have the entry's leader epoch, whichever one they were stored with."""
+
+    start: int
+    end: int
+    max_time_ms: int
+    first_append_ms: int
+    leader_epoch: int
+    size_bytes: int
+    table_bytes: int
+    """The table is at the end of the segment."""
+    sequence: int
+    topic_id: bytes
+    """The topic for which the segment was written. After a restore it is not that of the index."""
+    sha256: bytes
+
+    @property
+    def last_offset(self) -> int:
+        """The offset of the last record."""
+        return self.end - 1
+
+    def path(self, partition: int) -> str:
+        """Return the name of the object."""
+        return TierObjectName(self.topic_id, partition, self.sequence).path(self.sha256.hex())
+
+    def segment(self, partition: int) -> BackupSegment:
+        """Return the entry for a manifest."""
+        name = self.path(partition).removeprefix(TIER)
+        return BackupSegment(name, self.start, self.end, self.leader_epoch, self.size_bytes)
+
+
+def with_table(cut: SegmentWithContent, topic_id: bytes, sequence: int) -> tuple[IndexEntry, bytes]:
+    """Return the entry and the content of a segment for a tier. Its batches must have one leader epoch."""
+    segment, content = cut
+    batches, blocks, position = batches_in(content), [], 0
+    for end, max_time_ms, size in _blocks(batches):
+        blocks.append(Block(end, max_time_ms, position, size, google_crc32c.value(content[position : position + size])))
+        position += size
+    rows = b"".join(_BLOCK.pack(*block) for block in blocks)
+    table = rows + google_crc32c.value(rows).to_bytes(4)
+    content += _TABLE_TAG + varint(len(table)) + table
+    entry = IndexEntry(
+        start=segment.start,
+        end=segment.end,
+        max_time_ms=max(block.max_time_ms for block in blocks),
+        first_append_ms=batches[0].append_time_ms,
+        leader_epoch=segment.leader_epoch,
+        size_bytes=len(content),
+        table_bytes=len(table),
+        sequence=sequence,
+        topic_id=topic_id,
+        sha256=bytes.fromhex(name_of(content)),
+    )
+    return entry, content
+
+
+def _blocks(batches: Iterable[StoredBatch]) -> Iterator[tuple[int, int, int]]:
+    """Yield the end offset, the latest time and the size of each block."""
+    end, max_time_ms, size, count = 0, NO_TIMESTAMP, 0, 0
+    for batch in batches:
+        batch_size = len(_TABLE_TAG) + len(varint(batch.ByteSize())) + batch.ByteSize()
+        if count and (size + batch_size > BLOCK_BYTES or count == BLOCK_BATCHES):
+            yield end, max_time_ms, size
+            max_time_ms, size, count = NO_TIMESTAMP, 0, 0
+        time_ms = check_payload(batch.kafka_batch or batch.batch).max_timestamp_ms
+        if batch.timestamp_type == TIMESTAMP_TYPE_APPEND or time_ms == NO_TIMESTAMP:
+            time_ms = batch.append_time_ms
+        end, max_time_ms, size, count = batch.last_offset + 1, max(max_time_ms, time_ms), size + batch_size, count + 1
+    yield end, max_time_ms, size
+
+
+def blocks_of(path: str, table: bytes) -> list[Block]:
+    """Read the table of a segment. Raises DamagedObjectError."""
+    if google_crc32c.value(table[:-4]) != int.from_bytes(table[-4:]) or len(table) % _BLOCK.size != 4:
+        raise DamagedObjectError(path, "its table of blocks is damaged")
+    return list(map(Block._make, _BLOCK.iter_unpack(table[:-4])))
+
+
+def batches_of(path: str, block: Block, data: bytes) -> Sequence[StoredBatch]:
+    """Read a block of a segment. Raises DamagedObjectError."""
+    if google_crc32c.value(data) != block.crc:
+        raise DamagedObjectError(path, f"the block at byte {block.position} is damaged")
+    return batches_in(data)
+
+
+# ---- The index
+
+EpochEnd = Callable[[int], int | None]
+"""Returns the offset after the last record that a log has of exactly this leader epoch. None: it has none."""
+
+
+def encode_index(entries: Iterable[IndexEntry]) -> bytes:
+    """Return the stored form."""
+    return _INDEX_HEAD + b"".join(_ENTRY.pack(*entry) for entry in entries)
+
+
+class TierIndex:
+    """The segments of a partition, without a gap. They stay bytes, which take a quarter of the memory of tuples."""
+
+    def __init__(self, path: str = "", data: bytes = _INDEX_HEAD) -> None:
+        """Raises DamagedObjectError. It takes 0.2 s for each terabyte of segments. Without arguments it is empty."""
+        if path and name_of(data) != path[-64:]:
+            raise DamagedObjectError(path, f"its content is damaged ({len(data)} bytes)")
+        if not data.startswith(_INDEX_HEAD) or (len(data) - len(_INDEX_HEAD)) % _ENTRY.size:
+            raise DamagedObjectError(path, "it is not an index that this version can read")
+        self.path = path
+        self._rows = memoryview(data)[len(_INDEX_HEAD) :]
+        for former, entry in pairwise(self.entries()):  # rule 95
+            if entry.start != former.end or entry.leader_epoch < former.leader_epoch:
+                raise DamagedObjectError(path, f"its segments do not continue each other at offset {former.end}")
+        self._ends = array("q", (entry.end for entry in self.entries()))
+        self._sizes = array("q", accumulate((entry.size_bytes for entry in self.entries()), initial=0))
+        self._epoch_ends = {entry.leader_epoch: entry.end for entry in self.entries()}
+        self.start = next((entry.start for entry in self.entries()), 0)
+        self.end = self._ends[-1] if self._ends else 0
+        self.end_epoch = max(self._epoch_ends, default=0)
+        self.max_time_ms = max((entry.max_time_ms for entry in self.entries()), default=NO_TIMESTAMP)
+
+    def entries(self, offset: int | None = None) -> Iterator[IndexEntry]:
+        """Yield all entries, or those from the one that has an offset on."""
+        first = 0 if offset is None else bisect_right(self._ends, offset)
+        return map(IndexEntry._make, _ENTRY.iter_unpack(self._rows[first * _ENTRY.size :]))
+
+    def size_between(self, start: int, end: int) -> int:
+        """Return the bytes of the segments that end above `start`, and not above `end`."""
+        return max(0, self._sizes[bisect_left(self._ends, end + 1)] - self._sizes[bisect_right(self._ends, start)])
+
+    def common_end(self, epoch_end: EpochEnd) -> int:
+        """Return the offset up to which a log has the history of this index (rule 102).
+
+        Only one leader writes in an epoch. So two logs are equal up to a record that has the same epoch in both.
+        """
+        common = self.start
+        for leader_epoch, end in self._epoch_ends.items():
+            log_end = epoch_end(leader_epoch)
+            if log_end is None or log_end < end:
+                return max(common, log_end or 0)
+            common = end
+        return common

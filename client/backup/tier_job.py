@@ -1,0 +1,323 @@
+"""Saves a partition as its tier: continues the index that the cluster names, and has the leader attach the new one.
+
+Invariants: an index is attached only after its new segments were read back (rule 95). Of a former index, only what
+the log has in common with it is kept (rule 102). No record leaves the tier in any other way unless the operator asks.
+"""
+
+from bisect import bisect_left
+from collections.abc import AsyncGenerator, Iterable, Sequence
+from contextlib import aclosing, suppress
+from itertools import pairwise, takewhile
+from typing import Protocol
+
+from penstock.client.backup.backup_format import (
+    MIN_SEGMENT_BYTES,
+    BackupSegmentBuilder,
+    LostOffsets,
+    OffsetGap,
+    PartitionBackup,
+    SegmentWithContent,
+    batches_in,
+    empty_batches,
+    name_of,
+)
+from penstock.client.backup.backup_plan import DAY_MS, ResumePosition
+from penstock.client.backup.cluster import BackupAdmin, LogChangedError
+from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.repository import BackupRepository
+from penstock.client.backup.tier_format import (
+    MAX_INDEX_BYTES,
+    IndexEntry,
+    TierIndex,
+    TierObjectName,
+    encode_index,
+    parse_name,
+    with_table,
+)
+from penstock.client.records import TopicPartition
+from penstock.internal.v1.data_pb2 import StoredBatch
+from penstock.v1.backup_service_pb2 import AttachTierRequest, DescribeTierResponse
+
+ATTACH_BYTES = 128 * 1024 * 1024
+"""A long run attaches an index whenever it has written so much, so that the disks get room early."""
+ATTACH_INDEXES = 16
+"""It also writes at least so many times the size of the index between two of them."""
+
+
+class TierRun(Protocol):
+    """What the writer of a tier needs from the backup that it is a part of."""
+
+    cluster: BackupAdmin
+    repository: BackupRepository
+    present: dict[str, int]
+    """The sizes of the objects that the location has."""
+    skips_missing: bool
+
+    def read_log(
+        self, partition: TopicPartition, topic_id: bytes, position: ResumePosition, end: int
+    ) -> AsyncGenerator[StoredBatch]:
+        """Yield committed batches at the pace of the backup."""
+        ...
+
+    async def write(self, path: str, content: bytes) -> None:
+        """Write an object, unless the location has it."""
+        ...
+
+    async def hold_former(self, reason: str) -> None:
+        """Keep the previous backup from being pruned."""
+        ...
+
+    def note_lost(self, lost: LostOffsets, why: str) -> None:
+        """Tell the operator of records that neither the disks nor the tier have."""
+        ...
+
+
+class LogEpochs:
+    """The leader epochs of a log, as its leader has described them."""
+
+    def __init__(self, described: DescribeTierResponse) -> None:
+        self._epochs = [one.leader_epoch for one in described.epochs]
+        self._starts = [one.start_offset for one in described.epochs]
+        self._ends = dict(zip(self._epochs, [*self._starts[1:], described.log_end_offset], strict=False))
+
+    def end_of(self, leader_epoch: int) -> int | None:
+        """See EpochEnd."""
+        return self._ends.get(leader_epoch)
+
+    def before(self, offset: int) -> int:
+        """Return the epoch of the record before an offset."""
+        return self._epochs[max(0, bisect_left(self._starts, offset) - 1)] if self._epochs else 0
+
+
+async def read_index(repository: BackupRepository, path: str) -> TierIndex:
+    """Read an index. Raises DamagedObjectError."""
+    return TierIndex(path, await repository.store.read(path))
+
+
+def index_object(name: TierObjectName, entries: Iterable[IndexEntry]) -> tuple[str, bytes]:
+    """Return the path and the content of an index. Raises BackupError if it is too large."""
+    content = encode_index(entries)
+    if len(content) > MAX_INDEX_BYTES:
+        text = f"the index of partition {name.partition} has {len(content)} bytes, the limit is {MAX_INDEX_BYTES}"
+        raise BackupError(f"{text}: set a retention, or trim the partition")
+    return name._replace(is_index=True).path(name_of(content)), content
+
+
+class TierWriter:
+    """One attempt to continue the tier of a partition. Raises LogChangedError if another attempt must follow."""
+
+    def __init__(self, run: TierRun, partition: TopicPartition, topic_id: bytes, log: DescribeTierResponse) -> None:
+        self._run = run
+        self._partition = partition
+        self._topic_id = topic_id
+        self._log = log
+        self._epochs = LogEpochs(log)
+        self._index, self._attached = log.tier.index, log.tier.sequence
+        """What the pointer names."""
+        self._sequence = log.tier.sequence + 1
+        """The sequence of the objects that are written now."""
+        self._entries: list[IndexEntry] = []
+        self._unattached_bytes = 0
+
+    async def save(self, end: int) -> PartitionBackup:
+        """Extend the tier up to `end`. Return the partition for a manifest."""
+        start, former = self._log.start_offset, await self._former_index()
+        common = former.common_end(self._epochs.end_of)
+        if max(common, start) < former.end:
+            await self._run.hold_former(f"the log of {self._name} has lost records that it has")
+        reopened = await self._take_over(former, common, end)
+        offset = self._entries[-1].end if self._entries else start
+        async with aclosing(self._batches(reopened, offset, end)) as batches:
+            await self._write_segments(batches)
+        if not self._entries:
+            return await self._without_records(former, end)
+        if former.path != self._index or self._entries != [*former.entries()]:
+            await self._attach()
+        segments = tuple(entry.segment(self._partition.partition) for entry in self._entries)
+        return PartitionBackup(start, self._entries[-1].end, segments, self._index)
+
+    @property
+    def _name(self) -> str:
+        return f"partition {self._partition.partition} of {self._partition.topic!r}"
+
+    async def _without_records(self, former: TierIndex, end: int) -> PartitionBackup:
+        if former.end or (self._index and not former.path):  # the pointer must let go of the segments
+            await self._attach()
+        return PartitionBackup(self._log.start_offset, max(end, self._log.start_offset), ())
+
+    async def _former_index(self) -> TierIndex:
+        """Return the index to continue.
+
+        After the last resort the pointer may be older than the log, or than the last pruning. Then the location has a
+        later index of the lost nodes (rule 103).
+        """
+        log, path = self._log, self._index
+        is_needed = log.start_offset < log.local_start_offset
+        if is_needed and (log.tier.end_offset < log.local_start_offset or path not in self._run.present):
+            names = ((parse_name(one), one) for one in self._run.present)
+            own = TierObjectName(self._topic_id, self._partition.partition, 0, is_index=True)
+            later = [(name.sequence, one) for name, one in names if name and name._replace(sequence=0) == own]
+            sequence, newest = max(later, default=(0, ""))
+            if sequence >= self._sequence:
+                path, self._sequence = newest, sequence + 1
+        try:
+            return await read_index(self._run.repository, path) if path else TierIndex()
+        except DamagedObjectError as error:
+            if not is_needed:
+                return TierIndex()
+            way_out = f"Put the object back, or give the records up: trim the partition to {log.local_start_offset}"
+            raise BackupError(f"the tier of {self._name} cannot be continued: {error}. {way_out}") from error
+
+    async def _take_over(self, former: TierIndex, common: int, end: int) -> Sequence[StoredBatch]:
+        """Keep the segments that stay. Return the batches of the next one, if only the location has them."""
+        log = self._log
+        found = [*takewhile(lambda entry: entry.start < common, former.entries(log.start_offset))]
+        if found and found[0].start > log.local_start_offset:
+            return ()  # an unclean election has brought back earlier records
+        if found and found[0].start > log.start_offset:
+            await self._write_gap(OffsetGap(log.start_offset, found[0].start))
+        for entry in found:
+            is_local = max(entry.start, log.start_offset) >= log.local_start_offset
+            if self._run.present.get(entry.path(self._partition.partition)) != entry.size_bytes:
+                if is_local:
+                    break
+                await self._take_missing(entry._replace(end=min(entry.end, common)))
+            elif entry.end > common:
+                return () if is_local else [one for one in await self._read(entry) if one.last_offset < common]
+            elif entry is found[-1] and self._may_grow(entry, end):  # so a slow partition leaves no small objects
+                with suppress(DamagedObjectError):
+                    return () if is_local else await self._read(entry)
+                self._entries.append(entry)
+            else:
+                self._entries.append(entry)
+        return ()
+
+    def _may_grow(self, entry: IndexEntry, end: int) -> bool:
+        """Retention deletes whole segments, so one takes no more records after a day."""
+        is_young = self._run.cluster.now_ms() - entry.first_append_ms < DAY_MS
+        is_continued = entry.end < end and entry.leader_epoch == self._epochs.before(entry.end + 1)
+        return entry.size_bytes < MIN_SEGMENT_BYTES and is_young and is_continued
+
+    async def _read(self, entry: IndexEntry) -> Sequence[StoredBatch]:
+        batches = batches_in(await self._run.repository.read(entry.path(self._partition.partition)))
+        for batch in batches:
+            batch.leader_epoch = entry.leader_epoch
+        return batches
+
+    async def _take_missing(self, entry: IndexEntry) -> None:
+        """Keep the entry of a segment that the location has lost: the operator may put it back (rule 101)."""
+        if self._run.skips_missing:
+            await self._write_gap(OffsetGap(entry.start, min(entry.end, self._log.local_base_offset)))
+            if entry.end > self._log.local_base_offset:
+                async with aclosing(self._batches((), self._log.local_base_offset, entry.end)) as batches:
+                    await self._write_segments(batches)
+            return
+        self._entries.append(entry)
+        why = f"{entry.path(self._partition.partition)} is missing or cut, and readers wait there. Put it back"
+        self._note_lost(OffsetGap(entry.start, entry.end), f"{why}, or give the records up with --skip-missing")
+
+    async def _write_gap(self, gap: OffsetGap) -> None:
+        builder = BackupSegmentBuilder()
+        for batch in self._empty(gap):
+            await self._write(builder.add(batch))
+        await self._write(builder.finish())
+
+    def _empty(self, gap: OffsetGap) -> list[StoredBatch]:
+        """Return batches without records for offsets that are lost, so that readers get to the records behind them."""
+        batches = [*empty_batches(gap)]
+        for batch in batches:
+            batch.leader_epoch = self._epochs.before(gap.end)
+        if batches:
+            self._note_lost(gap, "neither the disks nor the tier have them, so readers skip them from now on")
+        return batches
+
+    def _note_lost(self, gap: OffsetGap, why: str) -> None:
+        first, last = max(gap.start, self._log.start_offset), min(gap.end, self._log.local_start_offset) - 1
+        if first <= last:
+            self._run.note_lost(LostOffsets(*self._partition, first, last), why)
+
+    async def _batches(self, reopened: Sequence[StoredBatch], offset: int, end: int) -> AsyncGenerator[StoredBatch]:
+        """Yield a former segment's batches, empty ones for what is lost after them, and then those of the log."""
+        offset = reopened[-1].last_offset + 1 if reopened else offset
+        for batch in (*reopened, *self._empty(OffsetGap(offset, self._log.local_base_offset))):
+            yield batch
+        position = ResumePosition(max(offset, self._log.local_start_offset))
+        async with aclosing(self._run.read_log(self._partition, self._topic_id, position, end)) as batches:
+            async for batch in batches:
+                yield batch
+
+    async def _write_segments(self, batches: AsyncGenerator[StoredBatch]) -> None:
+        """A segment ends with its leader epoch, so that the index has the history of the log."""
+        builder, leader_epoch = BackupSegmentBuilder(), -1
+        async for batch in batches:
+            if batch.leader_epoch != leader_epoch:
+                await self._write(builder.finish())
+                leader_epoch = batch.leader_epoch
+            await self._write(builder.add(batch))
+            if self._is_attach_due():
+                await self._attach()
+        await self._write(builder.finish())
+
+    def _is_attach_due(self) -> bool:
+        if self._unattached_bytes < max(ATTACH_BYTES, ATTACH_INDEXES * self._log.tier.index_bytes):
+            return False
+        return self._entries[-1].end >= max(self._log.tier.end_offset, self._log.local_start_offset)
+
+    async def _write(self, cut: SegmentWithContent | None) -> None:
+        if cut is not None:
+            entry, content = with_table(cut, self._topic_id, self._sequence)
+            await self._write_checked(entry.path(self._partition.partition), content)
+            self._entries.append(entry)
+            self._unattached_bytes += entry.size_bytes
+
+    async def _write_checked(self, path: str, content: bytes) -> None:
+        """Write an object, and read it back (rule 95). A damaged one is deleted, so the next run writes it again."""
+        await self._run.write(path, content)
+        try:
+            await self._run.repository.read(path)
+        except DamagedObjectError as error:
+            await self._run.repository.store.delete([path])
+            raise BackupError(f"the location does not return what was written: {error}") from error
+
+    async def _attach(self) -> None:
+        if any(former.end != entry.start for former, entry in pairwise(self._entries)):
+            raise LogChangedError
+        name = TierObjectName(self._topic_id, self._partition.partition, self._sequence)
+        path, content = index_object(name, self._entries)
+        await self._write_checked(path, content)
+        request = AttachTierRequest(
+            topic_id=self._topic_id,
+            partition=self._partition.partition,
+            former_sequence=self._attached,
+            index=path,
+            index_bytes=len(content),
+        )
+        await self._run.cluster.attach_tier(self._partition, request)
+        self._index, self._attached, self._unattached_bytes = path, self._sequence, 0
+        self._sequence += 1
+
+
+async def attach_restored(
+    cluster: BackupAdmin, repository: BackupRepository, place: tuple[TopicPartition, bytes], saved: PartitionBackup
+) -> None:
+    """Give a restored partition the tier of a backup. Its log must have empty batches up to the backup's end.
+
+    `place`: the partition and its topic's id. The segments get the leader epochs of those batches (rule 104).
+    """
+    partition, topic_id = place
+    log = await cluster.describe_tier(partition, topic_id)
+    epochs, index = LogEpochs(log), await read_index(repository, saved.index)
+    entries = (entry._replace(leader_epoch=epochs.before(entry.end)) for entry in index.entries())
+    path, content = index_object(TierObjectName(topic_id, partition.partition, 1), entries)
+    await repository.store.write(path, content)
+    request = AttachTierRequest(
+        topic_id=topic_id,
+        partition=partition.partition,
+        index=path,
+        index_bytes=len(content),
+        restored_start_offset=saved.log_start,
+    )
+    try:
+        await cluster.attach_tier(partition, request)
+    except LogChangedError as error:
+        raise BackupError(f"{error}: delete the topic, and restore it again") from error

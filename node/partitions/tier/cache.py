@@ -1,0 +1,191 @@
+"""Loads parts of objects from the location, and keeps them for all readers of a node. Loop thread only.
+
+Invariants (rule 99): `get` never waits. What is loaded or being loaded fits into the limit, unless it is one part
+alone. A reader keeps at most WINDOW parts from being evicted, so one with many partitions does not evict its own.
+"""
+
+import asyncio
+from collections import Counter, OrderedDict
+from collections.abc import Awaitable, Callable, Hashable
+from dataclasses import dataclass, field
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from penstock.client.backup.errors import BackupError, DamagedObjectError
+from penstock.client.backup.object_store import ObjectStore
+from penstock.node.process.clock import loop_s
+
+WINDOW = 8
+"""So many blocks are being loaded or held for one reader."""
+HOLD_S = 10.0
+"""A block is held for so long if its reader does not take it."""
+REQUESTS_AT_ONCE = 32
+REQUEST_S, SLOWEST_BYTES_PER_S = 10.0, 256 * 1024
+"""A request may take this time, and as long as its bytes need at this rate."""
+RETRY_S = 1.0
+"""A failure is the answer for so long."""
+
+Value = TypeVar("Value")
+Wake = Callable[[], None]
+
+
+class Part(NamedTuple, Generic[Value]):
+    """A range of an object, and how its bytes become a value. `parse` also returns the memory that this takes."""
+
+    path: str
+    position: int
+    length: int
+    parse: Callable[[bytes], Awaitable[tuple[Value, int]]]
+
+
+@dataclass(slots=True, eq=False)
+class _Load:
+    """A part that is being loaded, is loaded, or has failed."""
+
+    size: int
+    reader: Hashable | None
+    """For whom it is held."""
+    value: Any = None
+    error: BackupError | None = None
+    until_s: float = float("inf")
+    """When the hold or the failure ends."""
+    wakes: dict[Wake, None] = field(default_factory=dict)
+
+
+class TierCache:
+    """The parts of tiers that a node has in memory. `store`: None if the node has no location."""
+
+    def __init__(self, store: ObjectStore | None, limit_bytes: int) -> None:
+        self._store = store
+        self._limit_bytes = limit_bytes
+        self._loads: OrderedDict[tuple[str, int], _Load] = OrderedDict()
+        """The one that was used last is at the end."""
+        self._held: Counter[Hashable] = Counter()
+        self._held_bytes = 0
+        self._waiting: dict[Hashable, dict[Wake, None]] = {}
+        """Who has found no room, by reader."""
+        self._requests = asyncio.Semaphore(REQUESTS_AT_ONCE)
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.used_bytes = self.requests = self.failed_requests = self.loaded_bytes = 0
+        self.is_silent = False
+        """Somebody has waited for the location in vain, and it has not answered since."""
+
+    async def close(self) -> None:
+        """Cancel all loads."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def get(self, part: Part[Value], wake: Wake | None, reader: Hashable | None = None) -> Value | None:
+        """Return a part if it is loaded. Otherwise `wake` is called when it is worth asking again.
+
+        With `reader`, a part that must be loaded is held until `release`. Raises BackupError if its load has failed.
+        """
+        key = part.path, part.position
+        load = self._loads.get(key)
+        if load is None and not (self._held[reader] < WINDOW and self._make_room(part.length)):
+            if wake is not None:
+                self._waiting.setdefault(reader, {})[wake] = None
+            return None
+        load = load or self._begin(part, reader)
+        self._loads.move_to_end(key)
+        if load.error is not None:
+            raise load.error.with_traceback(None)
+        if load.value is None and wake is not None:
+            load.wakes[wake] = None
+        value: Value | None = load.value
+        return value
+
+    def may_read_ahead(self, reader: Hashable) -> bool:
+        """Return whether a reader has room for a block that it has not asked for yet."""
+        return reader not in self._waiting and self._held[reader] < WINDOW and 2 * self._held_bytes < self._limit_bytes
+
+    def release(self, part: Part[Any]) -> None:
+        """Let a part be evicted, and give its place to the next one that waits."""
+        load = self._loads.get((part.path, part.position))
+        if load is not None and load.reader is not None:
+            reader = load.reader
+            self._end_hold(load)
+            self._wake_next(reader if reader in self._waiting else next(iter(self._waiting), reader))
+
+    def tick(self) -> None:
+        """End holds and failures whose time is over, and let all who wait ask again."""
+        now_s = loop_s()
+        for key, load in [(key, load) for key, load in self._loads.items() if load.until_s <= now_s]:
+            self._end_hold(load)
+            if load.error is not None:
+                self.used_bytes -= self._loads.pop(key).size
+        waiting, self._waiting = self._waiting, {}
+        for wakes in waiting.values():
+            for wake in wakes:
+                wake()
+
+    async def fetch(self, path: str, position: int, length: int) -> bytes:
+        """Read a range from the location itself. Raises BackupError."""
+        if self._store is None:
+            raise BackupError("this node has no tier.location")
+        timeout_s = REQUEST_S + length / SLOWEST_BYTES_PER_S
+        async with self._requests:
+            self.requests += 1
+            try:
+                async with asyncio.timeout(timeout_s):
+                    data = await self._store.read_range(path, position, length)
+            except (BackupError, TimeoutError) as error:
+                self.failed_requests += 1
+                if isinstance(error, BackupError):
+                    raise
+                raise BackupError(f"the location has not answered for {timeout_s:.0f} s") from None
+        self.is_silent = False
+        self.loaded_bytes += len(data)
+        if len(data) != length:
+            raise DamagedObjectError(path, f"it ends before byte {position + length}")
+        return data
+
+    def _begin(self, part: Part[Any], reader: Hashable | None) -> _Load:
+        load = self._loads[part.path, part.position] = _Load(0, reader)
+        if reader is not None:
+            self._held[reader] += 1
+        self._resize(load, part.length)
+        task = asyncio.get_running_loop().create_task(self._load(part, load))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return load
+
+    async def _load(self, part: Part[Any], load: _Load) -> None:
+        try:
+            load.value, size = await part.parse(await self.fetch(part.path, part.position, part.length))
+            load.until_s = loop_s() + HOLD_S
+        except BackupError as error:
+            self._end_hold(load)
+            load.error, load.until_s, size = error, loop_s() + RETRY_S, 0
+        self._resize(load, size)
+        wakes, load.wakes = load.wakes, {}
+        for wake in wakes:
+            wake()
+
+    def _resize(self, load: _Load, size: int) -> None:
+        self.used_bytes += size - load.size
+        self._held_bytes += 0 if load.reader is None else size - load.size
+        load.size = size
+
+    def _end_hold(self, load: _Load) -> None:
+        if load.reader is not None:
+            self._held -= Counter([load.reader])
+            self._held_bytes -= load.size
+        load.reader, load.until_s = None, float("inf")
+
+    def _wake_next(self, reader: Hashable) -> None:
+        if wakes := self._waiting.pop(reader, None):
+            wake = next(iter(wakes))
+            del wakes[wake]
+            if wakes:
+                self._waiting[reader] = wakes
+            wake()
+
+    def _make_room(self, size: int) -> bool:
+        """Evict what was used longest ago, until `size` more bytes fit. Return whether they do."""
+        while self.used_bytes and self.used_bytes + size > self._limit_bytes:
+            idle = (key for key, load in self._loads.items() if load.value is not None and load.reader is None)
+            if (key := next(idle, None)) is None:
+                return False
+            self.used_bytes -= self._loads.pop(key).size
+        return True

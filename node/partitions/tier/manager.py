@@ -1,0 +1,287 @@
+"""Changes the pointers of the tiers that this node leads: for backups, trims and retention. Loop thread only.
+
+Invariant (rule 94): in a partition with a tier, records are deleted by raising the pointer's start, and the log follows
+that. Only local retention moves the log's start by itself. So what lies between the two starts is never deleted.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from copy import copy
+from dataclasses import dataclass
+from itertools import islice
+
+from penstock.client.backup.errors import BackupError
+from penstock.client.backup.tier_format import MAX_INDEX_BYTES, TierIndex, parse_name
+from penstock.internal.v1 import controller_pb2
+from penstock.internal.v1.metadata_pb2 import SetTiers, TierChange
+from penstock.node.cluster.forwarding import after_write
+from penstock.node.partitions import Partition
+from penstock.node.partitions.cleanup.cleaner import AT_ONCE, RetentionClock, retention_of
+from penstock.node.partitions.cleanup.policy import choose_log_start
+from penstock.node.partitions.tier.cache import TierCache
+from penstock.node.partitions.tier.partition_tier import PartitionTier, index_part
+from penstock.node.process.clock import loop_s, monotonic_ms
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import TopicInfo
+from penstock.raft.metadata.view import MetadataCache
+from penstock.v1 import backup_service_pb2 as pb
+from penstock.v1.common_pb2 import ISOLATION_READ_COMMITTED
+
+ROUND_MS = 400
+CHANGE_TIMEOUT_S = 5.0
+CHANGES_AT_ONCE = 500
+"""So many pointers are in one command, and so many partitions are looked at in one step of the event loop."""
+CHECK_MS, FAILED_CHECK_MS = 600_000, 5_000
+"""How often a leader checks that it can read a tier, and how often after a failure."""
+
+
+@dataclass(frozen=True, slots=True)
+class TierManagerDependencies:
+    """What the manager needs from the rest of the node."""
+
+    view: MetadataCache
+    partitions: Callable[[], Iterable[Partition]]
+    change: Callable[[controller_pb2.ChangeTiersRequest, float], Awaitable[controller_pb2.ChangeTiersResponse]]
+    wall: RetentionClock
+    is_serving: Callable[[], bool]
+    spawn: Callable[[Coroutine[None, None, None]], None]
+
+
+class TierManager:
+    """The owner of a node's tiers. `location`: its setting, or an empty text. Methods raise PenstockError."""
+
+    def __init__(self, location: str, cache: TierCache, dependencies: TierManagerDependencies) -> None:
+        self.location = location
+        self.cache = cache
+        self._node = dependencies
+        self._wanted: dict[Partition, TierChange] = {}
+        """What retention has decided since the last round."""
+        self._checks: dict[Partition, float] = {}
+        """When the last check of each tier has ended. It is infinite while one runs."""
+        self._due_ms = 0.0
+
+    def tier_of(self, partition: Partition, topic: TopicInfo) -> PartitionTier | None:
+        """Return what a replica's `tier` must be with these settings."""
+        view = self._node.view
+        if not (topic.config.is_tiered or topic.topic_id in view.image.tiers):
+            return None
+        return partition.tier or PartitionTier(partition.shell, partition.wake_readers, lambda: view.image, self.cache)
+
+    # ---- the start
+
+    def expire(self, partition: Partition, start: int) -> None:
+        """Have the records below an offset deleted soon, as retention has just decided."""
+        if partition.is_leader and start > self._start_of(partition):
+            self._wanted[partition] = self._change_of(partition, self._with_start(partition, start))
+
+    async def raise_start(self, partition: Partition, start: int, timeout_s: float) -> None:
+        """Return when the metadata has no records below an offset (rule 98). Raises OUTCOME_UNKNOWN and NOT_LEADER."""
+
+        def decide() -> pb.TierPointer | None:
+            tier = partition.tier
+            is_done = tier is None or (self._has_start(partition) and tier.pointer.start_offset >= start)
+            return None if is_done else self._with_start(partition, start)
+
+        await self._change(partition, decide, loop_s() + timeout_s)
+
+    def _has_start(self, partition: Partition) -> bool:
+        """Return whether there is a pointer whose start belongs to the history of this log."""
+        pointer = (tier := _tier(partition)).pointer
+        return bool(pointer.version) and tier.log_has(pointer.start_offset, pointer.start_epoch)
+
+    def _start_of(self, partition: Partition) -> int:
+        """Return the start for the next pointer. It falls only after an unclean election (rule 96)."""
+        pointer, local_start = _tier(partition).pointer, partition.announced_start
+        if self._has_start(partition):
+            return pointer.start_offset
+        return min(pointer.start_offset, local_start) if pointer.version else local_start
+
+    def _with_start(self, partition: Partition, start: int) -> pb.TierPointer:
+        pointer = copy(_tier(partition).pointer)
+        pointer.topic_id, pointer.partition = partition.key
+        pointer.start_offset = max(start, self._start_of(partition))
+        pointer.start_epoch = partition.shell.leading().log.epochs.epoch_below(pointer.start_offset)
+        return pointer
+
+    # ---- calls of backups
+
+    def describe(self, partition: Partition) -> pb.DescribeTierResponse:
+        """Return what a backup needs to continue a tier."""
+        pointer, log = _tier(partition).pointer, partition.shell.leading().log
+        return pb.DescribeTierResponse(
+            last_stable_offset=partition.latest(None, ISOLATION_READ_COMMITTED).offset,
+            location=self.location,
+            tier=pointer if pointer.version else None,
+            start_offset=self._start_of(partition),
+            local_start_offset=log.log_start_offset,
+            local_base_offset=min(log.first_offset, log.log_start_offset),
+            log_end_offset=log.log_end_offset,
+            epochs=[
+                pb.LeaderEpochStart(leader_epoch=epoch, start_offset=start) for epoch, start in log.epochs.starts()
+            ],
+        )
+
+    async def attach(self, partition: Partition, request: pb.AttachTierRequest, timeout_s: float) -> None:
+        """Make an index the partition's tier, if this node can read it and it continues the log (rules 95, 96)."""
+        deadline_s, name = loop_s() + timeout_s, parse_name(request.index)
+        is_own = name is not None and name.is_index and (name.topic_id, name.partition) == partition.key
+        if name is None or not is_own or name.sequence <= request.former_sequence:
+            raise PenstockError(Reason.INVALID_ARGUMENT, "index is not the name of a later index of this partition")
+        if not 0 < request.index_bytes <= MAX_INDEX_BYTES:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"index_bytes is not in 1..{MAX_INDEX_BYTES}")
+        index = await self._read_index(request)
+        await self._change(partition, lambda: self._with_index(partition, request, name.sequence, index), deadline_s)
+        _tier(partition).keep_index(index)
+        if request.HasField("restored_start_offset"):
+            await partition.trim_log(index.end, deadline_s - loop_s())
+
+    async def _read_index(self, request: pb.AttachTierRequest) -> TierIndex:
+        part = index_part(request.index, request.index_bytes)
+        try:
+            return (await part.parse(await self.cache.fetch(part.path, 0, part.length)))[0]
+        except BackupError as error:
+            text = f"the leader cannot read the index from its tier.location {self.location!r}: {error}"
+            raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text) from None
+
+    def _with_index(
+        self, partition: Partition, request: pb.AttachTierRequest, sequence: int, index: TierIndex
+    ) -> pb.TierPointer | None:
+        """Return the pointer for an index. None: it is attached already."""
+        if _tier(partition).pointer.index == request.index:
+            return None
+        partition.latest(None, ISOLATION_READ_COMMITTED)  # a new leader first hears of the starts of its followers
+        if request.HasField("restored_start_offset") and not self._topic(partition).config.restoring:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"topic {partition.topic_name!r} is not being restored")
+        pointer = self._with_start(partition, request.restored_start_offset)
+        if problem := _misfit(partition, pointer, request.former_sequence, index):
+            raise PenstockError(Reason.EXPECTED_OFFSET_MISMATCH, f"partition {partition.name}: {problem}")
+        pointer.index, pointer.index_bytes, pointer.sequence = request.index, request.index_bytes, sequence
+        pointer.end_offset, pointer.end_epoch = index.end, index.end_epoch
+        pointer.size_bytes, pointer.max_timestamp_ms = index.size_between(0, index.end), index.max_time_ms
+        return pointer
+
+    # ---- changes of the metadata
+
+    def _topic(self, partition: Partition) -> TopicInfo:
+        topic = self._node.view.image.topics.get(partition.key.topic_id)
+        if topic is None or not partition.is_leader:
+            raise PenstockError(Reason.NOT_LEADER, f"this node does not lead partition {partition.name}")
+        return topic
+
+    def _change_of(self, partition: Partition, pointer: pb.TierPointer) -> TierChange:
+        config_epoch = self._topic(partition).config_epoch
+        return TierChange(tier=pointer, leader_epoch=partition.leader_epoch, config_epoch=config_epoch)
+
+    async def _change(
+        self, partition: Partition, decide: Callable[[], pb.TierPointer | None], deadline_s: float
+    ) -> None:
+        """Propose what `decide` returns, until it finds nothing left to do."""
+        may_have_written = False
+        while True:
+            with after_write(may_have_written=may_have_written):
+                self._topic(partition)
+            if (pointer := decide()) is None:
+                return
+            with after_write(may_have_written=(may_have_written := True)):
+                await self._propose([self._change_of(partition, pointer)], deadline_s - loop_s())
+            partition.wake_readers()
+
+    async def _propose(self, changes: Sequence[TierChange], timeout_s: float) -> None:
+        """Return when this node's metadata shows the changes, or why they were refused."""
+        deadline_s = loop_s() + timeout_s
+        request = controller_pb2.ChangeTiersRequest(change=SetTiers(changes=changes))
+        try:
+            async with asyncio.timeout_at(deadline_s):
+                answer = await self._node.change(request, timeout_s)
+            await self._node.view.wait_for(answer.metadata_version, deadline_s - loop_s())
+        except TimeoutError:
+            raise PenstockError(Reason.OUTCOME_UNKNOWN, "there was no answer in time") from None
+
+    # ---- rounds
+
+    def tick(self, now_ms: int) -> None:
+        """Begin a round of retention and checks if one is due. Called every few hundred ms, with the monotonic time."""
+        self.cache.tick()
+        if now_ms >= self._due_ms and (self._node.view.image.tiers or self._wanted or self._checks):
+            self._due_ms = float("inf")
+            self._node.spawn(self._timed_round())
+
+    async def _timed_round(self) -> None:
+        try:
+            await self._round()
+        finally:
+            self._due_ms = monotonic_ms() + ROUND_MS
+
+    async def _round(self) -> None:
+        tiered = [one for one in self._node.partitions() if one.tier is not None]
+        for count, partition in enumerate(tiered, 1):
+            if partition.tier is not None and not partition.is_leader:
+                partition.tier.forget()
+            elif partition.tier is not None and self._node.is_serving():
+                self._look(partition, partition.tier)
+            if count % CHANGES_AT_ONCE == 0:
+                await asyncio.sleep(0)
+        self._checks = {one: ended_ms for one, ended_ms in self._checks.items() if one.is_leader}
+        while self._wanted:
+            changes = {one: self._wanted.pop(one) for one in list(islice(self._wanted, CHANGES_AT_ONCE))}
+            with contextlib.suppress(PenstockError):  # retention decides again
+                await self._propose(list(changes.values()), CHANGE_TIMEOUT_S)
+            for partition in changes:
+                partition.wake_readers()
+
+    def _look(self, partition: Partition, tier: PartitionTier) -> None:
+        if self._has_start(partition) and tier.pointer.start_offset > partition.local_start:
+            partition.move_start(tier.pointer.start_offset)
+        start, local_start = partition.log_start_offset, partition.local_start
+        if start < local_start:
+            self._apply_retention(partition, tier)
+        pause_ms = CHECK_MS if tier.failure is None else FAILED_CHECK_MS
+        is_due = partition not in self._checks or monotonic_ms() >= self._checks[partition] + pause_ms
+        if is_due and (start < local_start or tier.failure is not None):
+            self._checks[partition] = float("inf")
+            self._node.spawn(self._check(partition, tier))
+
+    async def _check(self, partition: Partition, tier: PartitionTier) -> None:
+        try:
+            with contextlib.suppress(PenstockError):  # the leadership has ended
+                await tier.check(partition.log_start_offset, partition.local_start)
+        finally:
+            self._checks[partition] = monotonic_ms()
+
+    def _apply_retention(self, partition: Partition, tier: PartitionTier) -> None:
+        """Drop whole segments. The cleaner takes over when all that is left is on the disks."""
+        retention, log = retention_of(self._topic(partition).config), partition.shell.log
+        if retention.is_unlimited or log is None or (index := tier.loaded_index()) is None:
+            return
+        start, end = partition.log_start_offset, index.common_end(tier.epoch_end)
+        # A segment may be partly on the disks too. Both sums count no byte twice, so no more goes than may.
+        size = max(
+            index.size_between(start, end),
+            index.size_between(start, min(end, partition.local_start)) + log.state.size_bytes,
+        )
+        entries = islice(index.entries(start), AT_ONCE)
+        choice = choose_log_start(entries, size, end, retention, self._node.wall.trusted_ms())
+        if choice.log_start_offset is not None:
+            self.expire(partition, choice.log_start_offset)
+
+
+def _tier(partition: Partition) -> PartitionTier:
+    if partition.tier is None:
+        raise PenstockError(Reason.INVALID_ARGUMENT, f"topic {partition.topic_name!r} does not have remote_storage")
+    return partition.tier
+
+
+def _misfit(partition: Partition, pointer: pb.TierPointer, former_sequence: int, index: TierIndex) -> str:
+    """Return why an index cannot follow the pointer's, or an empty text. The pointer has its new start already."""
+    tier, start = _tier(partition), pointer.start_offset
+    if pointer.sequence != former_sequence:
+        return "another backup has changed its tier"
+    if index.start > start or max(index.end, start) < partition.announced_start:
+        return f"the index lacks a part of offsets {start} to {partition.announced_start - 1}"
+    if index.common_end(tier.epoch_end) < index.end:
+        return "its log has other records than the index"
+    if max(index.end, start) < pointer.end_offset and tier.log_has(pointer.end_offset, pointer.end_epoch):
+        return f"the index ends before its tier, which has offset {pointer.end_offset - 1}"
+    return ""

@@ -1,0 +1,308 @@
+"""The tier of one partition, as its leader reads and searches it. Loop thread only.
+
+Invariants: a record is returned only if the log has the same history as the tier up to it (rule 102). What cannot be
+read is an error that clients retry, never a gap (rule 101).
+"""
+
+import asyncio
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Hashable
+from functools import partial
+from itertools import takewhile
+from typing import NamedTuple, TypeVar
+
+from penstock.client.backup.errors import BackupError
+from penstock.client.backup.tier_format import Block, IndexEntry, TierIndex, batches_of, blocks_of
+from penstock.node.partitions.replication.shell import ReplicaShell
+from penstock.node.partitions.requests import PartitionReadRequest
+from penstock.node.partitions.tier.cache import WINDOW, Part, TierCache, Wake
+from penstock.node.process.clock import loop_s, monotonic_ms, wait_with_timeout
+from penstock.protocol.errors import PenstockError
+from penstock.protocol.payload import check_payload
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata.image import MetadataImage
+from penstock.storage import LogBatch
+from penstock.storage.search import records_of
+from penstock.v1.backup_service_pb2 import TierPointer
+from penstock.v1.common_pb2 import TIMESTAMP_TYPE_CREATE
+
+WAIT_S = 5.0
+"""A read that waits does so for this long. The load goes on, and the next attempt finds it."""
+BATCH_BYTES, BLOCK_ROW_BYTES = 400, 200
+"""The memory that a batch takes beside its payload, and that of a row of a table."""
+SEARCH_ENTRIES = 1_000
+"""A search looks at so many entries of an index in one step of the event loop."""
+NO_POINTER, NO_INDEX = TierPointer(), TierIndex()
+
+Found = TypeVar("Found")
+
+
+class TierFailure(NamedTuple):
+    """Why an offset cannot be read from the tier, and since when (monotonic ms)."""
+
+    offset: int
+    text: str
+    since_ms: int
+
+
+class PartitionTier:
+    """The records of a replica's partition below the start of its log. `wake` calls the partition's watchers."""
+
+    def __init__(self, shell: ReplicaShell, wake: Wake, image: Callable[[], MetadataImage], cache: TierCache) -> None:
+        self._shell = shell
+        self._wake = wake
+        self._image = image
+        self._cache = cache
+        self._index = NO_INDEX
+        """The leader keeps it outside the cache, since retention looks at it all the time."""
+        self.failure: TierFailure | None = None
+        """The first one since `check` last succeeded."""
+
+    # ---- the pointer and the log
+
+    @property
+    def pointer(self) -> TierPointer:
+        """What the metadata has. Its version is 0 if there is none."""
+        key = self._shell.key
+        return self._image().tiers.get(key.topic_id, {}).get(key.partition, NO_POINTER)
+
+    def log_start(self, local_start: int) -> int:
+        """Return the first offset that clients can read (rule 94)."""
+        pointer = self.pointer
+        return min(pointer.start_offset, local_start) if pointer.version else local_start
+
+    def log_has(self, offset: int, leader_epoch: int) -> bool:
+        """Return whether the log has, or had, a record of this epoch just before an offset."""
+        core = self._shell.core
+        return (
+            core is not None
+            and offset <= core.log.log_end_offset
+            and core.log.epochs.epoch_below(offset) == leader_epoch
+        )
+
+    def epoch_end(self, leader_epoch: int) -> int | None:
+        """See EpochEnd."""
+        found = self._shell.leading().log.epochs.end_of(leader_epoch)
+        return found.end_offset if found is not None and found.leader_epoch == leader_epoch else None
+
+    def saved_end(self) -> int:
+        """Return the offset below which the leader may delete records from the disks (rule 93)."""
+        index = self.loaded_index()
+        return index.end if index is not None and self.log_has(index.end, index.end_epoch) else 0
+
+    @property
+    def is_being_attached(self) -> bool:
+        """Whether the log has only the empty batches of a restore, which stand for the records of the tier."""
+        topic, log = self._image().topics.get(self._shell.key.topic_id), self._shell.log
+        if topic is None or not topic.config.restoring or log is None:
+            return False
+        return not log.state.record_count and log.state.log_start_offset < log.state.log_end_offset
+
+    # ---- the index
+
+    def loaded_index(self) -> TierIndex | None:
+        """Return the pointer's index. None: it is being loaded, or cannot be."""
+        try:
+            return self._get_index(None)
+        except BackupError:
+            return None
+
+    def keep_index(self, index: TierIndex) -> None:
+        """Take the index that was just attached."""
+        self._index = index
+
+    def forget(self) -> None:
+        """Drop what only a leader needs."""
+        self._index, self.failure = NO_INDEX, None
+
+    def _get_index(self, wake: Wake | None) -> TierIndex | None:
+        pointer = self.pointer
+        if pointer.index != self._index.path:
+            found = self._cache.get(index_part(pointer.index, pointer.index_bytes), wake) if pointer.index else NO_INDEX
+            if found is None:
+                return None
+            self._index = found
+        return self._index
+
+    # ---- reads
+
+    async def read(self, request: PartitionReadRequest, end: int) -> list[LogBatch]:
+        """Return batches from the one that has the offset on, which begin below `end`. Raises LEADER_NOT_AVAILABLE.
+
+        A request with a reader never waits. It gets [] while the batches are loaded, and then the watchers are called.
+        """
+        attempt = partial(self._read, request, end)
+        try:
+            return await self._until(attempt) if request.reader is None else attempt(self._wake) or []
+        except BackupError as error:
+            raise self._failed(request.offset, error) from None
+
+    def _read(self, request: PartitionReadRequest, end: int, wake: Wake) -> list[LogBatch] | None:
+        found = self._block_at(request.offset, wake)
+        batches = None if found is None else self._cache.get(found.part, wake, request.reader)
+        if found is None or batches is None:
+            return None
+        end, room, taken = min(end, found.common_end), request.max_bytes, list[LogBatch]()
+        for batch in batches[bisect_left(batches, request.offset, key=lambda one: one.last_offset) :]:
+            room -= len(batch.payload)
+            if batch.base_offset >= end or (taken and room < 0):
+                break
+            if batch.leader_epoch == found.leader_epoch and batch.last_offset < found.common_end:
+                taken.append(batch)
+            else:  # rule 104; only an empty batch can reach beyond the common history
+                last_offset = min(batch.last_offset, found.common_end - 1)
+                taken.append(batch._replace(last_offset=last_offset, leader_epoch=found.leader_epoch))
+        if taken[-1].last_offset + 1 >= min(end, found.end):
+            self._cache.release(found.part)
+            if request.reader is not None:
+                self._read_ahead(found.end, end, request.reader)
+        return taken
+
+    def _read_ahead(self, offset: int, end: int, reader: Hashable) -> None:
+        try:
+            for _ in range(WINDOW):
+                found = self._block_at(offset, None) if offset < end and self._cache.may_read_ahead(reader) else None
+                if found is None:
+                    return
+                self._cache.get(found.part, None, reader)
+                offset = found.end
+        except BackupError:  # the reader hears of it when it gets there
+            return
+
+    def _block_at(self, offset: int, wake: Wake | None) -> "_FoundBlock | None":
+        """Return where the batch of an offset is. None: index or table are being loaded. Raises BackupError."""
+        index = self._index_with(offset, wake)
+        if index is None:
+            return None
+        entry = next(index.entries(offset))
+        table = self._cache.get(self._table_part(entry), wake)
+        if table is None:
+            return None
+        block = table[bisect_right(table, offset, key=lambda one: one.end)]
+        return _FoundBlock(
+            self._block_part(entry, block), block.end, entry.leader_epoch, index.common_end(self.epoch_end)
+        )
+
+    def _index_with(self, offset: int, wake: Wake | None) -> TierIndex | None:
+        """Return the index if it is loaded. Raises BackupError unless it has this log's record at the offset."""
+        index = self._get_index(wake)
+        if index is not None and not index.start <= offset < index.common_end(self.epoch_end):
+            raise BackupError("the tier and the log do not continue each other here; the next backup mends that")
+        return index
+
+    def _table_part(self, entry: IndexEntry) -> Part[list[Block]]:
+        path = entry.path(self._shell.key.partition)
+        return Part(path, entry.size_bytes - entry.table_bytes, entry.table_bytes, partial(_parse_table, path))
+
+    def _block_part(self, entry: IndexEntry, block: Block) -> Part[list[LogBatch]]:
+        path = entry.path(self._shell.key.partition)
+        return Part(path, block.position, block.size, partial(_parse_block, path, block))
+
+    # ---- searches
+
+    async def find(self, start: int, end: int, timestamp_ms: int) -> tuple[int, int] | None:
+        """Return offset and timestamp of the first record of [start, end) at or after a time.
+
+        Raises LEADER_NOT_AVAILABLE.
+        """
+        if start >= end or (timestamp_ms > self.pointer.max_timestamp_ms and end <= self.pointer.end_offset):
+            return None
+        try:
+            index, found = await self._until(partial(self._index_with, start)), None
+            for count, entry in enumerate(takewhile(lambda one: one.start < end, index.entries(start)), 1):
+                if entry.max_time_ms >= timestamp_ms and (
+                    found := await self._find_in(entry, start, end, timestamp_ms)
+                ):
+                    break
+                if count % SEARCH_ENTRIES == 0:
+                    await asyncio.sleep(0)
+            last_offset = end - 1 if found is None else found[0]
+            await self._until(partial(self._index_with, last_offset))  # nothing is missing before the answer
+        except BackupError as error:
+            raise self._failed(start, error) from None
+        return found
+
+    async def _find_in(self, entry: IndexEntry, start: int, end: int, timestamp_ms: int) -> tuple[int, int] | None:
+        for block in await self._until(partial(self._cache.get, self._table_part(entry))):
+            if block.end <= start or block.max_time_ms < timestamp_ms:
+                continue
+            for batch in await self._until(partial(self._cache.get, self._block_part(entry, block))):
+                if batch.last_offset >= start and batch.max_time_ms >= timestamp_ms and batch.header.record_count:
+                    for offset, time_ms in records_of(self._shell.key, batch):
+                        if start <= offset < end and time_ms >= timestamp_ms:
+                            return offset, time_ms
+        return None
+
+    # ---- failures
+
+    async def check(self, start: int, end: int) -> None:
+        """Find out whether the offsets of [start, end) can be read, at the cost of one small request.
+
+        It looks at the oldest segment, which a bucket's rules by age take first, or at the offset that has failed.
+        """
+        failed = None if self.failure is None or not start <= self.failure.offset < end else self.failure.offset
+        offset = start
+        try:
+            if start < end:
+                entry = next((await self._until(partial(self._index_with, start))).entries(start))
+                await self._cache.fetch(entry.path(self._shell.key.partition), entry.size_bytes - 1, 1)
+                await self._until(partial(self._index_with, offset := end - 1))
+            if failed is not None:
+                await self._until(partial(self._read, PartitionReadRequest(offset := failed, 1, 0), end))
+        except BackupError as error:
+            self.failure = TierFailure(
+                offset, str(error), monotonic_ms() if self.failure is None else self.failure.since_ms
+            )
+        else:
+            self.failure = None
+
+    def _failed(self, offset: int, error: BackupError) -> PenstockError:
+        self.failure = self.failure or TierFailure(offset, str(error), monotonic_ms())
+        text = f"partition {self._shell.name}: offset {offset} cannot be read from the tier now: {error}"
+        return PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
+
+    async def _until(self, attempt: Callable[[Wake], Found | None]) -> Found:
+        """Repeat an attempt whenever it is woken. Raises BackupError after WAIT_S, and NOT_LEADER."""
+        woken, deadline_s = asyncio.Event(), loop_s() + (0 if self._cache.is_silent else WAIT_S)
+        while True:
+            if self._shell.core is None or self._shell.core.leader is None:
+                raise PenstockError(Reason.NOT_LEADER, f"this node does not lead partition {self._shell.name}")
+            if (found := attempt(woken.set)) is not None:
+                return found
+            if loop_s() >= deadline_s:
+                self._cache.is_silent = True
+                raise BackupError("the location does not answer in time")
+            await wait_with_timeout(woken, deadline_s - loop_s())
+            woken.clear()
+
+
+class _FoundBlock(NamedTuple):
+    """A block with its end offset and leader epoch, and the offset up to which tier and log have one history."""
+
+    part: Part[list[LogBatch]]
+    end: int
+    leader_epoch: int
+    common_end: int
+
+
+def index_part(path: str, size: int) -> Part[TierIndex]:
+    """Return the part that is a whole index."""
+
+    async def parse(data: bytes) -> tuple[TierIndex, int]:
+        return await asyncio.to_thread(TierIndex, path, data), size
+
+    return Part(path, 0, size, parse)
+
+
+async def _parse_table(path: str, data: bytes) -> tuple[list[Block], int]:
+    blocks = blocks_of(path, data)
+    return blocks, BLOCK_ROW_BYTES * len(blocks)
+
+
+async def _parse_block(path: str, block: Block, data: bytes) -> tuple[list[LogBatch], int]:
+    batches = []
+    for one in batches_of(path, block, data):
+        payload, kind = one.kafka_batch or one.batch, one.timestamp_type or TIMESTAMP_TYPE_CREATE
+        place = one.base_offset, one.last_offset, one.leader_epoch, one.append_time_ms
+        batches.append(LogBatch(*place, check_payload(payload), payload, kind))
+    return batches, block.size + BATCH_BYTES * len(batches)
