@@ -137,7 +137,7 @@ class ClusterPlan:
     def to_json(self) -> str:
         """Return the text that `from_json` reads."""
         fields = asdict(self)
-        for name in ("auto_create_topics", "read_from_followers"):
+        for name in ("auto_create_topics", "read_from_followers", "tier_location"):
             if not fields[name]:
                 del fields[name]  # so that earlier versions can read it
         for node in fields["nodes"]:

@@ -53,7 +53,7 @@ def _existing(data_dir: Path | None) -> DevCluster:
 
 
 @command(app, "up", "timeout")
-def up(
+def up(  # noqa: PLR0913  the options of the command
     settings: Settings,
     nodes: Annotated[
         int | None, typer.Option(min=1, max=MAX_NODES, help="Number of nodes of a new cluster. Default: 3.")
@@ -77,6 +77,10 @@ def up(
             help="Create a topic when a client of Kafka first names it. Default: yes in a new cluster, else as before.",
         ),
     ] = None,
+    tier: Annotated[
+        Path | None,
+        typer.Option(metavar="FOLDER", help="Where `penstock backup create` keeps the old records of tiered topics."),
+    ] = None,
 ) -> int:
     """Start the cluster and wait until every node serves. The first call creates it. Kafka's clients can use it too.
 
@@ -96,6 +100,7 @@ def up(
         _fit(cluster, nodes, base_port)
         _secure(cluster, secure)
         _auto_create(cluster, auto_create_topics)
+        _tier(cluster, tier)
         _add_schemas(cluster)
         _add_metrics(cluster)
         _add_console(cluster)
@@ -128,6 +133,15 @@ def _secure(cluster: DevCluster, wanted: bool | None) -> None:
     if any(cluster.is_running(node_id) for node_id in cluster.node_ids):
         raise DevClusterError("the cluster is running; stop it with `penstock dev down` to turn TLS on or off")
     cluster.save_plan(replace(cluster.plan, secure=wanted))
+
+
+def _tier(cluster: DevCluster, folder: Path | None) -> None:
+    """Give a stopped cluster a location for its tiers. Without the option, it keeps the one that it has."""
+    if folder is None or (location := str(folder.absolute())) == cluster.plan.tier_location:
+        return
+    if any(map(cluster.is_running, cluster.node_ids)):
+        raise DevClusterError("the cluster is running; stop it with `penstock dev down` to change --tier")
+    cluster.save_plan(replace(cluster.plan, tier_location=location))
 
 
 def _auto_create(cluster: DevCluster, wanted: bool | None) -> None:

@@ -1,0 +1,381 @@
+"""The rules of tiers, and the deliberate bugs that these tests must find."""
+
+import asyncio
+import inspect
+import sys
+from dataclasses import replace
+
+import pytest
+
+from penstock.client.backup import backup_plan, tier_format
+from penstock.client.backup.cluster import LogChangedError
+from penstock.client.backup.errors import BackupError
+from penstock.client.backup.repository import BackupRepository
+from penstock.client.backup.tier_format import TierIndex, TierObjectName
+from penstock.client.backup.tier_job import TierWriter, index_object, read_index
+from penstock.internal.v1 import controller_pb2
+from penstock.internal.v1.metadata_pb2 import SetTiers, TierChange
+from penstock.node.partitions import Partition, PartitionReadRequest
+from penstock.node.partitions.tier import manager
+from penstock.node.partitions.tier.cache import WINDOW, Part, TierCache
+from penstock.node.partitions.tier.partition_tier import PartitionTier
+from penstock.protocol.reasons import Reason
+from penstock.raft.metadata import apply_tiers
+from penstock.v1.backup_service_pb2 import AttachTierRequest, ListTiersResponse, TierPointer
+from tests.node.partitions.replica import COMMITTED, KEY
+from tests.node.partitions.tier.world import PLACE, World
+from tests.source_mutants import mutant_of
+
+WAITS = Reason.LEADER_NOT_AVAILABLE
+
+
+async def saved(folder, *values):
+    """Return a world whose records are in the tier alone."""
+    world = World(folder)
+    world.write(*values)
+    await world.save()
+    await world.free_disk()
+    assert world.partition.local_start == len(values)
+    return world
+
+
+async def forked(folder):
+    """Return a world after an unclean election that has lost `b` and `c`, and the log of the former leader."""
+    world = World(folder)
+    world.write("a")
+    behind = world.copy_of_log()
+    world.write("b", "c")
+    await world.save()
+    await world.free_disk()
+    former = world.copy_of_log()
+    world.elect(behind)
+    world.write("x", "y", "z")
+    return world, former
+
+
+async def attach_entries(world, entries, former_sequence):
+    path, content = index_object(TierObjectName(*KEY, former_sequence + 1), entries)
+    await world.repository.store.write(path, content)
+    asked = AttachTierRequest(former_sequence=former_sequence, index=path, index_bytes=len(content))
+    await world.attach_tier(PLACE, asked)
+
+
+async def entries_of(world):
+    return [*(await read_index(world.repository, world.partition.tier.pointer.index)).entries()]
+
+
+async def of_two_epochs(folder):
+    world = World(folder)
+    world.write("a")
+    world.elect(world.copy_of_log())
+    world.write("b")
+    await world.save()
+    return world
+
+
+def segments(folder):
+    return [path for path in (folder / "tier").iterdir() if ".index." not in path.name]
+
+
+async def test_rule_93_local_retention_stops_at_the_end_of_the_tier(tmp_path):
+    world = await saved(tmp_path, "a", "b")
+    world.write("c")
+    await world.free_disk()
+    assert (world.partition.local_start, await world.values()) == (2, ["a", "b", "c"])
+
+
+async def test_rule_93_nothing_goes_while_the_tier_has_another_history(tmp_path):
+    world, _ = await forked(tmp_path)
+    await world.free_disk()
+    assert (world.partition.local_start, await world.values()) == (0, ["a", "x", "y", "z"])
+
+
+async def test_rule_94_clients_hear_the_start_of_the_tier(tmp_path):
+    world = await saved(tmp_path, "a", "b")
+    assert world.partition.earliest(None).offset == 0
+    assert (await world.partition.find_timestamp(0, None, COMMITTED)).offset == 0
+    assert (await world.partition.find_offset(1, None, COMMITTED)).offset == 1
+
+
+async def test_rule_95_what_the_location_has_not_kept_is_not_attached(tmp_path):
+    world = World(tmp_path)
+    write = world.repository.store.write
+    world.repository.store.write = lambda name, content: write(name, content if ".index." in name else content[:9])
+    world.write("a")
+    with pytest.raises(BackupError, match="does not return what was written"):
+        await world.save()
+    assert not world.attached
+
+
+async def test_rule_95_an_index_that_lacks_the_beginning_is_refused(tmp_path):
+    world = await of_two_epochs(tmp_path)
+    with pytest.raises(LogChangedError, match="lacks a part"):
+        await attach_entries(world, (await entries_of(world))[1:], 1)
+
+
+async def test_rule_95_an_index_of_another_history_is_refused(tmp_path):
+    world, _ = await forked(tmp_path)
+    with pytest.raises(LogChangedError, match="other records"):
+        await attach_entries(world, await entries_of(world), 1)
+
+
+async def test_rule_96_a_tier_does_not_become_shorter(tmp_path):
+    world = await of_two_epochs(tmp_path)
+    with pytest.raises(LogChangedError, match="ends before"):
+        await attach_entries(world, (await entries_of(world))[:1], 1)
+
+
+async def test_rule_96_of_two_backups_only_one_continues_an_index(tmp_path):
+    world = World(tmp_path)
+    world.write("a")
+    slow = await world.writer()
+    await world.save()
+    world.write("b")
+    with pytest.raises(LogChangedError, match="another backup"):
+        await slow.save(2)
+
+
+async def test_rule_96_a_change_names_leader_settings_and_pointer(tmp_path):
+    world = await saved(tmp_path, "a")
+    pointer = world.partition.tier.pointer
+    earlier = TierPointer(topic_id=KEY.topic_id, version=pointer.version - 1)
+    changes = [
+        TierChange(tier=pointer, leader_epoch=0),
+        TierChange(tier=pointer, leader_epoch=1, config_epoch=1),
+        TierChange(tier=earlier, leader_epoch=1),
+        TierChange(tier=pointer, leader_epoch=1),
+    ]
+    answer = await world._change(controller_pb2.ChangeTiersRequest(change=SetTiers(changes=changes)), 1)
+    assert [bool(one.refusal) for one in answer.result.changes] == [True, True, True, False]
+
+
+async def test_rule_97_a_later_index_uses_no_object_that_was_abandoned(tmp_path):
+    world = World(tmp_path)
+    world.write("a")
+    log = world.copy_of_log()
+    first = await world.save()
+    world.elect()
+    world.write("x")
+    await world.save()
+    world.elect(log)
+    assert {one.name for one in (await world.save()).segments}.isdisjoint(one.name for one in first.segments)
+
+
+async def test_rule_98_a_trim_holds_against_a_backup_that_began_before(tmp_path):
+    world = World(tmp_path)
+    world.write("a", "b", "c")
+    await world.save()
+    await world.free_disk()
+    world.write("d")
+    slow = await world.writer()
+    assert await world.trim(2) == 2
+    await slow.save(4)
+    assert await world.values() == ["c", "d"]
+
+
+async def test_rule_99_a_stream_does_not_wait_for_the_location(tmp_path):
+    world = await saved(tmp_path, "a")
+    woken, asked = asyncio.Event(), PartitionReadRequest(0, 100, COMMITTED, reader="stream")
+    world.partition.on_progress(woken.set)
+    attempts = 1
+    while not await world.partition.read(asked):
+        await woken.wait()
+        woken.clear()
+        attempts += 1
+    assert (attempts, world.cache.requests) == (3, 3)  # the index, the table and the block
+
+
+async def test_rule_99_the_cache_keeps_its_limit_and_each_reader_its_window(tmp_path):
+    (tmp_path / "object").write_bytes(bytes(10_000))
+    cache = TierCache(BackupRepository(str(tmp_path)).store, 100 * (WINDOW + 2))
+
+    async def parse(data):
+        return data, len(data)
+
+    for position in range(3 * WINDOW):
+        cache.get(Part("object", position, 100, parse), None, "greedy")
+    assert cache.used_bytes == 100 * WINDOW
+    for position in range(100, 100 + WINDOW):
+        cache.get(Part("object", position, 100, parse), None, "other")
+    assert cache.used_bytes == 100 * (WINDOW + 2)
+    await cache.close()
+
+
+async def test_rule_100_an_object_goes_only_for_a_reason_that_stays_true(tmp_path):
+    live, gone = bytes(16), b"g" * 16
+    needed, abandoned, running, of_new_partition, of_gone_topic = stored = [
+        TierObjectName(*name).path("0" * 64)
+        for name in [(live, 0, 1), (live, 0, 2), (live, 0, 3), (live, 1, 1), (gone, 0, 9)]
+    ]
+    cluster = ListTiersResponse(topic_ids=[live], tiers=[TierPointer(topic_id=live, sequence=2)])
+    assert backup_plan.unneeded_in_tiers(stored, {needed}, cluster) == [abandoned, of_gone_topic]
+    cluster.is_restoring = True
+    assert backup_plan.unneeded_in_tiers(stored, {needed}, cluster) == []
+    old = dict.fromkeys([running, of_new_partition, "tier/left.unfinished"], backup_plan.StoredObjectInfo(1, 0))
+    assert backup_plan.pruning([], 1, old, 10**12).objects == ("tier/left.unfinished",)
+
+
+async def test_rule_101_a_damaged_block_is_no_gap(tmp_path):
+    world = await saved(tmp_path, "a record")
+    (segment,) = segments(tmp_path)
+    content = segment.read_bytes()
+    at = content.index(b"\x18\x01")  # the batch's leader epoch, which its own checksum does not cover
+    segment.write_bytes(content[:at] + b"\x18\x02" + content[at + 2 :])
+    assert await world.values() == [WAITS]
+
+
+async def test_rule_101_a_backup_keeps_the_place_of_a_missing_segment(tmp_path):
+    world = await saved(tmp_path, "a")
+    (segment,) = segments(tmp_path)
+    content = segment.read_bytes()
+    segment.unlink()
+    world.write("b")
+    await world.save()
+    segment.write_bytes(content)
+    assert await world.values() == ["a", "b"]
+
+
+async def test_rule_102_after_two_unclean_elections_no_histories_are_joined(tmp_path):
+    world, former = await forked(tmp_path)
+    await world.save()
+    await world.free_disk()
+    assert await world.values() == ["a", "x", "y", "z"]
+    world.elect(former)
+    world.write("d")
+    assert await world.values() == ["a", WAITS]
+    await world.save()
+    assert await world.values() == ["a", "d"]
+
+
+async def test_rule_103_a_pointer_that_went_back_loses_nothing(tmp_path):
+    world = await saved(tmp_path, "a")
+    earlier = world.view.image.tiers
+    world.write("b")
+    await world.save()
+    await world.free_disk()
+    world._publish(replace(world.view.image, tiers=earlier))
+    world.elect(world.copy_of_log())
+    world.write("c")
+    assert await world.values() == ["a", WAITS]
+    await world.save()
+    assert await world.values() == ["a", "b", "c"]
+
+
+async def test_rule_104_batches_have_the_epoch_of_their_entry(tmp_path):
+    lost = await saved(tmp_path, "a", "b")
+    entries = [entry._replace(leader_epoch=2) for entry in await entries_of(lost)]
+    world = World(tmp_path)
+    world.elect()
+    world.write("", "")
+    await attach_entries(world, entries, 0)
+    await world.free_disk()
+    batches = await world.partition.read(PartitionReadRequest(0, 1_000, COMMITTED))
+    assert ([batch.leader_epoch for batch in batches], await world.values()) == ([2, 2], ["a", "b"])
+
+
+async def test_rule_105_one_cluster_writes_a_location(tmp_path):
+    repository = BackupRepository(str(tmp_path))
+    await repository.claim("first")
+    with pytest.raises(BackupError, match="only copy of old records of cluster first"):
+        await repository.claim("second")
+    await repository.claim("second", takes_over=True)
+    assert await repository.owner() == "second"
+
+
+# The rule, where the function is, its name, and what its module says rightly and wrongly.
+MUTANTS = {
+    "local retention passes the tier": (93, PartitionTier, "saved_end", "return index.end if", "return 1 << 62 if"),
+    "local retention ignores epochs": (
+        93,
+        PartitionTier,
+        "saved_end",
+        " and self.log_has(index.end, index.end_epoch)",
+        "",
+    ),
+    "clients hear the local start": (
+        94,
+        PartitionTier,
+        "log_start",
+        "min(pointer.start_offset, local_start) if",
+        "local_start if",
+    ),
+    "searches ignore the tier": (
+        94,
+        Partition,
+        "_find_in_tier",
+        "if self.tier is None:\n            return None",
+        "return None",
+    ),
+    "segments are not read back": (95, TierWriter, "_write_checked", "await self._run.repository.read(path)", "pass"),
+    "an index may begin late": (95, manager, "_misfit", "index.start > start or ", ""),
+    "an index may have other records": (
+        95,
+        manager,
+        "_misfit",
+        "index.common_end(tier.epoch_end) < index.end",
+        "False",
+    ),
+    "a tier may become shorter": (96, manager, "_misfit", "max(index.end, start) < pointer.end_offset", "False"),
+    "any sequence may be replaced": (96, manager, "_misfit", "pointer.sequence != former_sequence", "False"),
+    "a former leader changes a tier": (
+        96,
+        apply_tiers,
+        "_stale_part",
+        " or info.leader_epoch != change.leader_epoch",
+        "",
+    ),
+    "former settings change a tier": (96, apply_tiers, "_stale_part", "!= change.config_epoch", "< 0"),
+    "any pointer may be replaced": (96, apply_tiers, "_stale_part", 'else "tier has"', 'else ""'),
+    "segments have no sequence": (97, TierWriter, "_write", "self._topic_id, self._sequence)", "self._topic_id, 1)"),
+    "a trim leaves the pointer": (
+        98,
+        Partition,
+        "trim",
+        "await self._dependencies.tiers.raise_start(self, start, timeout_s)",
+        "pass",
+    ),
+    "a backup brings its own start": (
+        98,
+        manager.TierManager,
+        "_start_of",
+        "return pointer.start_offset\n",
+        "return 0\n",
+    ),
+    "streams wait for the location": (99, PartitionTier, "read", "if request.reader is None else", "if True else"),
+    "a reader has no window": (99, TierCache, "get", "(self._held[reader] < WINDOW and self._make", "(self._make"),
+    "the cache has no limit": (99, TierCache, "_make_room", "return False", "break"),
+    "tiers are pruned by age": (100, backup_plan, "pruning", " and parse_name(name) is None", ""),
+    "a running backup is pruned": (100, backup_plan, "unneeded_in_tiers", "name.sequence <= ", "0 <= "),
+    "pruning ignores a restore": (100, backup_plan, "unneeded_in_tiers", "if cluster.is_restoring:", "if False:"),
+    "blocks are not checked": (101, tier_format, "batches_of", "google_crc32c.value(data) != block.crc", "False"),
+    "a missing segment becomes a gap": (101, TierWriter, "_take_missing", "if self._run.skips_missing:", "if True:"),
+    "the tier is served to its end": (102, TierIndex, "common_end", "return max(common, log_end or 0)", "pass"),
+    "a later index is not looked for": (
+        103,
+        TierWriter,
+        "_former_index",
+        "if sequence >= self._sequence:",
+        "if False:",
+    ),
+    "stored epochs are served": (104, PartitionTier, "_read", "batch.leader_epoch == found.leader_epoch and ", ""),
+    "any cluster may write": (105, BackupRepository, "claim", "if not takes_over:", "if False:"),
+}
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+async def test_the_tests_of_its_rule_find_a_mutant(name, tmp_path, monkeypatch):
+    rule, owner, function, right, wrong = MUTANTS[name]
+    if inspect.isclass(owner):
+        monkeypatch.setattr(owner, function, getattr(mutant_of(owner, right, wrong), function))
+    else:  # others may have imported the function by its name
+        original = getattr(owner, function)
+        monkeypatch.setattr(original, "__code__", mutant_of(original, right, wrong).__code__)
+    failed = 0
+    for test_name, test in vars(sys.modules[__name__]).items():
+        if test_name.startswith(f"test_rule_{rule}_"):
+            (tmp_path / test_name).mkdir()
+            try:
+                await test(tmp_path / test_name)
+            except (AssertionError, pytest.fail.Exception):
+                failed += 1
+    assert failed
