@@ -238,6 +238,8 @@ class LogDescription:
     """The size of the batches from `cleaned_offset` on."""
     kept_for: str = ""
     """At the leader, for people: what keeps records that are older than `finished_retention_ms`."""
+    tier_bytes: int = 0
+    """The size of the partition's tier. The other fields describe the disk alone; new records may be in both."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -105,6 +105,7 @@ def _described(node_id: int, info: pb.LogInfo, names: Mapping[bytes, str]) -> Lo
         cleaned_offset=info.cleaned_offset,
         dirty_bytes=info.dirty_bytes,
         kept_for=info.kept_for,
+        tier_bytes=info.tier_bytes,
     )
 
 

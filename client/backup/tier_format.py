@@ -155,7 +155,9 @@ def batches_of(path: str, block: Block, data: bytes) -> Sequence[StoredBatch]:
 # ---- The index
 
 EpochEnd = Callable[[int], int | None]
-"""Returns the offset after the last record that a log has of exactly this leader epoch. None: it has none."""
+"""Returns the offset after the last record that a log has of a leader epoch. None: it has none.
+
+A log forgets the epochs that end below its start. For those, this is where the first one that it remembers begins."""
 
 
 def encode_index(entries: Iterable[IndexEntry]) -> bytes:

@@ -82,10 +82,11 @@ class LogEpochs:
 
     def end_of(self, leader_epoch: int) -> int | None:
         """See EpochEnd."""
-        return self._ends.get(leader_epoch)
+        is_forgotten = bool(self._epochs) and leader_epoch < self._epochs[0]
+        return self._starts[0] if is_forgotten else self._ends.get(leader_epoch)
 
     def before(self, offset: int) -> int:
-        """Return the epoch of the record before an offset."""
+        """Return the epoch of the record before an offset that is not below the start of the log."""
         return self._epochs[max(0, bisect_left(self._starts, offset) - 1)] if self._epochs else 0
 
 
@@ -175,7 +176,7 @@ class TierWriter:
         if found and found[0].start > log.local_start_offset:
             return ()  # an unclean election has brought back earlier records
         if found and found[0].start > log.start_offset:
-            await self._write_gap(OffsetGap(log.start_offset, found[0].start))
+            await self._write_gap(OffsetGap(log.start_offset, found[0].start), found[0].leader_epoch)
         for entry in found:
             is_local = max(entry.start, log.start_offset) >= log.local_start_offset
             if self._run.present.get(entry.path(self._partition.partition)) != entry.size_bytes:
@@ -207,7 +208,9 @@ class TierWriter:
     async def _take_missing(self, entry: IndexEntry) -> None:
         """Keep the entry of a segment that the location has lost: the operator may put it back (rule 101)."""
         if self._run.skips_missing:
-            await self._write_gap(OffsetGap(entry.start, min(entry.end, self._log.local_base_offset)))
+            await self._write_gap(
+                OffsetGap(entry.start, min(entry.end, self._log.local_base_offset)), entry.leader_epoch
+            )
             if entry.end > self._log.local_base_offset:
                 async with aclosing(self._batches((), self._log.local_base_offset, entry.end)) as batches:
                     await self._write_segments(batches)
@@ -216,17 +219,17 @@ class TierWriter:
         why = f"{entry.path(self._partition.partition)} is missing or cut, and readers wait there. Put it back"
         self._note_lost(OffsetGap(entry.start, entry.end), f"{why}, or give the records up with --skip-missing")
 
-    async def _write_gap(self, gap: OffsetGap) -> None:
+    async def _write_gap(self, gap: OffsetGap, leader_epoch: int) -> None:
         builder = BackupSegmentBuilder()
-        for batch in self._empty(gap):
+        for batch in self._empty(gap, leader_epoch):
             await self._write(builder.add(batch))
         await self._write(builder.finish())
 
-    def _empty(self, gap: OffsetGap) -> list[StoredBatch]:
+    def _empty(self, gap: OffsetGap, leader_epoch: int) -> list[StoredBatch]:
         """Return batches without records for offsets that are lost, so that readers get to the records behind them."""
         batches = [*empty_batches(gap)]
         for batch in batches:
-            batch.leader_epoch = self._epochs.before(gap.end)
+            batch.leader_epoch = leader_epoch
         if batches:
             self._note_lost(gap, "neither the disks nor the tier have them, so readers skip them from now on")
         return batches
@@ -239,7 +242,8 @@ class TierWriter:
     async def _batches(self, reopened: Sequence[StoredBatch], offset: int, end: int) -> AsyncGenerator[StoredBatch]:
         """Yield a former segment's batches, empty ones for what is lost after them, and then those of the log."""
         offset = reopened[-1].last_offset + 1 if reopened else offset
-        for batch in (*reopened, *self._empty(OffsetGap(offset, self._log.local_base_offset))):
+        lost = OffsetGap(offset, self._log.local_base_offset)
+        for batch in (*reopened, *self._empty(lost, self._epochs.before(lost.end))):
             yield batch
         position = ResumePosition(max(offset, self._log.local_start_offset))
         async with aclosing(self._run.read_log(self._partition, self._topic_id, position, end)) as batches:

@@ -162,5 +162,6 @@ def _metrics(parts: BrokerComponents, address: Endpoint) -> ClientListener:
         tls=parts.tls,
         scrubber=parts.scrubber,
         health=parts.node_health,
+        tier_cache=parts.tiers.cache,
     )
     return MetricsListener(dependencies, address, parts.budget)

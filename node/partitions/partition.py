@@ -362,6 +362,8 @@ class Partition:
         """Return the last epoch for a consumer that starts at an offset which the leader of this epoch has given."""
         self._check_leading(leader_epoch)
         log = self.shell.leading().log
+        if self.log_start_offset <= offset < log.log_start_offset:
+            return max(0, log.epochs.epoch_below(offset + 1))  # rule 104: if it is forgotten, no batch has a lower one
         epoch = log.epochs.epoch_for_position(offset, log.high_watermark)
         return leader_epoch if epoch == NO_EPOCH else epoch
 

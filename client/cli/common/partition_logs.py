@@ -61,6 +61,7 @@ class PartitionLogSizes:
             "size_bytes": None if log is None else log.size_bytes,
             "record_count": None if log is None else log.record_count,
             **({"kept_for": log.kept_for} if log and log.kept_for else {}),
+            **({"tier_bytes": log.tier_bytes} if log and log.tier_bytes else {}),
         }
         if replicas:
             fields["logs"] = [
@@ -75,6 +76,11 @@ class PartitionLogSizes:
         if len(logs) < len(found):
             return None, None
         return sum(log.record_count for log in logs), sum(log.size_bytes for log in logs)
+
+    def tier_lines(self, topic: TopicDescription) -> list[str]:
+        """Say how much the tiers of a topic have, if it has any."""
+        size = sum(log.tier_bytes for one in topic.partitions if (log := self.of_leader(topic, one)))
+        return [f"the tier has {size:,} bytes; records and bytes above are those on the disks"] if size else []
 
     def replica_table(self, topic: TopicDescription) -> OutputTable:
         """Return a table with a row for each replica of the topic."""

@@ -52,7 +52,8 @@ async def deletions_by(admin: Admin, planned: TopicDescription) -> DeletionWarni
             lines += [f"up to {count:,} of {sum(ends.values()) - sum(starts.values()):,} records, {how}"] * (count > 0)
         if size < old_size:
             nodes = await admin.list_logs(led.values(), topics=[name])
-            sizes = [log.size_bytes for one in nodes for log in one.logs if led.get(log.partition) == one.node_id]
+            logs = [log for one in nodes for log in one.logs if led.get(log.partition) == one.node_id]
+            sizes = [log.size_bytes + log.tier_bytes for log in logs]
             count = figures["bytes"] = sum(max(0, one - int(size)) for one in sizes)
             more = ", and what is older than retention_ms behind them" if ms < inf else ""
             lines += [f"up to {count:,} of {sum(sizes):,} bytes, by the size of the partitions{more}"] * (count > 0)

@@ -265,6 +265,7 @@ def describe(
             parts += [f"  {lack.line()}" for lack in missing[one.topic_id]]
             kept = [log for at in one.partitions if (log := sizes.of_leader(one, at)) and log.kept_for]
             parts += [f"  partition {log.partition} is kept {printable(log.kept_for)}" for log in kept]
+            parts += [f"  {line}" for line in sizes.tier_lines(one)]
             parts += [sizes.replica_table(one)] if replicas else []
         show(settings, with_errors({"topics": documents}, errors), *parts)
         return finish(settings, errors)

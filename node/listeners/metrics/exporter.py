@@ -25,6 +25,7 @@ from penstock.node.listeners.metrics.families import (
     process_metrics,
     queue_metrics,
     store_metrics,
+    tier_metrics,
     traffic_metrics,
     transaction_metrics,
 )
@@ -34,6 +35,7 @@ from penstock.node.network.http_server import HttpPage
 from penstock.node.network.tls.credentials import ClientListenerTls
 from penstock.node.partitions.replicas import ReplicaManager
 from penstock.node.partitions.scrub.scrubber import Scrubber
+from penstock.node.partitions.tier.cache import TierCache
 from penstock.node.parts.health import HealthSubsystem
 from penstock.node.parts.health_port import LIVE, METRICS, READY, page_listener
 from penstock.node.parts.queues import QueueSubsystem
@@ -160,6 +162,7 @@ class MetricsDependencies:
     tls: ClientListenerTls | None
     health: HealthSubsystem
     scrubber: Scrubber
+    tier_cache: TierCache
 
 
 class MetricsListener:
@@ -193,6 +196,7 @@ class MetricsListener:
                 ),
                 lambda: store_metrics(parts.store_usage()),
                 partial(damage_metrics, parts.scrubber),
+                partial(tier_metrics, parts.health.tiers, parts.tier_cache),
                 self._lag.metrics,
                 lambda: health_metrics(parts.health.cluster.counted_here(is_serving=parts.is_serving())),
                 lambda: limit_metrics(parts.health.counts()),

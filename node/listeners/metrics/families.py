@@ -23,10 +23,12 @@ from penstock.node.listeners.metrics.queue_counts import QueueFigures
 from penstock.node.network.tls.credentials import CertificateFiles
 from penstock.node.partitions import Partition
 from penstock.node.partitions.scrub.scrubber import Scrubber
+from penstock.node.partitions.tier.cache import TierCache
 from penstock.node.process.clock import loop_s
 from penstock.node.process.counters import NodeCounters
 from penstock.node.process.usage import StoreUsage, open_files
 from penstock.node.services.health.group_lags import MAX_GROUPS, GroupLagMonitor
+from penstock.node.services.health.tier_health import TierHealthMonitor
 from penstock.protocol.count_limits import Count
 from penstock.raft.metadata.image import EMPTY_IMAGE, MetadataImage
 from penstock.raft.metadata.view import MetadataCache
@@ -314,6 +316,20 @@ def queue_metrics(figures: QueueFigures, cache_limit: int) -> Iterator[Metric]:
     yield counter("penstock_queue_jobs", "Jobs that have left a queue", (*_QUEUE, "outcome"), ended)
     expired = [(key, one.counts.expired) for key, one in shown]
     yield counter("penstock_queue_expired_leases", "Leases that ran out", _QUEUE, expired)
+
+
+# ---- tiers
+
+
+def tier_metrics(monitor: TierHealthMonitor, cache: TierCache) -> Iterator[Metric]:
+    """What waits for a backup, and what this node has asked of the location."""
+    text = "An estimate of what this node's replicas of tiered topics have, and their tiers lack"
+    yield GaugeMetricFamily("penstock_tier_unsaved_bytes", text, sum(monitor.unsaved_bytes.values()))
+    text = "The longest that new records of a tiered partition have waited for a backup"
+    yield GaugeMetricFamily("penstock_tier_unsaved_seconds", text, monitor.longest_wait_ms / 1000)
+    yield CounterMetricFamily("penstock_tier_requests", "Requests to the location of the tiers", cache.requests)
+    yield CounterMetricFamily("penstock_tier_failed_requests", "Those that have failed", cache.failed_requests)
+    yield CounterMetricFamily("penstock_tier_read_bytes", "Bytes that were read from there", cache.loaded_bytes)
 
 
 # ---- mirrored topics, at the coordinator of their states

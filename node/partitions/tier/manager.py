@@ -87,9 +87,10 @@ class TierManager:
         await self._change(partition, decide, loop_s() + timeout_s)
 
     def _has_start(self, partition: Partition) -> bool:
-        """Return whether there is a pointer whose start belongs to the history of this log."""
+        """Return whether there is a pointer, and this log has passed its start or has the same history up to there."""
         pointer = (tier := _tier(partition)).pointer
-        return bool(pointer.version) and tier.log_has(pointer.start_offset, pointer.start_epoch)
+        is_passed = pointer.start_offset <= partition.local_start
+        return bool(pointer.version) and (is_passed or tier.log_has(pointer.start_offset, pointer.start_epoch))
 
     def _start_of(self, partition: Partition) -> int:
         """Return the start for the next pointer. It falls only after an unclean election (rule 96)."""
@@ -101,8 +102,9 @@ class TierManager:
     def _with_start(self, partition: Partition, start: int) -> pb.TierPointer:
         pointer = copy(_tier(partition).pointer)
         pointer.topic_id, pointer.partition = partition.key
-        pointer.start_offset = max(start, self._start_of(partition))
-        pointer.start_epoch = partition.shell.leading().log.epochs.epoch_below(pointer.start_offset)
+        start = max(start, self._start_of(partition))
+        if start != pointer.start_offset or not self._has_start(partition):  # else the log may have forgotten its epoch
+            pointer.start_offset, pointer.start_epoch = start, partition.shell.leading().log.epochs.epoch_below(start)
         return pointer
 
     # ---- calls of backups

@@ -72,7 +72,7 @@ class PartitionTier:
         return min(pointer.start_offset, local_start) if pointer.version else local_start
 
     def log_has(self, offset: int, leader_epoch: int) -> bool:
-        """Return whether the log has, or had, a record of this epoch just before an offset."""
+        """Return whether the record before an offset has this epoch. The log knows that from its start on."""
         core = self._shell.core
         return (
             core is not None
@@ -82,7 +82,7 @@ class PartitionTier:
 
     def epoch_end(self, leader_epoch: int) -> int | None:
         """See EpochEnd."""
-        found = self._shell.leading().log.epochs.end_of(leader_epoch)
+        found = self._shell.leading().log.epochs.end_for_consumer(leader_epoch)
         return found.end_offset if found is not None and found.leader_epoch == leader_epoch else None
 
     def saved_end(self) -> int:

@@ -186,7 +186,7 @@ class TierPointer(_message.Message):
     start_offset: _builtins.int
     """Records below it are deleted. Trims and retention raise it before they delete anything from a disk."""
     start_epoch: _builtins.int
-    """the leader epoch of the record before start_offset; -1: there is none"""
+    """the leader epoch of the record before start_offset; -1: there is none, or no disk has it any more"""
     index: _builtins.str
     """The following fields describe the index. They are 0 or empty until the first one is attached.
     the name of its object
@@ -335,7 +335,7 @@ class DescribeTierResponse(_message.Message):
 
     @_builtins.property
     def epochs(self) -> _containers.RepeatedCompositeFieldContainer[Global___LeaderEpochStart]:
-        """all that the log has had, in order"""
+        """from that of the record before local_base_offset on, in order"""
 
     def __init__(
         self,

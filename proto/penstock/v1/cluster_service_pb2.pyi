@@ -824,6 +824,7 @@ class LogInfo(_message.Message):
     CLEANED_OFFSET_FIELD_NUMBER: _builtins.int
     DIRTY_BYTES_FIELD_NUMBER: _builtins.int
     KEPT_FOR_FIELD_NUMBER: _builtins.int
+    TIER_BYTES_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     partition: _builtins.int
     log_start_offset: _builtins.int
@@ -842,6 +843,8 @@ class LogInfo(_message.Message):
     """of the batches at and after cleaned_offset"""
     kept_for: _builtins.str
     """at the leader, for people: what keeps records that are older than finished_retention_time"""
+    tier_bytes: _builtins.int
+    """Of the partition's tier. The other fields describe the disk alone, and the newest records may be in both."""
     def __init__(
         self,
         *,
@@ -857,10 +860,11 @@ class LogInfo(_message.Message):
         cleaned_offset: _builtins.int = ...,
         dirty_bytes: _builtins.int = ...,
         kept_for: _builtins.str = ...,
+        tier_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cleaned_offset", b"cleaned_offset", "dirty_bytes", b"dirty_bytes", "high_watermark", b"high_watermark", "kept_for", b"kept_for", "leader", b"leader", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "partition", b"partition", "record_count", b"record_count", "size_bytes", b"size_bytes", "stray", b"stray", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cleaned_offset", b"cleaned_offset", "dirty_bytes", b"dirty_bytes", "high_watermark", b"high_watermark", "kept_for", b"kept_for", "leader", b"leader", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "partition", b"partition", "record_count", b"record_count", "size_bytes", b"size_bytes", "stray", b"stray", "tier_bytes", b"tier_bytes", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

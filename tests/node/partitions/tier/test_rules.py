@@ -247,6 +247,36 @@ async def test_rule_102_after_two_unclean_elections_no_histories_are_joined(tmp_
     assert await world.values() == ["a", "d"]
 
 
+async def test_rule_102_epochs_that_the_log_has_forgotten_are_no_other_history(tmp_path):
+    world = await of_two_epochs(tmp_path)
+    world.write("c")
+    await world.trim(0)
+    await world.save()
+    await world.free_disk()
+    world.elect(world.copy_of_log())
+    assert world.partition.shell.leading().log.epochs.starts() == [(2, 1)]
+    world.write("d")
+    assert await world.values() == ["a", "b", "c", "d"]
+    assert world.partition.epoch_for_position(0, world.leader_epoch) == 0
+    await world.save()
+    assert await world.values() == ["a", "b", "c", "d"]
+
+
+async def test_rule_101_a_missing_segment_of_a_forgotten_epoch_can_be_given_up(tmp_path):
+    world = World(tmp_path)
+    for value in "abc":
+        world.write(value)
+        world.elect(world.copy_of_log())
+    first = (await world.save()).segments[0]
+    await world.free_disk()
+    world.elect(world.copy_of_log())
+    (tmp_path / first.path).unlink()
+    writer = await world.writer()
+    writer._run.skips_missing = True
+    await writer.save(3)
+    assert await world.values() == ["b", "c"]
+
+
 async def test_rule_103_a_pointer_that_went_back_loses_nothing(tmp_path):
     world = await saved(tmp_path, "a")
     earlier = world.view.image.tiers
@@ -350,6 +380,7 @@ MUTANTS = {
     "blocks are not checked": (101, tier_format, "batches_of", "google_crc32c.value(data) != block.crc", "False"),
     "a missing segment becomes a gap": (101, TierWriter, "_take_missing", "if self._run.skips_missing:", "if True:"),
     "the tier is served to its end": (102, TierIndex, "common_end", "return max(common, log_end or 0)", "pass"),
+    "forgotten epochs are another history": (102, PartitionTier, "epoch_end", "end_for_consumer(", "end_of("),
     "a later index is not looked for": (
         103,
         TierWriter,
