@@ -73,7 +73,8 @@ def test_a_value_is_stored_at_its_feature_level_and_comes_back(setting: TopicSet
         SettingType.RATIO: 0.125,
         SettingType.BOOLEAN: not setting.default,
     }.get(setting.type, setting.least + 2)
-    record = config_record(node.initial(client.config_message({setting.name: value}), 3))
+    needed = {"remote_storage": True} if setting.name.startswith("local_retention") else {}
+    record = config_record(node.initial(client.config_message({setting.name: value, **needed}), 3))
     assert getattr(client.config_of(config_of(record).to_proto()), setting.name) == value
     command = metadata_pb2.MetadataCommand(create_topic=metadata_pb2.CreateTopic(config=record))
     assert setting.feature_level <= level_of(command) <= SUPPORTED_LEVEL

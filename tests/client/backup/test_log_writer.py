@@ -1,7 +1,6 @@
 """A leader may hear late that a topic is being restored. What it refuses for good is told soon."""
 
 import random
-from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any
 
@@ -9,9 +8,10 @@ import pytest
 
 from penstock.client import TopicPartition
 from penstock.client.backup import cluster
-from penstock.client.backup.cluster import LATE_MS, RestoreLogWriter
+from penstock.client.backup.cluster import LATE_MS, LeaderCaller, RestoreLogWriter
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
+from penstock.v1.backup_service_pb2 import RestoreBatchesResponse
 
 TIMEOUT_MS = 600_000
 
@@ -35,20 +35,20 @@ async def test_a_refusal_is_final_when_the_leader_must_know(
 ) -> None:
     clock = Clock()
 
-    async def attempt(_: RestoreLogWriter, batches: Sequence[Any]) -> int:
+    async def attempt(*_: object) -> RestoreBatchesResponse:
         if clock.now < knows_at_ms:
             raise PenstockError(Reason.INVALID_ARGUMENT, "it is not being restored from this backup")
-        return len(batches)
+        return RestoreBatchesResponse(log_end_offset=7)
 
     async def refreshed(*_: object) -> None:
         pass
 
-    monkeypatch.setattr(RestoreLogWriter, "_attempt", attempt)
+    monkeypatch.setattr(LeaderCaller, "_attempt", attempt)
     monkeypatch.setattr(cluster, "refresh_leaders", refreshed)
     session: Any = SimpleNamespace(clock=clock, rng=random.Random(1))
     writer = RestoreLogWriter(session, TopicPartition("orders", 0), (b"", "backup"), TIMEOUT_MS)
     if is_written:
-        assert await writer.write([]) == 0
+        assert await writer.write([]) == 7
     else:
         with pytest.raises(PenstockError, match="not being restored"):
             await writer.write([])

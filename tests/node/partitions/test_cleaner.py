@@ -26,6 +26,7 @@ class Replica:
 
     is_leader = True
     name = "0 of 'orders'"
+    tier = None
 
     def __init__(self, store: Store, log: Log) -> None:
         self.looks = 0
@@ -40,6 +41,8 @@ class Replica:
     @property
     def log_start_offset(self) -> int:
         return self.log.state.log_start_offset
+
+    local_start = log_start_offset
 
     def _look(self, end: int, look: Any, *, merged: bool) -> Any:
         self.looks += 1

@@ -15,6 +15,7 @@ from penstock.raft.metadata.queues import QueueSettings, settings_record
 from penstock.raft.metadata.records import config_record, encode_image
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.v1 import common_pb2 as common
+from penstock.v1.backup_service_pb2 import TierPointer
 from tests.raft.metadata.access_world import acl, acls, user, users
 from tests.raft.metadata.group_world import alter, change, elect_coordinator, make_offsets, member, part
 from tests.raft.metadata.metadata_world import UUID, World, id16, placement
@@ -494,6 +495,61 @@ def _operate(world: World) -> None:
         world.do(set_copy_throttle=pb.SetCopyThrottle(bytes_per_second=rate))
 
 
+def history_17() -> World:
+    """Tiers: too early; set, replaced, refused as stale; kept or dropped when their topics are changed or deleted."""
+    world = World.with_nodes(3, level=16)
+    tiered = TopicConfig(2, remote_storage=True, local_retention_ms=60_000, local_retention_bytes=1_000)
+    world.create("t", (1, 2, 3), (2, 3, 1), (3, 1, 2))
+    _configure(world, tiered)
+    _set_tiers(world, _tier_change(world, "t", sequence=9))
+    world.supported_level = 17
+    for node_id in (1, 2, 3):
+        world.register(node_id)
+    world.do(raise_feature_level=pb.RaiseFeatureLevel(feature_level=17))
+    for name in ("empty", "deleted", "ended"):
+        world.create(name)
+        _configure(world, tiered, name)
+        _set_tiers(world, _tier_change(world, name, sequence=int(name != "empty")))
+    _configure(world, TopicConfig(2), "empty")
+    _configure(world, TopicConfig(2), "ended")
+    world.do(delete_topic=pb.DeleteTopic(topic_id=world.topic("deleted").topic_id))
+    _configure(world, tiered)
+    _change_tiers(world)
+    _configure(world, TopicConfig(2, cleanup_policy=common.CLEANUP_POLICY_COMPACT))
+    _configure(world, TopicConfig(2, finished_retention_ms=0))
+    return world
+
+
+def _change_tiers(world: World) -> None:
+    """Stale changes, which all have sequence 9, are refused. The other change of the same command is applied."""
+    _set_tiers(world, _tier_change(world, "t", 2), _tier_change(world, "t", 0, sequence=1))
+    of_leader, of_settings, of_pointer, of_nothing = (_tier_change(world, "t", sequence=9) for _ in range(4))
+    of_leader.leader_epoch += 1
+    of_settings.config_epoch -= 1
+    of_pointer.tier.version = 0
+    of_nothing.tier.partition = 3
+    for sequence, stale in enumerate((of_leader, of_settings, of_pointer, of_nothing), 1):
+        _set_tiers(world, stale, _tier_change(world, "t", 1, sequence))
+    _set_tiers(world, _tier_change(world, "t", 1, sequence=5), _tier_change(world, "t", 1, sequence=9))
+
+
+def _tier_change(world: World, name: str, partition: int = 0, sequence: int = 0) -> pb.TierChange:
+    """Return what the partition's present leader would ask for. With sequence 0 the pointer has no index."""
+    topic = world.topic(name)
+    former = world.image.tiers.get(topic.topic_id, {}).get(partition, TierPointer())
+    tier = TierPointer(topic_id=topic.topic_id, partition=partition, version=former.version, start_offset=5)
+    if sequence:
+        tier.index, tier.index_bytes, tier.sequence = f"index-{sequence}", 100, sequence
+        tier.start_epoch, tier.end_offset, tier.end_epoch = 1, 10 * sequence, 2
+        tier.size_bytes, tier.max_timestamp_ms = 1_000 * sequence, 1_700_000_000_000
+    leader_epoch = topic.partitions[partition].leader_epoch
+    return pb.TierChange(tier=tier, leader_epoch=leader_epoch, config_epoch=topic.config_epoch)
+
+
+def _set_tiers(world: World, *changes: pb.TierChange) -> None:
+    world.do(set_tiers=pb.SetTiers(changes=changes))
+
+
 def _make_transactions(world: World) -> None:
     config = TopicConfig(min_insync_replicas=2, cleanup_policy=common.CLEANUP_POLICY_COMPACT)
     created = pb.CreateTopic(
@@ -523,6 +579,7 @@ HISTORIES = {
     14: history_14,
     15: history_15,
     16: history_16,
+    17: history_17,
 }
 
 

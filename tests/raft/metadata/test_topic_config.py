@@ -110,15 +110,19 @@ def test_the_defaults_of_compaction_are_as_documented() -> None:
 def test_every_setting_is_shown_set_and_reset() -> None:
     settings = 2, BOTH, 1, 2, 4096, common.TIMESTAMP_TYPE_APPEND, True, 3, 4, 5, 0.0, 0, 0, True, True, "b"
     config = TopicConfig(*settings, finished_retention_ms=0, explicit=frozenset({"retention_time"}))
-    back = TopicConfig()
-    same = [field.name for field in fields(TopicConfig) if getattr(config, field.name) == getattr(back, field.name)]
+    tiered = TopicConfig(remote_storage=True, local_retention_ms=6, local_retention_bytes=7)  # it excludes compaction
+    configs, back = (config, tiered), TopicConfig()
+    attributes = [field.name for field in fields(TopicConfig)]
+    same = [name for name in attributes if getattr(config, name) == getattr(tiered, name) == getattr(back, name)]
     assert same == ["mirror"]  # it excludes `restoring`
-    shown = config.to_proto()
-    assert {field.name for field, _ in shown.ListFields()} == {field.name for field in pb.TopicConfig.DESCRIPTOR.fields}
-    assert initial(shown, 3) == config
+    shown = {field.name for one in configs for field, _ in one.to_proto().ListFields()}
+    assert shown == {field.name for field in pb.TopicConfig.DESCRIPTOR.fields}
     names = [field.name for field in pb.TopicConfig.DESCRIPTOR.fields if field.name != "explicit"]
-    assert altered(config, pb.TopicConfig(), names, 1) == back
-    absent = {"retention_time", "max_compaction_lag", "timestamp_before_max", "finished_retention_time"}
+    for one in configs:
+        assert initial(one.to_proto(), 3) == one
+        assert altered(one, pb.TopicConfig(), names, 1) == back
+    absent = {"retention_time", "max_compaction_lag", "timestamp_before_max"}
+    absent |= {"finished_retention_time", "local_retention_time"}
     assert {field.name for field, _ in back.to_proto().ListFields()} == set(names) - absent
 
 

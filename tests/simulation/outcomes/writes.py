@@ -32,6 +32,7 @@ NOT_PLAYED = {
     "InitProducer": "nobody can see that an id was used up",
     "CompactStore": "it restarts the node that is asked, and calls no other",
     "GiveUpRecords": "it needs a damaged store, is not passed on, and may be repeated",
+    "AttachTier": "it is not passed on, and may be repeated",
     "UndrainBroker": "the node that is asked registers again, as it does after each fault",
     "ReleaseDowntime": "a reservation that expires has the same effect",
     "SetCopyThrottle": "it is passed on like ReassignPartitions, and the controller refuses nothing of it",

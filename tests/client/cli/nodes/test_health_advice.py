@@ -17,6 +17,7 @@ SERVICES = (
     "health/cluster_health.py",
     "health/queue_health.py",
     "health/mirror_health.py",
+    "health/tier_health.py",
     "health/progress.py",
     "health/flapping.py",
     "health/links.py",

@@ -13,6 +13,7 @@ from penstock.raft.metadata import topic_config as node
 
 LONG = str(2**63 - 1)
 WEEK_MS = 604_800_000
+OF_TIERS = {"remote.storage.enable": "true", "local.retention.ms": "5000", "local.retention.bytes": "5000"}
 DEFAULTS = {
     "cleanup.policy": "delete",
     "retention.ms": str(WEEK_MS),
@@ -101,7 +102,16 @@ def test_a_node_takes_the_result_of_any_values(own):
     convert(own)
 
 
-@pytest.mark.parametrize("name", port.SETTINGS)
+def test_the_settings_of_tiered_storage_stay_at_the_source_and_a_note_says_so():
+    config, notes = convert(OF_TIERS)
+    assert (config.remote_storage, config.local_retention_ms, config.local_retention_bytes) == (False, None, 0)
+    assert len(notes) == len(OF_TIERS)
+    assert all(
+        name in note and "has no effect here" in note for name, note in zip(sorted(OF_TIERS), notes, strict=True)
+    )
+
+
+@pytest.mark.parametrize("name", [name for name in port.SETTINGS if name not in OF_TIERS])
 def test_a_setting_has_the_effect_and_the_text_that_it_has_at_kafkas_port(name):
     compared = 0
     for value in [*WORDS, "-1", "0", "1", "2", "5000"]:

@@ -50,7 +50,9 @@ async def test_a_change_that_was_made_is_never_answered_with_a_refusal(serves: b
 @pytest.mark.parametrize("committed", [6, 7, None], ids=["the cluster went back", "the node lags", "it is cut off"])
 async def test_only_a_barrier_shows_that_the_cluster_has_lost_a_version(committed: int | None) -> None:
     assert await says_went_back(MetadataReader, committed) == (committed == 6)
-    assert await says_went_back(mutant_of(MetadataReader, "await self._barrier(_wait_s(context))", "pass"), committed)
+    check = "\n                if self.view.image.version < version:"
+    without_barrier = mutant_of(MetadataReader, f"await self._barrier(_wait_s(context)){check}", f"pass{check}")
+    assert await says_went_back(without_barrier, committed)
 
 
 async def says_went_back(kind: type[MetadataReader], committed: int | None) -> bool:

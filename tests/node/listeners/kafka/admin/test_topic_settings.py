@@ -39,6 +39,8 @@ VALUES = {
     "confluent.key.schema.validation": "true",
     "confluent.value.schema.validation": "true",
     "delete.retention.ms": "5000",
+    "local.retention.bytes": "500000",
+    "local.retention.ms": "30000",
     "max.compaction.lag.ms": "7000",
     "max.message.bytes": "2000000",
     "message.timestamp.after.max.ms": "9000",
@@ -47,24 +49,30 @@ VALUES = {
     "min.cleanable.dirty.ratio": "0.25",
     "min.compaction.lag.ms": "6000",
     "min.insync.replicas": "1",
+    "remote.storage.enable": "false",
     "retention.bytes": "1000000",
     "retention.ms": "60000",
     "unclean.leader.election.enable": "true",
 }
+TIERED = VALUES | {"cleanup.policy": "delete", "remote.storage.enable": "true"}
+"""A topic cannot have both compaction and remote storage."""
+each_set_of_values = pytest.mark.parametrize("values", [VALUES, TIERED], ids=["compacted", "tiered"])
 
 
-def test_each_setting_is_shown_as_it_was_set():
-    assert VALUES.keys() == SETTINGS.keys()
-    wanted = change(VALUES.items())
-    assert {setting.name: setting.value for setting in shown(initial(wanted.config, 3), 3)} == VALUES
+@each_set_of_values
+def test_each_setting_is_shown_as_it_was_set(values):
+    assert values.keys() == SETTINGS.keys()
+    wanted = change(values.items())
+    assert {setting.name: setting.value for setting in shown(initial(wanted.config, 3), 3)} == values
 
 
-def test_all_defaults_are_shown_and_can_be_set_as_they_are_shown():
+@each_set_of_values
+def test_all_defaults_are_shown_and_can_be_set_as_they_are_shown(values):
     """Then they count as set: programs that keep settings as they are written down compare only those."""
     ordinary = shown(defaults(3), 3)
     assert {setting.source for setting in ordinary} == {DEFAULT}
     wanted = change((setting.name, setting.value) for setting in ordinary)
-    present = initial(change(VALUES.items()).config, 3)
+    present = initial(change(values.items()).config, 3)
     after = shown(altered(present, wanted.config, wanted.reset, 3), 3)
     assert after == [setting._replace(source=OF_TOPIC) for setting in ordinary]
     assert shown(initial(wanted.config, 3), 3) == after
