@@ -29,6 +29,7 @@ def secured(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureReq
     plan = make_plan(ports[:2], security=security, limits=ONE_COORDINATOR)
     plan = plan.with_schemas(ports[2:3]).with_console(ports[4:])
     plan = replace(plan, nodes=(replace(plan.nodes[0], kafka_port=ports[3]),))
+    plan = replace(plan, tier_location=str(tmp_path_factory.mktemp("tier")))
     cluster = formatted(tmp_path_factory.mktemp("secured"), plan)
     token = name_administrator(cluster.data_dir(1), "root", wall_ms())
     (cluster.home / "token").write_text(token)

@@ -2,6 +2,7 @@
 there is one for each. Several requests are those of a stream."""
 
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Any
 
 from google.protobuf.duration_pb2 import Duration
@@ -9,7 +10,11 @@ from google.protobuf.message import Message
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2
 
+from penstock.client.backup.backup_format import BackupSegmentBuilder
+from penstock.client.backup.tier_format import TierObjectName, with_table
+from penstock.client.backup.tier_job import index_object
 from penstock.internal.v1 import metadata_pb2 as metadata
+from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.batch import NewRecord, build
 from penstock.v1 import access_service_pb2 as access
 from penstock.v1 import backup_service_pb2 as backup
@@ -57,6 +62,23 @@ def restore_batches(world: World) -> Requests:
     batch = build([NewRecord(b"key", b"value", 1_700_000_000_000)])
     restored = record.StoredBatch(base_offset=1, last_offset=1, batch=batch)
     return backup.RestoreBatchesRequest(topic_id=world.topic_id, backup=world.is_restored(), batches=[restored])
+
+
+def attach_tier(world: World) -> Requests:
+    """The location has a segment in the place of the topic's one record, and its index."""
+    log, builder, batch = (
+        world.has_tier(),
+        BackupSegmentBuilder(),
+        StoredBatch.FromString(stored(0).SerializeToString()),
+    )
+    batch.leader_epoch = log.epochs[-1].leader_epoch
+    builder.add(batch)
+    entry, segment = with_table(builder.finish(), world.topic_id, 1)
+    path, index = index_object(TierObjectName(world.topic_id, 0, 1), [entry])
+    Path(log.location, path).parent.mkdir(exist_ok=True)
+    Path(log.location, entry.path(0)).write_bytes(segment)
+    Path(log.location, path).write_bytes(index)
+    return backup.AttachTierRequest(topic_id=world.topic_id, index=path, index_bytes=len(index))
 
 
 def consume(world: World) -> Requests:
@@ -145,6 +167,9 @@ REQUESTS: dict[str, Callable[[World], Requests]] = {
     "BackupService/ReadMetadata": lambda w: w.has_user() and backup.ReadMetadataRequest(),
     "BackupService/RestoreMetadata": restore_user,
     "BackupService/RestoreBatches": restore_batches,
+    "BackupService/ListTiers": lambda w: w.has_tier() and backup.ListTiersRequest(is_latest=True),
+    "BackupService/DescribeTier": lambda w: w.has_tier() and backup.DescribeTierRequest(topic_id=w.topic_id),
+    "BackupService/AttachTier": attach_tier,
     "MirrorService/CopyBatches": lambda w: mirror.CopyBatchesRequest(
         partitions=[{**w.has_mirror(), "batches": [stored(0)]}]
     ),

@@ -34,6 +34,9 @@ QuotaService/AlterQuotas                  | ALTER_CONFIGS cluster     | refused 
 BackupService/ReadMetadata                | ALTER cluster             | refused | refused | denied  | shows
 BackupService/RestoreMetadata             | ALTER cluster             | refused | refused | denied  | changes
 BackupService/RestoreBatches              | ALTER cluster, WRITE topic | refused | refused | denied | changes
+BackupService/ListTiers                   | ALTER cluster             | refused | refused | denied  | answers
+BackupService/DescribeTier                | ALTER cluster             | refused | refused | denied  | answers
+BackupService/AttachTier                  | ALTER cluster, WRITE topic | refused | refused | denied | changes
 MirrorService/CopyBatches                 | ALTER cluster, WRITE new topic | refused | refused | denied | changes
 MirrorService/CopyOffsets            | ALTER cluster, READ group, READ new topic | refused | refused | denied | changes
 MirrorService/UpdateMirrorState           | ALTER cluster, WRITE new topic | refused | refused | denied | changes

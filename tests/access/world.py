@@ -6,6 +6,8 @@ from typing import Any
 
 from penstock.v1 import access_service_pb2 as access
 from penstock.v1 import (
+    backup_service_pb2,
+    backup_service_pb2_grpc,
     common_pb2,
     consumer_service_pb2,
     group_service_pb2,
@@ -39,6 +41,8 @@ class World:
         self._quotas = quota_service_pb2_grpc.QuotaServiceStub(root.channel)
         self._queues = queue_service_pb2_grpc.QueueServiceStub(root.channel)
         self._mirrors = mirror_service_pb2_grpc.MirrorServiceStub(root.channel)
+        self._backups = backup_service_pb2_grpc.BackupServiceStub(root.channel)
+        self._is_tiered = False
         self._mirrored: dict[str, Any] | None = None
         self.mark = uuid.uuid4().hex[:12]
         self.topic, self.new_topic, self.group = f"t-{self.mark}", f"new-{self.mark}", f"g-{self.mark}"
@@ -176,6 +180,14 @@ class World:
         )
         return self.mark
 
+    def has_tier(self) -> backup_service_pb2.DescribeTierResponse:
+        """The topic has `remote_storage`. Return what its leader tells a backup."""
+        request = topic_service_pb2.AlterTopicRequest(name=self.topic, config={"remote_storage": True})
+        self._root.call(self._root.topics.AlterTopic, request)
+        self._is_tiered = True
+        describe = backup_service_pb2.DescribeTierRequest(topic_id=self.topic_id)
+        return self._root.call(self._backups.DescribeTier, describe)
+
     def has_mirror(self) -> dict[str, Any]:
         """The new topic is there, and mirrored. Return what a mirror says to write to its partition."""
         request = topic_service_pb2.CreateTopicRequest(name=self.new_topic, config={"mirror": setting("token")})
@@ -197,7 +209,14 @@ class World:
             "access": self._access(),
             "limits": self._limits(),
             "mirror": self._mirror(),
+            "tiers": self._tiers(),
         }
+
+    def _tiers(self) -> list[str]:
+        if not self._is_tiered:
+            return []
+        listed = self._root.call(self._backups.ListTiers, backup_service_pb2.ListTiersRequest(is_latest=True))
+        return [str(tier) for tier in listed.tiers if tier.topic_id == self.topic_id]
 
     def _mirror(self) -> list[str]:
         if self._mirrored is None:
