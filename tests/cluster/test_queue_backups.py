@@ -143,7 +143,7 @@ def test_a_backup_gets_through_a_start_that_keeps_moving_and_says_so(shell, admi
     async def overtaken(job, extent, position):
         if extent.topic.name == jobs.topic and position.offset < gone:
             jobs.settle([taken[position.offset]])
-            await job._cluster.trim_topic(jobs.topic, position.offset + 1)
+            await job.cluster.trim_topic(jobs.topic, position.offset + 1)
         return await read(job, extent, position)
 
     monkeypatch.setattr(BackupJob, "_read", overtaken)

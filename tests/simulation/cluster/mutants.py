@@ -594,6 +594,6 @@ MUTANTS: tuple[Mutant, ...] = (
         "restart-check",
         "an operator is told that a node may go offline without which a partition takes no writes",
         MANY,
-        ((node_admin, "objections", lambda image, node_id: []),),
+        ((node_admin, "all_objections", lambda *_: []),),
     ),
 )

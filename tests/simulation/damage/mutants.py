@@ -37,7 +37,7 @@ ANOTHER_RECORD = Mutant(
     "a leader answers a read of a lost offset with a later record",
     (
         Partition,
-        "read",
+        "_read_stored",
         "    except LogDroppedError:",
         """\
     except PenstockError as error:
