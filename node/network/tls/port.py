@@ -223,13 +223,15 @@ class ConnectionAcceptor:
 
 
 async def _next_connection(port: socket.socket) -> tuple[socket.socket, Any]:
-    """Accept a connection, which does not block. uvloop would take turns also for one that is there."""
-    try:
-        connection, address = port.accept()
-    except BlockingIOError:
-        return await asyncio.get_running_loop().sock_accept(port)
-    connection.settimeout(0)
-    return connection, address
+    """Accept a connection, which does not block. The loop's `sock_accept` loses one if the task is cancelled."""
+    while True:
+        try:
+            connection, address = port.accept()
+        except BlockingIOError:
+            await _readable(port)
+            continue
+        connection.settimeout(0)
+        return connection, address
 
 
 async def _opening(connection: socket.socket) -> DetectedProtocol | None:
@@ -252,7 +254,8 @@ async def _readable(connection: socket.socket) -> None:
     try:
         await readable
     finally:
-        loop.remove_reader(connection)
+        if connection.fileno() >= 0:  # a port is taken from the loop before it is closed
+            loop.remove_reader(connection)
 
 
 def _set(readable: "asyncio.Future[None]") -> None:

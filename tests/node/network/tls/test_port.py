@@ -5,6 +5,7 @@ import contextlib
 import socket
 import ssl
 import sys
+import warnings
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -265,3 +266,17 @@ async def test_a_closed_port_is_gone_from_the_loop_at_once(served: Served) -> No
             await asyncio.sleep(0)
         assert set(waiting) > before
     assert set(waiting) == before
+
+
+@pytest.mark.parametrize("turns", range(1, 6))
+async def test_a_port_that_closes_while_a_client_connects_leaves_no_socket(served: Served, turns: int) -> None:
+    with warnings.catch_warnings(record=True) as left_open, socket.socket() as client:
+        warnings.simplefilter("always", ResourceWarning)
+        async with served.running():
+            await asyncio.sleep(0)
+            client.connect((HERE, served.port))
+            for _ in range(turns):
+                await asyncio.sleep(0)
+        for _ in range(5):
+            await asyncio.sleep(0)
+    assert [str(one.message) for one in left_open] == []
