@@ -131,10 +131,13 @@ class BackupJob:
         await self._find_tiers(topics, takes_over=takes_over)
         self.present = await self._readable(former)
         try:
-            return await self._make(cluster_id, topics, every=not patterns)
+            manifest = await self._make(cluster_id, topics, every=not patterns)
         except (BackupError, PenstockError):
             await self._save_tiers_alone(topics)
+            await self._report_outcome(topics, has_failed=True)
             raise
+        await self._report_outcome(topics, has_failed=False)
+        return manifest
 
     async def _make(self, cluster_id: str, topics: Sequence[TopicDescription], *, every: bool) -> BackupManifest:
         committed = await self._committed({topic.name for topic in topics})
@@ -401,6 +404,32 @@ class BackupJob:
             await self.repository.owner()  # if the location itself fails, this ends the attempt
         led = [(topic, one.partition) for topic in tiered for one in topic.partitions if one.leader is not None]
         await for_each(led, save, PARTITIONS_AT_ONCE)
+
+    async def _report_outcome(self, topics: Sequence[TopicDescription], *, has_failed: bool) -> None:
+        """Tell the leaders of tiers when backups begin or cease to fail. Their health cannot see it otherwise."""
+        names = {topic.topic_id: topic.name for topic in topics if topic.topic_id in self._tiered}
+
+        async def report(tier: backup_service_pb2.TierPointer) -> None:
+            request = backup_service_pb2.AttachTierRequest(
+                topic_id=tier.topic_id,
+                partition=tier.partition,
+                former_sequence=tier.sequence - 1,
+                index=tier.index,
+                index_bytes=tier.index_bytes,
+                missing_end_offset=tier.missing_end_offset,
+                is_backup_failing=has_failed,
+            )
+            with suppress(BackupError, PenstockError, LogChangedError):  # the next backup tells it
+                await self.cluster.attach_tier(TopicPartition(names[tier.topic_id], tier.partition), request)
+
+        led = {
+            (topic.topic_id, one.partition) for topic in topics for one in topic.partitions if one.leader is not None
+        }
+        with suppress(PenstockError):
+            tiers = (await self.cluster.list_tiers()).tiers if names else ()
+            changed = [one for one in tiers if one.topic_id in names and one.is_backup_failing != has_failed]
+            told = [one for one in changed if one.index and (one.topic_id, one.partition) in led]
+            await for_each(told, report, PARTITIONS_AT_ONCE)
 
     async def hold_former(self, reason: str) -> None:
         """Keep the previous backup from being pruned."""

@@ -52,17 +52,21 @@ class BackupRepository:
         found = await self.store.list(FOLDER)
         return sorted(path.removeprefix(FOLDER).removesuffix(SUFFIX) for path in found if path.endswith(SUFFIX))
 
-    async def held(self) -> set[str]:
-        """Return the names of the backups that are never pruned."""
-        found = await self.store.list(FOLDER)
-        return {path.removeprefix(FOLDER).removesuffix(HELD) for path in found if path.endswith(HELD)}
+    async def held(self) -> dict[str, str]:
+        """Return the names of the backups that are never pruned, each with an object that holds it."""
+        holds = (path for path in await self.store.list(FOLDER) if path.endswith(HELD))
+        return {path.removeprefix(FOLDER).removesuffix(HELD).partition("_")[0]: path for path in holds}
 
-    async def hold(self, name: str, reason: str) -> str:
+    async def hold(self, name: str, reason: str, holder: str = "") -> str:
         """Keep a backup from being pruned. Return what the operator must know of that."""
-        path = FOLDER + name + HELD
+        path = _hold_path(name, holder)
         text = f"backup {name} is never pruned, because {reason}. When nobody needs it, delete {path}"
         await self.store.write(path, f"{text}\n".encode())
         return text
+
+    async def release(self, name: str, holder: str) -> None:
+        """End the hold that a holder has on a backup."""
+        await self.store.delete([_hold_path(name, holder)])
 
     async def owner(self) -> str | None:
         """Return the UUID of the cluster whose tiers are here. None: there are none."""
@@ -171,6 +175,10 @@ class BackupRepository:
         except DamagedObjectError:
             return []
         return [*batches_in(content)] if name_of(content) == segment.name[-64:] else whole_batches(segment, content)
+
+
+def _hold_path(name: str, holder: str) -> str:
+    return f"{FOLDER}{name}_{holder}{HELD}" if holder else FOLDER + name + HELD
 
 
 def incomplete(wanted: Mapping[str, int | None], present: Mapping[str, StoredObjectInfo]) -> list[DamagedObjectError]:

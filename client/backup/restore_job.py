@@ -209,6 +209,32 @@ class RestoreJob:
         self._limiter = pace
         self._now_ms = now_ms
 
+    async def default_backup(self, wishes: RestoreOptions) -> BackupManifest:
+        """Return the backup from which an interrupted restore of these topics has begun, or else the latest one."""
+        begun, names = await self._begun(), await self._repository.names()
+        for name in sorted(set(begun.values()).intersection(names), reverse=True):
+            with contextlib.suppress(BackupError):
+                manifest = await self._repository.manifest(name)
+                if any(begun.get(one.name) == name for one in targets(manifest, wishes.topics, wishes.renames)):
+                    return manifest
+        latest = await self._repository.find(None)
+        try:
+            targets(latest, wishes.topics, wishes.renames)
+        except BackupError as error:
+            for name in reversed(names[:-1]):
+                with contextlib.suppress(BackupError):
+                    targets(await self._repository.manifest(name), wishes.topics, wishes.renames)
+                    break
+            else:
+                raise
+            raise BackupError(f"{error}. Restore an earlier one: --backup {name}") from None
+        return latest
+
+    async def _begun(self) -> dict[str, str]:
+        """Return the topics that are being restored, each with the name of its backup."""
+        topics = await self._cluster.list_topics()
+        return {one.name: one.config.restoring.partition(" ")[0] for one in topics if one.config.restoring}
+
     async def run(self, manifest: BackupManifest, wishes: RestoreOptions, *, validate_only: bool) -> None:
         """Restore a backup. Raises BackupError and PenstockError."""
         await self._cluster.check_own_addresses()
@@ -233,6 +259,7 @@ class RestoreJob:
             [target for target in found if target.name not in present], mark, wishes, validate_only=validate_only
         )
         if not validate_only:
+            holder = await self._hold(manifest.name)
             for _, name in found:
                 if name in present and (wishes.config or present[name].config.restoring != mark):
                     await self._cluster.alter_topic(name, {**wishes.config, "restoring": mark})
@@ -245,7 +272,24 @@ class RestoreJob:
             await queues.run()
             for target in found:
                 await self._cluster.alter_topic(target.name, reset=["restoring"])
+            if holder and manifest.name not in (await self._begun()).values():
+                await self._repository.release(manifest.name, holder)
         self.result.lost, self.result.lost_queues = source.lost, list(source.lost_queues)
+
+    async def _hold(self, name: str) -> str:
+        """Keep a backup from the service of a location with tiers, which prunes every few minutes.
+
+        Return the holder, or an empty text if there is no hold.
+        """
+        if await self._repository.owner() is None:
+            return ""
+        holder = f"restore-{(await self._cluster.list_tiers()).cluster_uuid}"
+        try:
+            await self._repository.hold(name, "a restore from it is not complete", holder)
+        except BackupError as error:
+            self.result.notes.append(f"backup {name} could not be kept from being pruned during the restore: {error}")
+            return ""
+        return holder
 
     async def _check_location(self, wishes: RestoreOptions) -> str:
         """Return the cluster's UUID. Raises BackupError unless it can have its tiers in the repository."""

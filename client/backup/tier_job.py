@@ -119,6 +119,8 @@ class TierWriter:
         """The sequence of the objects that are written now."""
         self._entries: list[IndexEntry] = []
         self._unattached_bytes = 0
+        self._missing_end = 0
+        """The end of the last segment that the location has lost."""
 
     async def save(self, end: int) -> PartitionBackup:
         """Extend the tier up to `end`. Return the partition for a manifest."""
@@ -132,7 +134,8 @@ class TierWriter:
             await self._write_segments(batches)
         if not self._entries:
             return await self._without_records(former, end)
-        if former.path != self._index or self._entries != [*former.entries()]:
+        is_news = self._missing_end != self._log.tier.missing_end_offset
+        if is_news or former.path != self._index or self._entries != [*former.entries()]:
             await self._attach()
         segments = tuple(entry.segment(self._partition.partition) for entry in self._entries)
         return PartitionBackup(start, self._entries[-1].end, segments, self._index)
@@ -166,7 +169,10 @@ class TierWriter:
         except DamagedObjectError as error:
             if not is_needed:
                 return TierIndex()
-            way_out = f"Put the object back, or give the records up: trim the partition to {log.local_start_offset}"
+            if self._run.skips_missing:
+                await self._run.hold_former(f"the tier of {self._name} has lost its index")
+                return TierIndex()
+            way_out = f"Put it back, or give up all offsets below {log.local_start_offset} with --skip-missing"
             raise BackupError(f"the tier of {self._name} cannot be continued: {error}. {way_out}") from error
 
     async def _take_over(self, former: TierIndex, common: int, end: int) -> Sequence[StoredBatch]:
@@ -216,6 +222,7 @@ class TierWriter:
                     await self._write_segments(batches)
             return
         self._entries.append(entry)
+        self._missing_end = entry.end
         why = f"{entry.path(self._partition.partition)} is missing or cut, and readers wait there. Put it back"
         self._note_lost(OffsetGap(entry.start, entry.end), f"{why}, or give the records up with --skip-missing")
 
@@ -228,6 +235,10 @@ class TierWriter:
     def _empty(self, gap: OffsetGap, leader_epoch: int) -> list[StoredBatch]:
         """Return batches without records for offsets that are lost, so that readers get to the records behind them."""
         batches = [*empty_batches(gap)]
+        if batches and gap.end > self._log.start_offset and not self._run.skips_missing:  # rule 101
+            offsets = f"offsets {max(gap.start, self._log.start_offset)} to {gap.end - 1} of {self._name}"
+            text = f"neither the disks nor the tier have {offsets}, as after unclean elections, and readers wait there"
+            raise BackupError(f"{text}. To give these records up, run `backup create --skip-missing` once")
         for batch in batches:
             batch.leader_epoch = leader_epoch
         if batches:
@@ -295,6 +306,8 @@ class TierWriter:
             former_sequence=self._attached,
             index=path,
             index_bytes=len(content),
+            missing_end_offset=self._missing_end,
+            is_backup_failing=self._log.tier.is_backup_failing,
         )
         await self._run.cluster.attach_tier(self._partition, request)
         self._index, self._attached, self._unattached_bytes = path, self._sequence, 0

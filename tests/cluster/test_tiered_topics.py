@@ -203,12 +203,57 @@ async def test_rule_101_a_location_that_hangs_or_loses_an_object_is_reported_and
             while len(got) < len(sent):
                 got += [(one.offset, one.value.decode().strip()) for one in await consumer.poll(timeout=5.0)]
             assert got == sent
+            await backup(cluster, "create", location)
             await reasons_become(admin, set())
 
             first.unlink()
             (lost,) = (await backup(cluster, "create", location, "--skip-missing", code=10))["lost"]
             assert await read(cluster, "t") == sent[lost["last_offset"] + 1 :]
             await backup(cluster, "create", location)
+
+
+async def test_health_tells_what_only_a_backup_can_find(tmp_path, location):
+    with tiered_cluster(tmp_path / "nodes", location, tier_unsaved_ms=1_000) as cluster:
+        async with Admin(cluster.bootstrap) as admin:
+            await admin.create_topic("t", 1, 1, {"remote_storage": True})
+            await send(cluster, "t", range(3), size=900_000)
+            location.mkdir()
+            (location / "metadata").touch()  # no backup gets to its manifest, but tiers are saved
+            await backup(cluster, "create", location, code=1)
+            (log,) = (await admin.list_logs(topics=["t"]))[0].logs
+            assert log.tier_bytes > 2_000_000
+            await reasons_become(admin, {"TIER_NOT_SAVED"})
+            (location / "metadata").unlink()
+            await backup(cluster, "create", location)
+            await reasons_become(admin, set())
+
+            await admin.alter_topic("t", TIERED)
+            await local_start_reaches(admin, "t", 2)
+            segments(location)[0].unlink()
+            await backup(cluster, "create", location, code=10)
+            await reasons_become(admin, {"TIER_UNREADABLE"})
+            assert "has found its object missing" in str((await admin.health()).problems)
+
+
+async def test_a_restore_goes_on_with_its_own_backup_while_the_service_prunes(tmp_path, location):
+    with tiered_cluster(tmp_path / "nodes", location) as cluster:
+        async with Admin(cluster.bootstrap) as admin:
+            await admin.create_topic("t", 1, 1, TIERED)
+            sent = await send(cluster, "t", ["a record"])
+            first = (await backup(cluster, "create", location))["backup"]
+            await admin.delete_topic("t")
+            await backup(cluster, "create", location)
+            assert f"--backup {first}" in await backup(cluster, "restore", location, "--topics", "t", code=1)
+
+            (segment,) = segments(location)
+            content = segment.read_bytes()
+            segment.write_bytes(bytes(len(content)))  # the restore ends when it gets there
+            await backup(cluster, "restore", location, "--topics", "t", "--backup", first, code=1)
+            segment.write_bytes(content)
+            await backup(cluster, "create", location, "--keep", 1)
+            assert (await backup(cluster, "restore", location, "--topics", "t"))["backup"] == first
+            assert await read(cluster, "t") == sent
+            assert not [*(location / "backups").glob("*.held")]
 
 
 async def test_rule_102_two_unclean_elections_join_no_histories(tmp_path, location):
@@ -251,7 +296,8 @@ async def test_rule_102_two_unclean_elections_join_no_histories(tmp_path, locati
                 await consumer.assign_topics(["t"], start="earliest")
                 assert [one.value for one in await consumer.poll(timeout=60.0)] == [b"common 0", b"common 1"]
                 assert await consumer.poll(timeout=0.0) == []
-            made = await backup(cluster, "create", location, "--keep", 1, code=10)
+            assert "offsets 2 to 4" in await backup(cluster, "create", location, code=1)
+            made = await backup(cluster, "create", location, "--keep", 1, "--skip-missing", code=10)
             assert [(one["first_offset"], one["last_offset"]) for one in made["lost"]] == [(2, 4)]
             assert await read(cluster, "t") == common + of_first[3:] + later
 

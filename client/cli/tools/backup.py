@@ -11,13 +11,13 @@ from typing import Annotated, Any
 import typer
 
 from penstock.client.backup import prune_job
-from penstock.client.backup.backup_format import FOLDER, BackupManifest, LostOffsets
+from penstock.client.backup.backup_format import BackupManifest, LostOffsets
 from penstock.client.backup.backup_job import BackupJob, BackupProgress
 from penstock.client.backup.cluster import BackupAdmin
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.prune_job import KeptBackups
 from penstock.client.backup.rate_limiter import ByteRateLimiter
-from penstock.client.backup.repository import HELD, BackupRepository, DamagedObject, damaged_objects
+from penstock.client.backup.repository import BackupRepository, DamagedObject, damaged_objects
 from penstock.client.backup.restore_job import RestoreJob, RestoreOptions, RestoreProgress
 from penstock.client.cli.common.arguments import bytes_option
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, EXIT_UNHEALTHY, Cell, OutputTable, say, show
@@ -118,7 +118,7 @@ def create(  # noqa: PLR0913  the options of the command
     ] = None,
     take_over: TakeOver = False,
     skip_missing: Annotated[
-        bool, typer.Option("--skip-missing", help="Let readers skip the records of objects that a tier has lost.")
+        bool, typer.Option("--skip-missing", help="Let readers skip the records that a tier has lost.")
     ] = False,
 ) -> int:
     """Back up topics, committed offsets of groups, queues, schemas, users, ACLs and limits.
@@ -224,8 +224,9 @@ def list_(settings: Settings, place: Place) -> int:
         found, damaged = await repository.manifests()
         for error in damaged:
             say(f"penstock: {error.name}: {error.problem}")
-        owner, held = await repository.owner(), sorted(await repository.held() & {one.name for one in found})
-        notes = [f"Backup {name} is never pruned; {FOLDER}{name}{HELD} says why." for name in held]
+        owner, holds = await repository.owner(), await repository.held()
+        held = [one.name for one in found if one.name in holds]
+        notes = [f"Backup {name} is never pruned; {holds[name]} says why." for name in held]
         if owner is not None:
             notes.append(f"This location has the only copy of old records of cluster {owner}. Delete nothing by hand.")
         document = {"backups": [_document(one) for one in found], "tiers_of": owner, "held": held}
@@ -258,7 +259,14 @@ def verify(settings: Settings, place: Place, *, name: Name = None) -> int:
 
         total = sum({one.name: one.size for manifest in found for one in manifest.segments}.values())
         with ProgressBar(lambda: (read, f"{size_text(read)} read"), total):
-            damaged += await damaged_objects(repository, found, done)
+            unreadable = await damaged_objects(repository, found, done)
+        if unreadable:  # a service may have pruned some of the backups meanwhile
+            left = await repository.names()
+            found = [manifest for manifest in found if manifest.name in left]
+            needed = {path for manifest in found for path in manifest.objects}
+            damaged += [one for one in unreadable if one.name in needed]
+            if not found:
+                raise BackupError("all that was to be verified has been pruned meanwhile: name a backup that stays")
         names = {one.name for one in damaged}
         whole = [manifest.name for manifest in found if names.isdisjoint(manifest.objects)]
         document = {
@@ -392,7 +400,7 @@ def restore(  # noqa: PLR0913  the options of the command
     """
     if take_over and not attach:
         raise typer.BadParameter(
-            "it needs --attach; a restore that copies leaves PLACE as it is", param_hint="--take-over"
+            "it needs --attach; a restore that copies takes nothing over", param_hint="--take-over"
         )
     renames, changes = pairs_option(rename, "--rename"), pairs_option(config, "--config")
     options = RestoreOptions(
@@ -412,8 +420,8 @@ def restore(  # noqa: PLR0913  the options of the command
 
     async def once(cluster: BackupAdmin) -> int:
         repository = BackupRepository(place)
-        manifest = await repository.find(name)
         job = RestoreJob(cluster, repository, pace, now_ms)
+        manifest = await (repository.find(name) if name else job.default_backup(options))
         result = job.result
         total = sum(one.end - one.log_start for topic in manifest.topics for one in topic.partitions)
         with ProgressBar(lambda: (result.records, f"{result.records:,} records"), total):

@@ -150,9 +150,11 @@ class TierManager:
     def _with_index(
         self, partition: Partition, request: pb.AttachTierRequest, sequence: int, index: TierIndex
     ) -> pb.TierPointer | None:
-        """Return the pointer for an index. None: it is attached already."""
-        if _tier(partition).pointer.index == request.index:
-            return None
+        """Return the pointer for an index. None: the metadata has it already."""
+        former = _tier(partition).pointer
+        if former.index == request.index:
+            pointer = _with_findings(former, request)
+            return None if pointer == former else pointer
         partition.latest(None, ISOLATION_READ_COMMITTED)  # a new leader first hears of the starts of its followers
         if request.HasField("restored_start_offset") and not self._topic(partition).config.restoring:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"topic {partition.topic_name!r} is not being restored")
@@ -162,7 +164,7 @@ class TierManager:
         pointer.index, pointer.index_bytes, pointer.sequence = request.index, request.index_bytes, sequence
         pointer.end_offset, pointer.end_epoch = index.end, index.end_epoch
         pointer.size_bytes, pointer.max_timestamp_ms = index.size_between(0, index.end), index.max_time_ms
-        return pointer
+        return _with_findings(pointer, request)
 
     # ---- changes of the metadata
 
@@ -273,6 +275,12 @@ def _tier(partition: Partition) -> PartitionTier:
     if partition.tier is None:
         raise PenstockError(Reason.INVALID_ARGUMENT, f"topic {partition.topic_name!r} does not have remote_storage")
     return partition.tier
+
+
+def _with_findings(former: pb.TierPointer, request: pb.AttachTierRequest) -> pb.TierPointer:
+    pointer = copy(former)
+    pointer.missing_end_offset, pointer.is_backup_failing = request.missing_end_offset, request.is_backup_failing
+    return pointer
 
 
 def _misfit(partition: Partition, pointer: pb.TierPointer, former_sequence: int, index: TierIndex) -> str:

@@ -87,8 +87,15 @@ class PartitionTier:
 
     def saved_end(self) -> int:
         """Return the offset below which the leader may delete records from the disks (rule 93)."""
+        if self.failure is not None or self.lacks_segments:
+            return 0
         index = self.loaded_index()
         return index.end if index is not None and self.log_has(index.end, index.end_epoch) else 0
+
+    @property
+    def lacks_segments(self) -> bool:
+        """Whether the last backup has found that the location has lost records which are still kept."""
+        return self.pointer.missing_end_offset > self.pointer.start_offset
 
     @property
     def is_being_attached(self) -> bool:
@@ -187,7 +194,9 @@ class PartitionTier:
         """Return the index if it is loaded. Raises BackupError unless it has this log's record at the offset."""
         index = self._get_index(wake)
         if index is not None and not index.start <= offset < index.common_end(self.epoch_end):
-            raise BackupError("the tier and the log do not continue each other here; the next backup mends that")
+            raise BackupError(
+                "the tier and the log do not continue each other here; `penstock backup create` says more"
+            )
         return index
 
     def _table_part(self, entry: IndexEntry) -> Part[list[Block]]:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from penstock.node.cluster.vitals.conditions import HealthCondition
 from penstock.node.partitions import Partition
-from penstock.node.partitions.tier.partition_tier import PartitionTier, TierFailure
+from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.node.services.health.rounds import RoundRunner
 from penstock.protocol.printable import printable
 from penstock.raft.metadata.image import MetadataImage
@@ -49,18 +49,19 @@ class TierHealthMonitor:
     def _look(self) -> Iterator[int]:
         now_ms, waiting, unsaved = self._rounds.now_ms, {}, Counter[str]()
         late: list[tuple[int, Partition]] = []
-        failed: list[tuple[Partition, TierFailure]] = []
+        failed: list[tuple[Partition, int, str]] = []
         for partition in [one for one in self._node.partitions() if one.tier is not None]:
             tier, topic = partition.tier, self._node.image().topics.get(partition.key.topic_id)
             if tier is None or topic is None:
                 continue
-            if partition.is_leader and tier.failure is not None and now_ms - tier.failure.since_ms >= UNREADABLE_MS:
-                failed.append((partition, tier.failure))
+            if partition.is_leader and (unreadable := _unreadable(tier, now_ms)) is not None:
+                failed.append((partition, *unreadable))
             if topic.config.is_tiered and not topic.config.restoring:
                 unsaved[topic.name] += (size := _unsaved_bytes(partition, tier))
-                if size:
+                if size or tier.pointer.is_backup_failing:
                     sequence, since_ms = self._waiting.get(partition.key, (-1, now_ms))
-                    since_ms = since_ms if sequence == tier.pointer.sequence else now_ms
+                    if sequence != tier.pointer.sequence and not tier.pointer.is_backup_failing:
+                        since_ms = now_ms
                     waiting[partition.key] = tier.pointer.sequence, since_ms
                     if partition.is_leader and now_ms - since_ms >= self._node.unsaved_ms:
                         late.append((now_ms - since_ms, partition))
@@ -77,18 +78,27 @@ class TierHealthMonitor:
             yield HealthCondition("TIER_WITHOUT_LOCATION", text, about=(("topic", topic),))
         elif late:
             age_ms, partition = max(late, key=lambda one: one[0])
-            text = f"no backup has saved the new records of partition {partition.name} for {age_ms // 60_000} min"
+            text = f"no backup of partition {partition.name} has been completed for {age_ms // 60_000} min"
             yield HealthCondition("TIER_NOT_SAVED", f"{text}{_more(len(late))} on {broker}", is_problem=True)
         elif size and 2 * size > self._node.room_bytes():
             text = f"{broker} has about {size // 10**6:,} MB that wait for a backup, and room for less than twice that"
             yield HealthCondition("TIER_BEHIND", text)
 
-    def _of_reading(self, failed: Sequence[tuple[Partition, TierFailure]]) -> Iterator[HealthCondition]:
+    def _of_reading(self, failed: Sequence[tuple[Partition, int, str]]) -> Iterator[HealthCondition]:
         if failed:
-            partition, failure = failed[0]
-            where = f"offset {failure.offset} of partition {partition.name}{_more(len(failed))}"
-            text = f"broker {self._node.node_id} cannot read {where} from the tier: {printable(failure.text)}"
+            partition, offset, why = failed[0]
+            where = f"offset {offset} of partition {partition.name}{_more(len(failed))}"
+            text = f"broker {self._node.node_id} cannot read {where} from the tier: {printable(why)}"
             yield HealthCondition("TIER_UNREADABLE", text, is_problem=True, unreported_ms=UNREADABLE_MS)
+
+
+def _unreadable(tier: PartitionTier, now_ms: int) -> tuple[int, str] | None:
+    """Return an offset that cannot be read from a tier, and the cause."""
+    if tier.failure is not None and now_ms - tier.failure.since_ms >= UNREADABLE_MS:
+        return tier.failure.offset, tier.failure.text
+    if tier.lacks_segments:
+        return tier.pointer.missing_end_offset - 1, "the last backup has found its object missing"
+    return None
 
 
 def _unsaved_bytes(partition: Partition, tier: PartitionTier) -> int:

@@ -205,7 +205,7 @@ ADVICE: Mapping[str, Advice] = {
         "nothing, while `penstock mirror promote` runs. If it was interrupted, run it again",
     ),
     "TIER_NOT_SAVED": Advice(
-        "no record is lost, but new ones stay on the disks until these are full",
+        "no record is lost, but no complete backup has the new ones, and they may fill the disks",
         "start the service that runs `penstock backup create LOCATION --every 5m`, or read its log. If it runs, let it "
         "run more often, or end the transaction that is open",
     ),
@@ -214,7 +214,7 @@ ADVICE: Mapping[str, Advice] = {
         "let `penstock backup create` run more often or without `--rate`, or lower the local retention of topics",
     ),
     "TIER_UNREADABLE": Advice(
-        "readers of these old records wait; new records are written and read as usual",
+        "readers of these old records wait; new records are written and read as usual, and stay on the disks",
         "check the location and the node's credentials. `penstock backup create LOCATION` names the objects that are "
         "missing, and `penstock backup verify LOCATION` those that are damaged",
     ),

@@ -179,6 +179,8 @@ class TierPointer(_message.Message):
     END_EPOCH_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     MAX_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
+    MISSING_END_OFFSET_FIELD_NUMBER: _builtins.int
+    IS_BACKUP_FAILING_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     partition: _builtins.int
     version: _builtins.int
@@ -201,6 +203,10 @@ class TierPointer(_message.Message):
     """of all its segments"""
     max_timestamp_ms: _builtins.int
     """no record of it is later"""
+    missing_end_offset: _builtins.int
+    """the end of the last segment that the location lacked at the last backup; 0: none"""
+    is_backup_failing: _builtins.bool
+    """the last backup has failed, although it may have extended this tier"""
     def __init__(
         self,
         *,
@@ -216,10 +222,12 @@ class TierPointer(_message.Message):
         end_epoch: _builtins.int = ...,
         size_bytes: _builtins.int = ...,
         max_timestamp_ms: _builtins.int = ...,
+        missing_end_offset: _builtins.int = ...,
+        is_backup_failing: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_epoch", b"end_epoch", "end_offset", b"end_offset", "index", b"index", "index_bytes", b"index_bytes", "max_timestamp_ms", b"max_timestamp_ms", "partition", b"partition", "sequence", b"sequence", "size_bytes", b"size_bytes", "start_epoch", b"start_epoch", "start_offset", b"start_offset", "topic_id", b"topic_id", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_epoch", b"end_epoch", "end_offset", b"end_offset", "index", b"index", "index_bytes", b"index_bytes", "is_backup_failing", b"is_backup_failing", "max_timestamp_ms", b"max_timestamp_ms", "missing_end_offset", b"missing_end_offset", "partition", b"partition", "sequence", b"sequence", "size_bytes", b"size_bytes", "start_epoch", b"start_epoch", "start_offset", b"start_offset", "topic_id", b"topic_id", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -389,6 +397,8 @@ class AttachTierRequest(_message.Message):
     INDEX_FIELD_NUMBER: _builtins.int
     INDEX_BYTES_FIELD_NUMBER: _builtins.int
     RESTORED_START_OFFSET_FIELD_NUMBER: _builtins.int
+    MISSING_END_OFFSET_FIELD_NUMBER: _builtins.int
+    IS_BACKUP_FAILING_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
     partition: _builtins.int
     former_sequence: _builtins.int
@@ -397,6 +407,9 @@ class AttachTierRequest(_message.Message):
     index_bytes: _builtins.int
     restored_start_offset: _builtins.int
     """Only for a topic that is being restored: its log has no records, and the tier takes their place from this offset on."""
+    missing_end_offset: _builtins.int
+    """These two replace the fields of the pointer, also if it has this index already."""
+    is_backup_failing: _builtins.bool
     def __init__(
         self,
         *,
@@ -406,10 +419,12 @@ class AttachTierRequest(_message.Message):
         index: _builtins.str = ...,
         index_bytes: _builtins.int = ...,
         restored_start_offset: _builtins.int | None = ...,
+        missing_end_offset: _builtins.int = ...,
+        is_backup_failing: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_restored_start_offset", b"_restored_start_offset", "restored_start_offset", b"restored_start_offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_restored_start_offset", b"_restored_start_offset", "former_sequence", b"former_sequence", "index", b"index", "index_bytes", b"index_bytes", "partition", b"partition", "restored_start_offset", b"restored_start_offset", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_restored_start_offset", b"_restored_start_offset", "former_sequence", b"former_sequence", "index", b"index", "index_bytes", b"index_bytes", "is_backup_failing", b"is_backup_failing", "missing_end_offset", b"missing_end_offset", "partition", b"partition", "restored_start_offset", b"restored_start_offset", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__restored_start_offset: _TypeAlias = _typing.Literal["restored_start_offset"]  # noqa: Y015
     _WhichOneofArgType__restored_start_offset: _TypeAlias = _typing.Literal["_restored_start_offset", b"_restored_start_offset"]  # noqa: Y015

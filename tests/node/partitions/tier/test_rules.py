@@ -90,6 +90,27 @@ async def test_rule_93_nothing_goes_while_the_tier_has_another_history(tmp_path)
     assert (world.partition.local_start, await world.values()) == (0, ["a", "x", "y", "z"])
 
 
+async def test_rule_93_nothing_goes_while_the_tier_cannot_be_read(tmp_path):
+    world = await saved(tmp_path, "a")
+    world.write("b")
+    await world.save()
+    (tmp_path / "tier").rename(tmp_path / "aside")
+    await world.partition.tier.check(0, 1)
+    await world.free_disk()
+    assert world.partition.local_start == 1
+
+
+async def test_rule_93_the_disks_keep_their_part_of_a_missing_segment(tmp_path):
+    world = await saved(tmp_path, "a")
+    world.write("b")
+    (tmp_path / (await world.save()).segments[0].path).unlink()
+    await world.save()
+    await world.free_disk()
+    await world.save(skips_missing=True)
+    await world.free_disk()
+    assert (world.partition.local_start, await world.values()) == (2, ["b"])
+
+
 async def test_rule_94_clients_hear_the_start_of_the_tier(tmp_path):
     world = await saved(tmp_path, "a", "b")
     assert world.partition.earliest(None).offset == 0
@@ -235,6 +256,25 @@ async def test_rule_101_a_backup_keeps_the_place_of_a_missing_segment(tmp_path):
     assert await world.values() == ["a", "b"]
 
 
+async def test_rule_101_a_backup_gives_up_no_offset_by_itself(tmp_path):
+    world, former = await forked(tmp_path)
+    await world.save()
+    world.elect(former)
+    with pytest.raises(BackupError, match=r"offsets 1 to 2 of partition 0 .* --skip-missing"):
+        await world.save()
+    assert await world.values() == ["a", WAITS]
+
+
+async def test_rule_101_a_tier_without_its_index_can_be_given_up(tmp_path):
+    world = await saved(tmp_path, "a")
+    (tmp_path / world.partition.tier.pointer.index).unlink()
+    world.write("b")
+    with pytest.raises(BackupError, match="all offsets below 1 with --skip-missing"):
+        await world.save()
+    await world.save(skips_missing=True)
+    assert await world.values() == ["b"]
+
+
 async def test_rule_102_after_two_unclean_elections_no_histories_are_joined(tmp_path):
     world, former = await forked(tmp_path)
     await world.save()
@@ -243,7 +283,7 @@ async def test_rule_102_after_two_unclean_elections_no_histories_are_joined(tmp_
     world.elect(former)
     world.write("d")
     assert await world.values() == ["a", WAITS]
-    await world.save()
+    await world.save(skips_missing=True)
     assert await world.values() == ["a", "d"]
 
 
@@ -271,9 +311,7 @@ async def test_rule_101_a_missing_segment_of_a_forgotten_epoch_can_be_given_up(t
     await world.free_disk()
     world.elect(world.copy_of_log())
     (tmp_path / first.path).unlink()
-    writer = await world.writer()
-    writer._run.skips_missing = True
-    await writer.save(3)
+    await world.save(skips_missing=True)
     assert await world.values() == ["b", "c"]
 
 
@@ -322,6 +360,8 @@ MUTANTS = {
         " and self.log_has(index.end, index.end_epoch)",
         "",
     ),
+    "local retention ignores failures": (93, PartitionTier, "saved_end", "self.failure is not None or ", ""),
+    "local retention ignores missing segments": (93, PartitionTier, "saved_end", " or self.lacks_segments", ""),
     "clients hear the local start": (
         94,
         PartitionTier,
@@ -378,7 +418,14 @@ MUTANTS = {
     "a running backup is pruned": (100, backup_plan, "unneeded_in_tiers", "name.sequence <= ", "0 <= "),
     "pruning ignores a restore": (100, backup_plan, "unneeded_in_tiers", "if cluster.is_restoring:", "if False:"),
     "blocks are not checked": (101, tier_format, "batches_of", "google_crc32c.value(data) != block.crc", "False"),
-    "a missing segment becomes a gap": (101, TierWriter, "_take_missing", "if self._run.skips_missing:", "if True:"),
+    "a missing segment is left out": (
+        101,
+        TierWriter,
+        "_take_missing",
+        "self._entries.append(entry)\n        self._m",
+        "self._m",
+    ),
+    "a backup writes gaps unasked": (101, TierWriter, "_empty", "and not self._run.skips_missing:", "and False:"),
     "the tier is served to its end": (102, TierIndex, "common_end", "return max(common, log_end or 0)", "pass"),
     "forgotten epochs are another history": (102, PartitionTier, "epoch_end", "end_for_consumer(", "end_of("),
     "a later index is not looked for": (
@@ -407,6 +454,6 @@ async def test_the_tests_of_its_rule_find_a_mutant(name, tmp_path, monkeypatch):
             (tmp_path / test_name).mkdir()
             try:
                 await test(tmp_path / test_name)
-            except (AssertionError, pytest.fail.Exception):
+            except (AssertionError, BackupError, pytest.fail.Exception):
                 failed += 1
     assert failed

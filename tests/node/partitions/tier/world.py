@@ -108,14 +108,15 @@ class World:
             found.append(error.reason)
         return found
 
-    async def writer(self):
+    async def writer(self, skips_missing=False):
         """Return the writer of a backup that has just begun."""
         job = BackupJob(self, self.repository, ByteRateLimiter(None), float)
+        job.skips_missing = skips_missing
         job.present = {name: one.size for name, one in (await self.repository.objects()).items()}
         return TierWriter(job, PLACE, KEY.topic_id, self.manager.describe(self.partition))
 
-    async def save(self):
-        return await (await self.writer()).save(self.partition.high_watermark)
+    async def save(self, skips_missing=False):
+        return await (await self.writer(skips_missing)).save(self.partition.high_watermark)
 
     # ---- what a backup needs of its cluster
 
