@@ -154,7 +154,7 @@ class BackupJob:
             name_at(created_ms), created_ms, cluster_id, name_of(metadata), saved, offsets, queues
         )
         await self._check_complete(manifest)
-        await self.repository.store.write(path_of(manifest.name), encode_manifest(manifest))
+        await self.repository.write_checked(path_of(manifest.name), encode_manifest(manifest))
         return manifest
 
     async def _former(self, cluster_id: str, *, takes_over: bool = False) -> BackupManifest | None:
@@ -171,7 +171,7 @@ class BackupJob:
                 text = f"{address} has backups of cluster {former.cluster_id!r}, and this is {cluster_id!r}"
                 raise BackupError(f"{text}: use another folder or prefix")
             return former
-        if names:
+        if names and await self.repository.owner() is None:  # tiers must be saved all the same
             raise BackupError(f"{self.progress.notes[0]}. No other can be read: use another folder or prefix")
         return None
 

@@ -1,5 +1,6 @@
 """The backups of one cluster in an object store: finds and reads them, and their missing or damaged objects."""
 
+import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
@@ -25,6 +26,7 @@ from penstock.client.backup.backup_plan import StoredObjectInfo, first_to_be_arc
 from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError
 from penstock.client.backup.object_store import ObjectStore, open_store
+from penstock.client.backup.tier_format import NO_NONCE
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.printable import printable
 
@@ -46,6 +48,18 @@ class BackupRepository:
     def __init__(self, address: str) -> None:
         self.address = address
         self.store: ObjectStore = open_store(address)
+        self.renew_nonce()
+
+    def renew_nonce(self) -> None:
+        """Choose the nonce for new objects of tiers. A service keeps it, so that its retries reuse their objects."""
+        self.nonce = uuid.uuid4().bytes[-len(NO_NONCE) :]
+
+    async def write_checked(self, path: str, content: bytes) -> None:
+        """Write a manifest or the notice, and read it back. A torn one would stop all later runs, so it is deleted."""
+        await self.store.write(path, content)
+        if await self.store.read(path) != content:
+            await self.store.delete([path])
+            raise BackupError(f"the location does not return what was written as {path}")
 
     async def names(self) -> list[str]:
         """Return the names of all backups, the oldest first."""
@@ -87,7 +101,7 @@ class BackupRepository:
         if owner is not None and owner != cluster_uuid and (names := await self.names()):
             notes.append(await self.hold(names[-1], f"it is the last one of the former cluster {printable(owner)}"))
         if owner != cluster_uuid:
-            await self.store.write(NOTICE, f"{_NOTICE_TEXT}{cluster_uuid}\n".encode())
+            await self.write_checked(NOTICE, f"{_NOTICE_TEXT}{cluster_uuid}\n".encode())
         return notes
 
     def check_owner(self, owner: str | None, cluster_uuid: str) -> None:

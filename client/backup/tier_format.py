@@ -30,6 +30,9 @@ INDEX_SUFFIX = ".index"
 _INDEX_HEAD = b"Penstock tier index 1\n"
 _TABLE_TAG = bytes([15 << 3 | 2])
 """RestoreBatchesRequest has no such field, so a restore passes over the table."""
+_NONCE_TAG = bytes([14 << 3 | 1])
+NO_NONCE = bytes(8)
+"""Each object has the nonce of its writer, so that two writers never share a name (rule 97)."""
 _BLOCK = struct.Struct(">qqIII")
 _ENTRY = struct.Struct(">qqqqiIII16s32s")
 _NAME = re.compile(rf"{TIER}([0-9a-f]{{32}})\.(\d{{1,9}})\.(\d{{1,9}})(\{INDEX_SUFFIX})?\.[0-9a-f]{{64}}")
@@ -98,7 +101,9 @@ class IndexEntry(NamedTuple):
         return BackupSegment(name, self.start, self.end, self.leader_epoch, self.size_bytes)
 
 
-def with_table(cut: SegmentWithContent, topic_id: bytes, sequence: int) -> tuple[IndexEntry, bytes]:
+def with_table(
+    cut: SegmentWithContent, topic_id: bytes, sequence: int, nonce: bytes = NO_NONCE
+) -> tuple[IndexEntry, bytes]:
     """Return the entry and the content of a segment for a tier. Its batches must have one leader epoch."""
     segment, content = cut
     batches, blocks, position = batches_in(content), [], 0
@@ -107,7 +112,7 @@ def with_table(cut: SegmentWithContent, topic_id: bytes, sequence: int) -> tuple
         position += size
     rows = b"".join(_BLOCK.pack(*block) for block in blocks)
     table = rows + google_crc32c.value(rows).to_bytes(4)
-    content += _TABLE_TAG + varint(len(table)) + table
+    content += _NONCE_TAG + nonce + _TABLE_TAG + varint(len(table)) + table
     entry = IndexEntry(
         start=segment.start,
         end=segment.end,
@@ -160,22 +165,23 @@ EpochEnd = Callable[[int], int | None]
 A log forgets the epochs that end below its start. For those, this is where the first one that it remembers begins."""
 
 
-def encode_index(entries: Iterable[IndexEntry]) -> bytes:
+def encode_index(entries: Iterable[IndexEntry], nonce: bytes) -> bytes:
     """Return the stored form."""
-    return _INDEX_HEAD + b"".join(_ENTRY.pack(*entry) for entry in entries)
+    return _INDEX_HEAD + nonce + b"".join(_ENTRY.pack(*entry) for entry in entries)
 
 
 class TierIndex:
     """The segments of a partition, without a gap. They stay bytes, which take a quarter of the memory of tuples."""
 
-    def __init__(self, path: str = "", data: bytes = _INDEX_HEAD) -> None:
+    def __init__(self, path: str = "", data: bytes = _INDEX_HEAD + NO_NONCE) -> None:
         """Raises DamagedObjectError. It takes 0.2 s for each terabyte of segments. Without arguments it is empty."""
         if path and name_of(data) != path[-64:]:
             raise DamagedObjectError(path, f"its content is damaged ({len(data)} bytes)")
-        if not data.startswith(_INDEX_HEAD) or (len(data) - len(_INDEX_HEAD)) % _ENTRY.size:
+        first_row = len(_INDEX_HEAD) + len(NO_NONCE)
+        if not data.startswith(_INDEX_HEAD) or (len(data) - first_row) % _ENTRY.size:
             raise DamagedObjectError(path, "it is not an index that this version can read")
         self.path = path
-        self._rows = memoryview(data)[len(_INDEX_HEAD) :]
+        self._rows = memoryview(data)[first_row:]
         for former, entry in pairwise(self.entries()):  # rule 95
             if entry.start != former.end or entry.leader_epoch < former.leader_epoch:
                 raise DamagedObjectError(path, f"its segments do not continue each other at offset {former.end}")

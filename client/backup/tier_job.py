@@ -27,6 +27,7 @@ from penstock.client.backup.errors import BackupError, DamagedObjectError
 from penstock.client.backup.repository import BackupRepository
 from penstock.client.backup.tier_format import (
     MAX_INDEX_BYTES,
+    NO_NONCE,
     IndexEntry,
     TierIndex,
     TierObjectName,
@@ -95,9 +96,9 @@ async def read_index(repository: BackupRepository, path: str) -> TierIndex:
     return TierIndex(path, await repository.store.read(path))
 
 
-def index_object(name: TierObjectName, entries: Iterable[IndexEntry]) -> tuple[str, bytes]:
+def index_object(name: TierObjectName, entries: Iterable[IndexEntry], nonce: bytes = NO_NONCE) -> tuple[str, bytes]:
     """Return the path and the content of an index. Raises BackupError if it is too large."""
-    content = encode_index(entries)
+    content = encode_index(entries, nonce)
     if len(content) > MAX_INDEX_BYTES:
         text = f"the index of partition {name.partition} has {len(content)} bytes, the limit is {MAX_INDEX_BYTES}"
         raise BackupError(f"{text}: set a retention, or trim the partition")
@@ -280,25 +281,25 @@ class TierWriter:
 
     async def _write(self, cut: SegmentWithContent | None) -> None:
         if cut is not None:
-            entry, content = with_table(cut, self._topic_id, self._sequence)
+            entry, content = with_table(cut, self._topic_id, self._sequence, self._run.repository.nonce)
             await self._write_checked(entry.path(self._partition.partition), content)
             self._entries.append(entry)
             self._unattached_bytes += entry.size_bytes
 
     async def _write_checked(self, path: str, content: bytes) -> None:
-        """Write an object, and read it back (rule 95). A damaged one is deleted, so the next run writes it again."""
+        """Write an object, and read it back (rule 95). A bad one gets another name next time, and is pruned."""
         await self._run.write(path, content)
         try:
             await self._run.repository.read(path)
         except DamagedObjectError as error:
-            await self._run.repository.store.delete([path])
+            self._run.repository.renew_nonce()
             raise BackupError(f"the location does not return what was written: {error}") from error
 
     async def _attach(self) -> None:
         if any(former.end != entry.start for former, entry in pairwise(self._entries)):
             raise LogChangedError
         name = TierObjectName(self._topic_id, self._partition.partition, self._sequence)
-        path, content = index_object(name, self._entries)
+        path, content = index_object(name, self._entries, self._run.repository.nonce)
         await self._write_checked(path, content)
         request = AttachTierRequest(
             topic_id=self._topic_id,
@@ -326,7 +327,8 @@ async def attach_restored(
     epochs, index = LogEpochs(log), await read_index(repository, saved.index)
     entries = (entry._replace(leader_epoch=epochs.before(entry.end)) for entry in index.entries())
     path, content = index_object(TierObjectName(topic_id, partition.partition, 1), entries)
-    await repository.store.write(path, content)
+    if log.tier.index != path:  # an interrupted restore may have attached it
+        await repository.store.write(path, content)
     request = AttachTierRequest(
         topic_id=topic_id,
         partition=partition.partition,

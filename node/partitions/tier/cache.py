@@ -2,12 +2,14 @@
 
 Invariants (rule 99): `get` never waits. What is loaded or being loaded fits into the limit, unless it is one part
 alone. A reader keeps at most WINDOW parts from being evicted, so one with many partitions does not evict its own.
+Indexes and tables have their own room, since a reader needs them to find the block that is held for it.
 """
 
 import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from penstock.client.backup.errors import BackupError, DamagedObjectError
@@ -23,6 +25,10 @@ REQUEST_S, SLOWEST_BYTES_PER_S = 10.0, 256 * 1024
 """A request may take this time, and as long as its bytes need at this rate."""
 RETRY_S = 1.0
 """A failure is the answer for so long."""
+DIRECTORY_BYTES = 8 * 1024 * 1024
+"""The room for indexes and tables, beside the limit. It has the tables of about 4,000 segments."""
+HELD_SHARE = 0.75
+"""So much of the limit may be held for readers. The rest is for searches and single reads."""
 
 Value = TypeVar("Value")
 Wake = Callable[[], None]
@@ -35,12 +41,15 @@ class Part(NamedTuple, Generic[Value]):
     position: int
     length: int
     parse: Callable[[bytes], Awaitable[tuple[Value, int]]]
+    is_directory: bool = False
+    """It is an index or a table."""
 
 
 @dataclass(slots=True, eq=False)
 class _Load:
     """A part that is being loaded, is loaded, or has failed."""
 
+    pool: "_Pool"
     size: int
     reader: Hashable | None
     """For whom it is held."""
@@ -51,23 +60,44 @@ class _Load:
     wakes: dict[Wake, None] = field(default_factory=dict)
 
 
+@dataclass(slots=True, eq=False)
+class _Pool:
+    """Parts that share a limit. The one that was used last is at the end."""
+
+    limit_bytes: int
+    used_bytes: int = 0
+    loads: OrderedDict[tuple[str, int], _Load] = field(default_factory=OrderedDict)
+
+    def make_room(self, size: int) -> bool:
+        """Evict what was used longest ago, until `size` more bytes fit. Return whether they do."""
+        while self.used_bytes and self.used_bytes + size > self.limit_bytes:
+            idle = (key for key, load in self.loads.items() if load.value is not None and load.reader is None)
+            if (key := next(idle, None)) is None:
+                return False
+            self.used_bytes -= self.loads.pop(key).size
+        return True
+
+
 class TierCache:
     """The parts of tiers that a node has in memory. `store`: None if the node has no location."""
 
     def __init__(self, store: ObjectStore | None, limit_bytes: int) -> None:
         self._store = store
-        self._limit_bytes = limit_bytes
-        self._loads: OrderedDict[tuple[str, int], _Load] = OrderedDict()
-        """The one that was used last is at the end."""
+        self._blocks, self._directories = _Pool(limit_bytes), _Pool(DIRECTORY_BYTES)
         self._held: Counter[Hashable] = Counter()
         self._held_bytes = 0
         self._waiting: dict[Hashable, dict[Wake, None]] = {}
         """Who has found no room, by reader."""
         self._requests = asyncio.Semaphore(REQUESTS_AT_ONCE)
         self._tasks: set[asyncio.Task[None]] = set()
-        self.used_bytes = self.requests = self.failed_requests = self.loaded_bytes = 0
+        self.requests = self.failed_requests = self.loaded_bytes = 0
         self.is_silent = False
         """Somebody has waited for the location in vain, and it has not answered since."""
+
+    @property
+    def used_bytes(self) -> int:
+        """The memory of the blocks."""
+        return self._blocks.used_bytes
 
     async def close(self) -> None:
         """Cancel all loads."""
@@ -80,14 +110,16 @@ class TierCache:
 
         With `reader`, a part that must be loaded is held until `release`. Raises BackupError if its load has failed.
         """
-        key = part.path, part.position
-        load = self._loads.get(key)
-        if load is None and not (self._held[reader] < WINDOW and self._make_room(part.length)):
+        key, pool = (part.path, part.position), self._directories if part.is_directory else self._blocks
+        load = pool.loads.get(key)
+        if load is None and not (
+            (reader is None or self._may_hold(reader, part.length)) and pool.make_room(part.length)
+        ):
             if wake is not None:
                 self._waiting.setdefault(reader, {})[wake] = None
             return None
-        load = load or self._begin(part, reader)
-        self._loads.move_to_end(key)
+        load = load or self._begin(pool, part, reader)
+        pool.loads.move_to_end(key)
         if load.error is not None:
             raise load.error.with_traceback(None)
         if load.value is None and wake is not None:
@@ -95,13 +127,18 @@ class TierCache:
         value: Value | None = load.value
         return value
 
+    def _may_hold(self, reader: Hashable, size: int) -> bool:
+        fits = not self._held_bytes or self._held_bytes + size <= HELD_SHARE * self._blocks.limit_bytes
+        return fits and self._held[reader] < WINDOW
+
     def may_read_ahead(self, reader: Hashable) -> bool:
         """Return whether a reader has room for a block that it has not asked for yet."""
-        return reader not in self._waiting and self._held[reader] < WINDOW and 2 * self._held_bytes < self._limit_bytes
+        has_room = self._held[reader] < WINDOW and 2 * self._held_bytes < self._blocks.limit_bytes
+        return has_room and reader not in self._waiting
 
     def release(self, part: Part[Any]) -> None:
         """Let a part be evicted, and give its place to the next one that waits."""
-        load = self._loads.get((part.path, part.position))
+        load = self._blocks.loads.get((part.path, part.position))
         if load is not None and load.reader is not None:
             reader = load.reader
             self._end_hold(load)
@@ -110,10 +147,11 @@ class TierCache:
     def tick(self) -> None:
         """End holds and failures whose time is over, and let all who wait ask again."""
         now_s = loop_s()
-        for key, load in [(key, load) for key, load in self._loads.items() if load.until_s <= now_s]:
+        loads = chain(self._blocks.loads.items(), self._directories.loads.items())
+        for key, load in [(key, load) for key, load in loads if load.until_s <= now_s]:
             self._end_hold(load)
             if load.error is not None:
-                self.used_bytes -= self._loads.pop(key).size
+                del load.pool.loads[key]
         waiting, self._waiting = self._waiting, {}
         for wakes in waiting.values():
             for wake in wakes:
@@ -140,8 +178,8 @@ class TierCache:
             raise DamagedObjectError(path, f"it ends before byte {position + length}")
         return data
 
-    def _begin(self, part: Part[Any], reader: Hashable | None) -> _Load:
-        load = self._loads[part.path, part.position] = _Load(0, reader)
+    def _begin(self, pool: _Pool, part: Part[Any], reader: Hashable | None) -> _Load:
+        load = pool.loads[part.path, part.position] = _Load(pool, 0, reader)
         if reader is not None:
             self._held[reader] += 1
         self._resize(load, part.length)
@@ -163,7 +201,7 @@ class TierCache:
             wake()
 
     def _resize(self, load: _Load, size: int) -> None:
-        self.used_bytes += size - load.size
+        load.pool.used_bytes += size - load.size
         self._held_bytes += 0 if load.reader is None else size - load.size
         load.size = size
 
@@ -180,12 +218,3 @@ class TierCache:
             if wakes:
                 self._waiting[reader] = wakes
             wake()
-
-    def _make_room(self, size: int) -> bool:
-        """Evict what was used longest ago, until `size` more bytes fit. Return whether they do."""
-        while self.used_bytes and self.used_bytes + size > self._limit_bytes:
-            idle = (key for key, load in self._loads.items() if load.value is not None and load.reader is None)
-            if (key := next(idle, None)) is None:
-                return False
-            self.used_bytes -= self._loads.pop(key).size
-        return True

@@ -9,7 +9,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from copy import copy
 from dataclasses import dataclass
-from itertools import islice
+from itertools import islice, takewhile
 
 from penstock.client.backup.errors import BackupError
 from penstock.client.backup.tier_format import MAX_INDEX_BYTES, TierIndex, parse_name
@@ -260,12 +260,11 @@ class TierManager:
         if retention.is_unlimited or log is None or (index := tier.loaded_index()) is None:
             return
         start, end = partition.log_start_offset, index.common_end(tier.epoch_end)
-        # A segment may be partly on the disks too. Both sums count no byte twice, so no more goes than may.
-        size = max(
-            index.size_between(start, end),
-            index.size_between(start, min(end, partition.local_start)) + log.state.size_bytes,
-        )
-        entries = islice(index.entries(start), AT_ONCE)
+        state = log.state
+        size = index.size_between(start, end)
+        if state.log_end_offset <= partition.high_watermark:  # only committed records count, and none of them twice
+            size = max(size, index.size_between(start, min(end, state.log_start_offset)) + state.size_bytes)
+        entries = takewhile(lambda entry: entry.start < state.log_start_offset, islice(index.entries(start), AT_ONCE))
         choice = choose_log_start(entries, size, end, retention, self._node.wall.trusted_ms())
         if choice.log_start_offset is not None:
             self.expire(partition, choice.log_start_offset)

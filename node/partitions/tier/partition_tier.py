@@ -201,7 +201,8 @@ class PartitionTier:
 
     def _table_part(self, entry: IndexEntry) -> Part[list[Block]]:
         path = entry.path(self._shell.key.partition)
-        return Part(path, entry.size_bytes - entry.table_bytes, entry.table_bytes, partial(_parse_table, path))
+        position = entry.size_bytes - entry.table_bytes
+        return Part(path, position, entry.table_bytes, partial(_parse_table, path), is_directory=True)
 
     def _block_part(self, entry: IndexEntry, block: Block) -> Part[list[LogBatch]]:
         path = entry.path(self._shell.key.partition)
@@ -300,7 +301,7 @@ def index_part(path: str, size: int) -> Part[TierIndex]:
     async def parse(data: bytes) -> tuple[TierIndex, int]:
         return await asyncio.to_thread(TierIndex, path, data), size
 
-    return Part(path, 0, size, parse)
+    return Part(path, 0, size, parse, is_directory=True)
 
 
 async def _parse_table(path: str, data: bytes) -> tuple[list[Block], int]:

@@ -17,12 +17,12 @@ from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1.metadata_pb2 import SetTiers, TierChange
 from penstock.node.partitions import Partition, PartitionReadRequest
 from penstock.node.partitions.tier import manager
-from penstock.node.partitions.tier.cache import WINDOW, Part, TierCache
+from penstock.node.partitions.tier.cache import WINDOW, Part, TierCache, _Pool
 from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata import apply_tiers
 from penstock.v1.backup_service_pb2 import AttachTierRequest, ListTiersResponse, TierPointer
-from tests.node.partitions.replica import COMMITTED, KEY
+from tests.node.partitions.replica import COMMITTED, KEY, request
 from tests.node.partitions.tier.world import PLACE, World
 from tests.source_mutants import mutant_of
 
@@ -118,6 +118,29 @@ async def test_rule_94_clients_hear_the_start_of_the_tier(tmp_path):
     assert (await world.partition.find_offset(1, None, COMMITTED)).offset == 1
 
 
+async def test_rule_94_retention_by_size_counts_only_committed_records(tmp_path):
+    world = await saved(tmp_path, "a")
+    topic = world.view.image.topics[KEY.topic_id]
+    topic = replace(topic, config=replace(topic.config, retention_bytes=1_000))
+    world._publish(replace(world.view.image, version=world.view.image.version + 1, topics={KEY.topic_id: topic}))
+    world.replica.send(request(value=bytes(2_000)))
+    world.replica.flush()
+    world.manager._apply_retention(world.partition, world.partition.tier)
+    assert not world.manager._wanted
+    world.replica.replicate()
+    world.manager._apply_retention(world.partition, world.partition.tier)
+    assert [change.tier.start_offset for change in world.manager._wanted.values()] == [1]
+
+
+async def test_rule_95_a_torn_manifest_or_notice_does_not_stay(tmp_path):
+    repository = BackupRepository(str(tmp_path))
+    write = repository.store.write
+    repository.store.write = lambda name, content: write(name, content[:9])
+    with pytest.raises(BackupError, match="does not return what was written"):
+        await repository.claim("first")
+    assert await repository.owner() is None
+
+
 async def test_rule_95_what_the_location_has_not_kept_is_not_attached(tmp_path):
     world = World(tmp_path)
     write = world.repository.store.write
@@ -182,6 +205,20 @@ async def test_rule_97_a_later_index_uses_no_object_that_was_abandoned(tmp_path)
     assert {one.name for one in (await world.save()).segments}.isdisjoint(one.name for one in first.segments)
 
 
+async def test_rule_97_a_slow_backup_harms_no_object_of_another(tmp_path):
+    world = World(tmp_path)
+    world.write("a")
+    slow = await world.writer()
+    slow._run.repository = other = BackupRepository(str(tmp_path))
+    write = other.store.write
+    other.store.write = lambda name, content: write(name, content[:9])
+    await world.save()
+    await world.free_disk()
+    with pytest.raises(BackupError, match="does not return what was written"):
+        await slow.save(1)
+    assert await world.values() == ["a"]
+
+
 async def test_rule_98_a_trim_holds_against_a_backup_that_began_before(tmp_path):
     world = World(tmp_path)
     world.write("a", "b", "c")
@@ -208,7 +245,7 @@ async def test_rule_99_a_stream_does_not_wait_for_the_location(tmp_path):
 
 async def test_rule_99_the_cache_keeps_its_limit_and_each_reader_its_window(tmp_path):
     (tmp_path / "object").write_bytes(bytes(10_000))
-    cache = TierCache(BackupRepository(str(tmp_path)).store, 100 * (WINDOW + 2))
+    cache = TierCache(BackupRepository(str(tmp_path)).store, 100 * (WINDOW + 4))
 
     async def parse(data):
         return data, len(data)
@@ -218,8 +255,20 @@ async def test_rule_99_the_cache_keeps_its_limit_and_each_reader_its_window(tmp_
     assert cache.used_bytes == 100 * WINDOW
     for position in range(100, 100 + WINDOW):
         cache.get(Part("object", position, 100, parse), None, "other")
-    assert cache.used_bytes == 100 * (WINDOW + 2)
+    assert cache.used_bytes == 100 * (WINDOW + 1)
+    for position in range(200, 200 + WINDOW):
+        cache.get(Part("object", position, 100, parse), None)
+    assert cache.used_bytes == 100 * (WINDOW + 4)
     await cache.close()
+
+
+async def test_rule_99_a_reader_finds_its_block_in_a_full_cache(tmp_path):
+    world = await saved(tmp_path, "a")
+    world.partition.tier._cache = cache = TierCache(world.repository.store, 1)
+    for _ in range(3):
+        found = await world.partition.read(PartitionReadRequest(0, 100, COMMITTED, reader="stream"))
+        await asyncio.gather(*cache._tasks)
+    assert len(found) == 1
 
 
 async def test_rule_100_an_object_goes_only_for_a_reason_that_stays_true(tmp_path):
@@ -396,7 +445,22 @@ MUTANTS = {
     ),
     "former settings change a tier": (96, apply_tiers, "_stale_part", "!= change.config_epoch", "< 0"),
     "any pointer may be replaced": (96, apply_tiers, "_stale_part", 'else "tier has"', 'else ""'),
-    "segments have no sequence": (97, TierWriter, "_write", "self._topic_id, self._sequence)", "self._topic_id, 1)"),
+    "segments have no sequence": (97, TierWriter, "_write", "self._topic_id, self._sequence,", "self._topic_id, 1,"),
+    "two writers share names": (
+        97,
+        TierWriter,
+        "_write",
+        "self._sequence, self._run.repository.nonce)",
+        "self._sequence)",
+    ),
+    "retention counts uncommitted bytes": (
+        94,
+        manager.TierManager,
+        "_apply_retention",
+        "if state.log_end_offset <= partition.high_watermark:",
+        "if True:",
+    ),
+    "blocks evict their tables": (99, TierCache, "get", "if part.is_directory else", "if False else"),
     "a trim leaves the pointer": (
         98,
         Partition,
@@ -412,8 +476,8 @@ MUTANTS = {
         "return 0\n",
     ),
     "streams wait for the location": (99, PartitionTier, "read", "if request.reader is None else", "if True else"),
-    "a reader has no window": (99, TierCache, "get", "(self._held[reader] < WINDOW and self._make", "(self._make"),
-    "the cache has no limit": (99, TierCache, "_make_room", "return False", "break"),
+    "a reader has no window": (99, TierCache, "_may_hold", " and self._held[reader] < WINDOW", ""),
+    "the cache has no limit": (99, _Pool, "make_room", "return False", "break"),
     "tiers are pruned by age": (100, backup_plan, "pruning", " and parse_name(name) is None", ""),
     "a running backup is pruned": (100, backup_plan, "unneeded_in_tiers", "name.sequence <= ", "0 <= "),
     "pruning ignores a restore": (100, backup_plan, "unneeded_in_tiers", "if cluster.is_restoring:", "if False:"),
