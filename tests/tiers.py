@@ -139,6 +139,7 @@ LONG = (
     "simulation/test_regressions.py",
     "simulation/test_runner.py",
     "simulation/test_threads.py",
+    "simulation/test_tiering.py",
     "simulation/test_transactions.py",
     "storage/test_compactor.py",
     "storage/test_copying.py",
@@ -161,6 +162,7 @@ SEARCHES = (
     "simulation/test_publishing.py::test_a_deliberate_bug_is_found",
     "simulation/test_queues.py::test_a_deliberate_bug_is_caught",
     "simulation/test_runner.py",
+    "simulation/test_tiering.py::test_a_deliberate_bug_is_caught",
     "simulation/test_transactions.py::test_every_mutant_is_caught",
 )
 """Long tests of the tests: they run many worlds to find deliberate bugs, or try the runner of worlds. `--no-searches`
@@ -217,6 +219,7 @@ COMPUTING = (
     "simulation/test_mirror.py",
     "simulation/test_queues.py",
     "simulation/test_regressions.py",
+    "simulation/test_tiering.py",
     "simulation/test_transactions.py",
     "simulation/test_voters.py",
     "storage/test_model.py",

@@ -342,7 +342,19 @@ def test_shrinking_keeps_the_kind_of_failure_and_asks_for_one(tmp_path: Path) ->
     assert "which world?" in runner("replay").stderr
 
 
-SLOW = {"addresses", "busy", "cluster", "copying", "frail", "lasting", "mirror", "outcomes", "queueing", "threads"}
+SLOW = {
+    "addresses",
+    "busy",
+    "cluster",
+    "copying",
+    "frail",
+    "lasting",
+    "mirror",
+    "outcomes",
+    "queueing",
+    "threads",
+    "tiering",
+}
 
 
 @pytest.mark.parametrize(

@@ -200,7 +200,6 @@ class Checks:
         from tests.simulation.cluster.group import Group  # noqa: PLC0415
         from tests.simulation.cluster.group_invariants import GROUP_INVARIANTS  # noqa: PLC0415
         from tests.simulation.cluster.invariants import INVARIANTS  # noqa: PLC0415  they import Invariant from here
-        from tests.simulation.cluster.kept import KEPT_INVARIANTS  # noqa: PLC0415
         from tests.simulation.cluster.raft_invariants import RAFT_INVARIANTS  # noqa: PLC0415
 
         self.world = world
@@ -212,9 +211,8 @@ class Checks:
         self.unsafe_disks: set[int] = set()
         """Nodes whose disk was lost: until a registration of a later start is applied."""
         self.group = Group(world) if world.options.members else None
-        kinds = (
-            INVARIANTS + RAFT_INVARIANTS + CONTROLLER_INVARIANTS + (KEPT_INVARIANTS if world.options.cleanup else ())
-        )
+        kinds = INVARIANTS + RAFT_INVARIANTS + CONTROLLER_INVARIANTS
+        kinds += world.cleanup_invariants if world.options.cleanup else ()
         kinds += GROUP_INVARIANTS if self.group is not None else ()
         kinds += FRAIL_INVARIANTS if world.options.frail else ()
         self._all = [kind(self) for kind in kinds]
@@ -292,6 +290,10 @@ class Checks:
         self.facts[fact] = self.facts.get(fact, 0) + 1
 
     # ---- questions
+
+    def invariant(self, kind: type[Invariant]) -> Any:
+        """Return the invariant of a class."""
+        return next(one for one in self._all if type(one) is kind)
 
     def truth(self, key: PartitionKey) -> Truth:
         truth = self.truths.get(key)

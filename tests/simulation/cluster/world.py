@@ -15,7 +15,7 @@ from penstock.node.settings.config import Endpoint
 from penstock.raft.journal import RaftJournal
 from penstock.raft.transport import DEAD_S
 from penstock.storage import PartitionKey
-from tests.simulation.cluster import cleaning, clocks, frailty, racks, rest
+from tests.simulation.cluster import cleaning, clocks, frailty, kept, racks, rest
 from tests.simulation.cluster.checks import Checks, Violation
 from tests.simulation.cluster.consensus import RAFT_PORT
 from tests.simulation.cluster.faults import Faults
@@ -64,6 +64,8 @@ class Result:
 
 class World:
     """Runs one seed to its end."""
+
+    cleanup_invariants = kept.KEPT_INVARIANTS
 
     def __init__(
         self,

@@ -19,6 +19,7 @@ DEMANDS = {
     "L1-write": "the Python client writes to each partition that has enough replicas in the core",
     "L1-publish": "so does Publish, at each node of the core",
     "L1-group": "a group reads and commits these partitions",
+    "L1-read": "a consumer gets the records that are on the disks, whatever a tier's location does",
     "L1-queue": "a worker takes and settles jobs",
     "L1-transaction": "transactions are committed",
     "L1-stale": "no node serves with metadata that is long outdated",

@@ -32,6 +32,7 @@ SHARES = {
     "transactions": 8,
     "mirror": 10,
     "queueing": 8,
+    "tiering": 12,
     "queues": 6,
     "members": 6,
     "consensus": 5,

@@ -74,6 +74,7 @@ TABLES = {
     "copying": "tests.simulation.copying.mutants",
     "damage": "tests.simulation.damage.mutants",
     "queues": "tests.simulation.queues.mutants",
+    "tiering": "tests.simulation.tiering.mutants",
     "mirror": "tests.simulation.mirror.mutants",
 }
 

@@ -1,0 +1,112 @@
+"""The faults of the location and of backups, beside those of every world."""
+
+from penstock.client.backup.backup_format import FOLDER
+from penstock.client.backup.repository import NOTICE
+from tests.simulation.queueing.world import QueueFaults
+from tests.simulation.tiering import location
+from tests.simulation.tiering.plan import STAYS
+
+RUN_REQUESTS = 40
+"""A backup makes about so many requests to the location."""
+
+
+class TierFaults(QueueFaults):
+    """A backup is killed or frozen at one of its next requests, so that each of its steps is met."""
+
+    def __init__(self, world):
+        super().__init__(world)
+        self._armed = {}
+        """For the host of a backup: how many of its requests are left, and what happens then."""
+        world.location.before_request = self._before_request
+
+    def perform(self, action):
+        if not action.kind.startswith(STAYS):
+            super().perform(action)
+
+    # ---- backups
+
+    def _arm(self, value, harm):
+        rng = self._rng(value)
+        backup = rng.choice([one for one in self._world.backups if one.incarnation] or self._world.backups)
+        self._armed[backup.site.host] = rng.randrange(RUN_REQUESTS), lambda: harm(backup, rng)
+
+    def _before_request(self, host):
+        left, harm = self._armed.pop(host, (0, None))
+        if left:
+            self._armed[host] = left - 1, harm
+        elif harm is not None:
+            self._world.scheduler.after(0.0, harm)
+
+    def _kill_backup(self, _, value):
+        def kill(backup, rng):
+            self._world.checks.count("backups killed")
+            # With a delay it dies in the call to the cluster that follows.
+            self._world.scheduler.after(rng.choice((0.0, 0.01)) * rng.random(), self._kill, backup, rng.random())
+
+        self._arm(value, kill)
+
+    def _kill(self, backup, seconds):
+        if not self._world.is_healed:
+            backup.crash_and_restart(seconds)
+
+    def _freeze_backup(self, _, value):
+        def freeze(backup, rng):
+            self._world.checks.count("backups frozen")
+            backup.loop.pause(self._world.scheduler.now + 3.0 * rng.random())
+
+        self._arm(value, freeze)
+
+    def _second_backup(self, _, value):
+        if not (second := self._world.backups[1]).incarnation:
+            self._world.checks.count("second backups")
+            second.start()
+
+    # ---- the location
+
+    def _disturb_location(self, fault, machine, value):
+        world, rng = self._world, self._rng(value)
+        nodes, backups = [one.host for one in world.machines.values()], [one.site.host for one in world.backups]
+        hosts = (
+            backups if fault == location.TEARS else rng.choice(([machine.host], nodes, backups[:1], nodes + backups))
+        )
+        world.location.begin(fault, hosts)
+        world.scheduler.after(3.0 * rng.random(), self._end, fault, hosts)
+
+    def _end(self, fault, hosts):
+        if not self._world.is_healed:  # else a fault that is to stay would end
+            self._world.location.end(fault, hosts)
+
+    def _location_hangs(self, machine, value):
+        self._disturb_location(location.HANGS, machine, value)
+
+    def _location_fails(self, machine, value):
+        self._disturb_location(location.FAILS, machine, value)
+
+    def _location_is_slow(self, machine, value):
+        self._disturb_location(location.IS_SLOW, machine, value)
+
+    def _location_tears(self, machine, value):
+        self._disturb_location(location.TEARS, machine, value)
+
+    def _location_garbles(self, machine, value):
+        self._disturb_location(location.GARBLES, machine, value)
+
+    # ---- others
+
+    def _workers_rest(self, _, value):
+        """Jobs leave the disks before a queue has read them."""
+        self._world.rests_until = self._world.scheduler.now + 2.0 + 4.0 * value
+
+    def heal(self):
+        super().heal()
+        self._armed.clear()
+        self._world.rests_until = 0.0
+        self._world.location.heal()
+        self._delete_torn_objects()
+
+    def _delete_torn_objects(self):
+        """Backups do not read their manifests and the notice back. The operator must delete those that are torn."""
+        place = self._world.location
+        for name in [name for name in place.torn if name == NOTICE or name.startswith(FOLDER)]:
+            self._world.checks.count("torn objects deleted by hand")
+            place.delete("operator", name)

@@ -1,0 +1,157 @@
+"""The invariants of tiers. They look at the pointers, the disks and the location whenever one of these changes."""
+
+from itertools import takewhile
+
+from penstock.client.backup.backup_format import batches_in, name_of
+from penstock.client.backup.tier_format import TierIndex, parse_name
+from penstock.storage import MoveStart, PartitionKey, ResetLog
+from penstock.storage.layout import BATCH_ROW_BYTES
+from tests.simulation.cluster import kept
+from tests.simulation.cluster.checks import Invariant
+from tests.simulation.cluster.clocks import EPOCH_S
+
+CLOCK_JUMP_MS = 3_100
+
+
+def pointer_of(image, key):
+    return image.tiers.get(key.topic_id, {}).get(key.partition)
+
+
+def _changed_pointers(old, new):
+    """Yield the key, the former pointer or None, and the new pointer."""
+    for topic_id, pointers in new.tiers.items() if new.tiers is not old.tiers else ():
+        for partition, pointer in pointers.items():
+            key = PartitionKey(topic_id, partition)
+            if pointer != (former := pointer_of(old, key)):
+                yield key, former, pointer
+
+
+class StartsMoveForAReason(kept.StartsMoveForAReason):
+    """The start that clients hear passes only what a trim or the retention allows (rules 93, 94 and 96).
+
+    It keeps the highest such start in `truth.start`. The disks may drop more, up to the end of the tier.
+    """
+
+    def on_image(self, old, new):
+        super().on_image(old, new)
+        for key, former, pointer in _changed_pointers(old, new):
+            if former is not None and _goes_back(former, pointer):
+                self.breach(f"{key}: the pointer goes back from {_range(former)} to {_range(pointer)}")
+            is_next = former is not None and new.version == old.version + 1
+            self._allow(
+                key, pointer.start_offset, "the pointer", [new.topics[key.topic_id].config] if is_next else None
+            )
+
+    def on_progress(self, machine, partition):
+        if partition.is_leader and partition.tier is not None:
+            self._allow(partition.key, partition.log_start_offset, f"leader {machine.node_id}")
+
+    def on_commit(self, machine, outcomes):
+        for write, log, error in (outcome[:3] for outcome in outcomes):
+            if isinstance(write, MoveStart | ResetLog) and log is not None and error is None:
+                pointer, start = pointer_of(self.checks.image, log.key), log.state.log_start_offset
+                if pointer is None or start > pointer.end_offset:
+                    self._allow(log.key, start, f"the disk of node {machine.node_id}")
+                elif start > pointer.start_offset:
+                    self.checks.count("moves of records off a disk")
+
+    def _allow(self, key, start, whose, configs=None):
+        """`configs`: the settings by which it was decided. None: any that the topic has had."""
+        truth = self.checks.truth(key)
+        if key.topic_id not in self.checks.image.topics:
+            truth.start = max(truth.start, start)
+        if start <= truth.start:
+            return
+        configs = configs or self.checks.configs[key.topic_id]
+        if start > truth.end:
+            self.breach(f"{key}: {whose} begins at {start}, committed is {truth.end}")
+        elif start > truth.trim_asked:
+            self.checks.count("retained")
+            if not any(self._retention_allows(config, truth, start) for config in configs):
+                limits = [(config.retention_time_ms, config.retention_bytes) for config in configs]
+                self.breach(f"{key}: {whose} begins at {start}, not {truth.start}; the retention is {limits}")
+        truth.start = start
+
+    def _retention_allows(self, config, truth, start):
+        world = self.checks.world
+        left = takewhile(lambda batch: batch.last_offset >= start, reversed(truth.batches))
+        if 0 < config.retention_bytes <= sum(BATCH_ROW_BYTES + len(batch.payload) for batch in left):
+            return True
+        committed = world.audit.records[truth.key].jobs
+        gone = (at for at in range(max(truth.start, truth.trim_asked), start) if at in committed)
+        newest_ms = max((truth.records[at].time_ms for at in gone), default=0)
+        now_ms = (EPOCH_S + world.scheduler.now) * 1000 + (0 if world.audit.has_right_clocks else CLOCK_JUMP_MS)
+        return config.retention_time_ms is not None and newest_ms + config.retention_time_ms <= now_ms
+
+
+def _goes_back(former, pointer):
+    """Only an unclean election allows that, and these worlds have none."""
+    return (
+        pointer.start_offset < former.start_offset or max(pointer.start_offset, pointer.end_offset) < former.end_offset
+    )
+
+
+def _range(pointer):
+    return f"[{pointer.start_offset}, {pointer.end_offset})"
+
+
+class TiersAreWhole(Invariant):
+    """The location always has each pointer's index, and its segments from the start on (rules 95, 97 and 100).
+
+    These have exactly the committed batches, without the records of aborted transactions.
+    """
+
+    def __init__(self, checks):
+        super().__init__(checks)
+        self._needed = {}
+        """For each partition, the names of its objects, with the end of each segment."""
+        self._compared = set()
+
+    def on_image(self, old, new):
+        for key, former, pointer in _changed_pointers(old, new):
+            if pointer.index and (former is None or former.index != pointer.index):
+                self.checks.count("indexes attached")
+                self._check(key, pointer)
+
+    def on_change(self, name):
+        """An object was written or deleted."""
+        found = parse_name(name)
+        key = found and PartitionKey(found.topic_id, found.partition)
+        pointer = key and pointer_of(self.checks.image, key)
+        if pointer and self._needed.get(key, {}).get(name, 0) > pointer.start_offset:
+            self._content(key, name)
+
+    def _content(self, key, name):
+        content = self.checks.world.location.objects.get(name)
+        if content is None or name_of(content) != name[-64:]:
+            self.breach(f"{key}: its tier needs {name}, which is {'missing' if content is None else 'damaged'}")
+            return None
+        return content
+
+    def _check(self, key, pointer):
+        if (content := self._content(key, pointer.index)) is None:
+            return
+        index = TierIndex(pointer.index, content)
+        if index.end > pointer.start_offset and index.start > pointer.start_offset:
+            self.breach(f"{key}: the index begins at {index.start}, and the partition at {pointer.start_offset}")
+        segments = {entry.path(key.partition): entry.end for entry in index.entries(pointer.start_offset)}
+        self._needed[key] = {pointer.index: index.end, **segments}
+        for name in segments:
+            if (content := self._content(key, name)) is not None and name not in self._compared:
+                self._compared.add(name)
+                self._compare(key, batches_in(content), pointer.start_offset)
+
+    def _compare(self, key, batches, start):
+        truth, records = self.checks.truth(key), self.checks.world.audit.records[key]
+        for batch in batches:
+            offsets = range(max(start, batch.base_offset), batch.last_offset + 1)
+            if offsets and batch.last_offset >= records.stable_end:
+                self.breach(f"{key}: its tier has {batch.last_offset}, and {records.stable_end} is not decided")
+            elif any(offset in records.jobs for offset in offsets):
+                committed = truth.batches[truth.places.get(batch.base_offset, -1)]
+                found = batch.base_offset, batch.last_offset, batch.leader_epoch, batch.kafka_batch or batch.batch
+                if found != (*committed[:3], committed.payload):
+                    self.breach(f"{key}: its tier has another batch at {batch.base_offset} than was committed")
+
+
+TIER_INVARIANTS = (StartsMoveForAReason, TiersAreWhole, kept.TrimsLast, kept.ProducersAreKnown)

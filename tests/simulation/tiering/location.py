@@ -1,0 +1,157 @@
+"""The location of the tiers, and each host's connection to it.
+
+A request takes effect some time after it was sent, even if its caller has died or given up by then.
+"""
+
+import asyncio
+from collections import Counter
+from functools import partial
+
+from penstock.client.backup.backup_plan import StoredObjectInfo
+from penstock.client.backup.errors import BackupError, DamagedObjectError
+from tests.simulation.cluster.clocks import EPOCH_S
+
+ADDRESS = "/simulated/tier"
+HANGS, FAILS, IS_SLOW, TEARS, GARBLES = "hangs", "fails", "is slow", "tears", "garbles"
+"""The faults. A torn write is confirmed, and has kept half. A garbled read has a wrong bit, or ends early."""
+USUAL_S, SLOW_S = 0.004, 0.6
+"""A request and its answer each take up to so long."""
+TORN_SHARE, GARBLED_SHARE = 0.25, 0.3
+
+
+class Location:
+    """The objects, and the faults that hosts meet. `on_change(name)` is called after each write and each deletion."""
+
+    def __init__(self, world):
+        self._world = world
+        self._rng = world.scheduler.rng("location")
+        self.objects = {}
+        self.torn = {}
+        """The names of the objects of which only half is there."""
+        self.on_change = lambda name: None
+        self.before_request = lambda host: None
+        self.has_hidden = False
+        """Whether an object was ever missing by a fault."""
+        self._hidden = set()
+        self._modified_ms = {}
+        self._faults = Counter()
+        self._hanging = []
+
+    # ---- faults
+
+    def begin(self, fault, hosts):
+        self._faults.update((fault, host) for host in hosts)
+
+    def end(self, fault, hosts):
+        self._faults -= Counter((fault, host) for host in hosts)
+        self._go_on()
+
+    def hide(self, name):
+        """Let an object be missing until `heal`."""
+        self._hidden.add(name)
+        self.has_hidden = True
+
+    def heal(self):
+        self._faults.clear()
+        self._hidden.clear()
+        self._go_on()
+
+    def _go_on(self):
+        hanging, self._hanging = self._hanging, []
+        for request in hanging:
+            self._travel(request[0], self._arrive, *request)
+
+    def _meets(self, fault, host, share=1.0):
+        meets = bool(self._faults[fault, host]) and self._rng.random() < share
+        if meets:
+            self._world.checks.count(f"location {fault}")
+        return meets
+
+    # ---- the way of a request
+
+    async def request(self, host, effect):
+        """Return what `effect()` returns at the location, or raise what it raises."""
+        answer = asyncio.get_running_loop().create_future()
+        self.before_request(host)
+        self._travel(host, self._arrive, host, effect, answer)
+        return await answer
+
+    def _travel(self, host, function, *arguments):
+        most_s = SLOW_S if self._meets(IS_SLOW, host) else USUAL_S
+        self._world.scheduler.after(most_s * self._rng.random() ** 2, function, *arguments)
+
+    def _arrive(self, host, effect, answer):
+        if self._meets(HANGS, host):
+            self._hanging.append((host, effect, answer))
+            return
+        fails, result = self._meets(FAILS, host), None
+        if not fails or self._rng.random() < 0.5:  # a request that fails may have had its effect
+            try:
+                result = effect()
+            except DamagedObjectError as error:
+                result = error
+        self._travel(host, _answer, answer, BackupError("the location has failed") if fails else result)
+
+    # ---- effects
+
+    def list(self, prefix):
+        names = sorted(name for name in self.objects.keys() - self._hidden if name.startswith(prefix))
+        return {name: StoredObjectInfo(len(self.objects[name]), self._modified_ms[name]) for name in names}
+
+    def read(self, host, name, part):
+        if name not in self.objects or name in self._hidden:
+            raise DamagedObjectError(name, "it is missing")
+        data = bytearray(self.objects[name][part])
+        if data and self._meets(GARBLES, host, GARBLED_SHARE):
+            at = self._rng.randrange(len(data))
+            data[at] ^= 1 << self._rng.randrange(8)
+            data = data[:at] if self._rng.random() < 0.2 else data
+        return bytes(data)
+
+    def write(self, host, name, content):
+        self.torn.pop(name, None)
+        if self._meets(TEARS, host, TORN_SHARE) and content:
+            content, self.torn[name] = content[: len(content) // 2], None
+        self.objects[name], self._modified_ms[name] = content, int(1000 * (EPOCH_S + self._world.scheduler.now))
+        self._world.trace(host, "writes", name, len(content))
+        self.on_change(name)
+
+    def delete(self, host, name):
+        self.torn.pop(name, None)
+        if self.objects.pop(name, None) is not None:
+            self._world.trace(host, "deletes", name)
+            self._world.checks.count("objects deleted")
+            self.on_change(name)
+
+
+def _answer(future, result):
+    if not future.done() and not future.get_loop().is_closed():
+        (future.set_exception if isinstance(result, BackupError) else future.set_result)(result)
+
+
+class LocationClient:
+    """The `ObjectStore` of one host."""
+
+    def __init__(self, location, host):
+        self._location = location
+        self._host = host
+        self._request = partial(location.request, host)
+
+    async def list(self, prefix):
+        return await self._request(partial(self._location.list, prefix))
+
+    async def read(self, name):
+        return await self._request(partial(self._location.read, self._host, name, slice(None)))
+
+    async def read_range(self, name, position, length):
+        return await self._request(partial(self._location.read, self._host, name, slice(position, position + length)))
+
+    async def is_archived(self, name):
+        return False
+
+    async def write(self, name, content):
+        await self._request(partial(self._location.write, self._host, name, content))
+
+    async def delete(self, names):
+        for name in names:
+            await self._request(partial(self._location.delete, self._host, name))

@@ -1,0 +1,61 @@
+"""The deliberate bugs of the tests of tiers that whole clusters must show too."""
+
+import inspect
+from dataclasses import dataclass
+
+from penstock.node.services.health import tier_health
+from tests.node.partitions.tier.test_rules import MUTANTS as OF_RULES
+from tests.simulation.store import mutants
+from tests.simulation.tiering import run
+
+
+@dataclass(frozen=True)
+class Mutant(mutants.Mutant):
+    """A change to the source of one function. The world of its first seed shows it."""
+
+    budget: int = 30
+    first_seed: int = 0
+
+    @property
+    def rule(self):
+        return str(self.number)
+
+
+def caught(mutant, seeds):
+    """Return the first of these seeds whose world shows the bug."""
+    with mutant.apply():
+        return next((seed for seed in seeds if run(seed).failure is not None), None)
+
+
+def _of_rules(name, what, first_seed):
+    rule, owner, function, *texts = OF_RULES[name]
+    if inspect.isclass(owner):  # a method is changed without the indentation of its class
+        texts = [text.replace("\n    ", "\n") for text in texts]
+    return Mutant(rule, name, what, (owner, function, *texts), first_seed=first_seed)
+
+
+MUTANTS = [
+    _of_rules("local retention passes the tier", "records leave the disks before a backup has them", 0),
+    _of_rules("clients hear the local start", "the records of the tier count as deleted", 0),
+    _of_rules("searches ignore the tier", "a search by time finds only records on the disks", 0),
+    _of_rules("segments are not read back", "a torn segment is attached", 0),
+    _of_rules("any pointer may be replaced", "retention, a trim and a backup undo each other's changes", 0),
+    _of_rules("a trim leaves the pointer", "trimmed records are still read from the tier", 0),
+    _of_rules("a backup brings its own start", "an attach brings deleted records back", 0),
+    _of_rules("streams wait for the location", "a location that hangs stops the new records of a stream", 0),
+    _of_rules("a running backup is pruned", "pruning deletes segments that are about to be attached", 0),
+    _of_rules("blocks are not checked", "a garbled block is served", 0),
+    _of_rules("forgotten epochs are another history", "after a restart, a leader refuses its own tier", 0),
+    Mutant(
+        "health",
+        "healthy without the location",
+        "a leader that cannot read its tier says nothing",
+        (tier_health.TierHealthMonitor, "_of_reading", "if failed:", "if False:"),
+    ),
+    Mutant(
+        "health",
+        "healthy without backups",
+        "records wait for a backup for ever, and nobody says so",
+        (tier_health.TierHealthMonitor, "_of_saving", "elif late:", "elif False:"),
+    ),
+]

@@ -1,0 +1,107 @@
+"""What a seed's world is like: its topics, its limits, and its faults."""
+
+import contextlib
+import random
+from dataclasses import replace
+from unittest import mock
+
+from penstock.client.backup import backup_format, backup_plan, tier_format, tier_job
+from penstock.node.partitions.tier import manager
+from tests.simulation import queueing
+from tests.simulation.cluster import plan as every_plan
+from tests.simulation.cluster.plan import WARM_UP_S, Action
+
+TIER_KINDS = {
+    "kill_backup": 5,
+    "freeze_backup": 4,
+    "second_backup": 4,
+    "location_hangs": 2,
+    "location_fails": 3,
+    "location_is_slow": 3,
+    "location_tears": 3,
+    "location_garbles": 2,
+    "workers_rest": 2,
+    "recreate_queue": 1,
+    "bounce": 4,
+    "reassign": 2,
+    "start": 3,
+    "heal": 4,
+}
+"""How often each kind is drawn, beside the faults of every world."""
+LASTING_KINDS = (
+    *("none", "one_node_hangs", "one_node_fails", "nodes_hang", "nodes_fail", "all_hang"),
+    *("no_backup", "segment_missing"),
+)
+"""Every third world ends with one of these, which stays. They take turns."""
+STAYS = "stays:"
+"""The kind of such an action begins with this."""
+CHECK_MS = 2_000
+"""A leader checks so often that it can read a tier."""
+
+
+def has_real_store(seed):
+    return random.Random(f"{seed} tier store").random() < 0.3
+
+
+def options_of(seed):
+    """Draw what the seed's world is like."""
+    rng = random.Random(f"{seed} tier options")
+    return replace(
+        queueing.options_of(seed),
+        cleanup=True,
+        seconds=rng.choice((7.0, 10.0)),
+        faults_per_s=rng.choice((0.3, 0.6, 1.2)),
+        partitions=rng.choice((1, 2)),
+        tail_cache_bytes=rng.choice((1_000, 64 << 20)),
+    )
+
+
+def plan_of(seed):
+    """Draw the seed's faults."""
+    rng, options = random.Random(f"{seed} tier plan"), options_of(seed)
+    # Trims are rarer than in other worlds, or they would leave nothing to read from a tier.
+    actions = [one for one in every_plan.draw(seed, options) if one.kind != "trim" or rng.random() < 0.5]
+    time, per_s = WARM_UP_S, rng.choice((0.7, 1.5, 3.0))
+    while (time := time + rng.expovariate(per_s)) < WARM_UP_S + options.seconds:
+        kind = rng.choices(tuple(TIER_KINDS), tuple(TIER_KINDS.values()))[0]
+        node, who = (0, "leader") if kind == "bounce" else (rng.randrange(options.nodes) + 1, "")
+        actions.append(Action(round(time, 4), kind, node, who, round(rng.random(), 4)))
+    if seed % 3 == 0:
+        kind = STAYS + LASTING_KINDS[seed // 3 % len(LASTING_KINDS)]
+        actions.append(Action(WARM_UP_S + options.seconds, kind, value=round(rng.random(), 4)))
+    return tuple(sorted(actions, key=lambda action: action.time))
+
+
+def draw_config(rng, tiered_share=0.85):
+    """Draw the settings of a topic. Most are tiered, and keep next to nothing on the disks."""
+    by_time, retention = rng.random() < 0.4, rng.choice(("", "", "", "time", "size"))
+    is_tiered = rng.random() < tiered_share
+    return {
+        "remote_storage": is_tiered,
+        "local_retention_ms": rng.choice((1, 500)) if is_tiered and by_time else "none",
+        "local_retention_bytes": rng.choice((1, 1, 500)) if is_tiered and not by_time else 0,
+        "retention_ms": rng.choice((2_000, 6_000)) if retention == "time" else "none",
+        "retention_bytes": rng.choice((1_000, 3_000)) if retention == "size" else 0,
+        "timestamp_type": rng.choice(("create", "create", "append")),
+    }
+
+
+@contextlib.contextmanager
+def in_small(seed):
+    """While this lasts, a few batches fill a block, a few blocks a segment, and a few segments are attached at once."""
+    rng = random.Random(f"{seed} tier limits")
+    least = rng.choice((1, 300, 1_000))
+    limits = (
+        *((module, "MIN_SEGMENT_BYTES", least) for module in (backup_format, backup_plan, tier_job)),
+        (backup_format, "MEAN_SEGMENT_BYTES", least + 300),
+        (backup_format, "MAX_SEGMENT_BYTES", 2 * least + 500),
+        (tier_format, "BLOCK_BYTES", rng.choice((200, 1_000))),
+        (tier_format, "BLOCK_BATCHES", rng.choice((2, 1_000))),
+        (tier_job, "ATTACH_BYTES", rng.choice((300, 1 << 27))),
+        (tier_job, "ATTACH_INDEXES", 0),
+        (manager, "CHECK_MS", CHECK_MS),
+    )
+    with contextlib.ExitStack() as stack:
+        for module, name, value in limits:
+            stack.enter_context(mock.patch.object(module, name, value))
+        yield
