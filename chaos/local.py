@@ -54,6 +54,7 @@ class LocalOptions:
     """Whether each node has a machine of its own."""
     racks: tuple[str, ...] = ()
     """The nodes take these in turn, and followers serve the consumers in theirs."""
+    tier_location: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +87,7 @@ class LocalCluster:
         ports = free_ports(nodes * (3 + sources))  # all at once: a port that is only planned still looks free
         plan = make_plan(
             ports[: 2 * nodes], durability=options.durability, log_level=options.log_level, limits=options.limits,
-            read_from_followers=bool(options.racks),
+            read_from_followers=bool(options.racks), tier_location=options.tier_location,
         )  # fmt: skip
         if len(plan.voters) != options.nodes:
             raise ClusterError(f"{options.nodes} voters with {options.spare} spare nodes are not possible")

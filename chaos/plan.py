@@ -28,7 +28,7 @@ LENGTHS_S: Mapping[str, Range] = {
     "leader-transfer": (14.0, 20.0),  # longer than preferred_leader_delay_ms, so that leaderships move
 }
 """Lengths of faults that need a special one. A profile can override them."""
-STEPWISE = frozenset({"kill-repeatedly", "restart-node", "rolling-restart"})
+STEPWISE = frozenset({"kill-repeatedly", "restart-node", "rolling-restart", "kill-in-turn"})
 """Faults that stop and start processes in steps. They never overlap with another fault of processes."""
 OF_PROCESSES = frozenset(
     {"kill-coordinator", "pause-coordinator", "kill-queue-node", "pause-queue-node", "new-address", "new-addresses"}
@@ -104,7 +104,7 @@ def waves(plan: Plan) -> list[Plan]:
 
 def may_overlap(first: str, second: str, group_of: Mapping[str, str]) -> bool:
     """Whether two faults can overlap: faults of different groups can, and two that kill or freeze processes."""
-    one, other = ("process" if name in OF_PROCESSES else group_of[name] for name in (first, second))
+    one, other = ("process" if name in OF_PROCESSES | STEPWISE else group_of[name] for name in (first, second))
     if one != other:
         return True
     return one == "process" and first != second and not STEPWISE & {first, second}

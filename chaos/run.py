@@ -43,13 +43,14 @@ from penstock.chaos.nemesis import Nemesis
 from penstock.chaos.programs import prepare
 from penstock.chaos.scenario import Scenario
 from penstock.chaos.testbed import Testbed
+from penstock.chaos.tier import TIER, Tier, location_in
 from penstock.chaos.toxiproxy_api import ToxiproxyError
 from penstock.chaos.workload import FinalReadError, Workload, WorkloadError, WorkloadOptions
 from penstock.client import Admin, PenstockError
 from penstock.client.local.cluster import PENSTOCKD
 
 HISTORY, RUN, VERDICT, REPORT, LOGS = "history.jsonl", "run.json", "verdict.json", "report.html", "logs"
-WORKING = ("cluster", "disks", "shims", SOURCE, TARGET)
+WORKING = ("cluster", "disks", "shims", TIER, SOURCE, TARGET)
 """Folders that are needed only during a run, and to find out what went wrong."""
 HEALTH_PATIENCE_S = 180.0
 """How long the cluster may take to be healthy again after everything is healed."""
@@ -114,10 +115,8 @@ class Run:
         needs_machines = self._scenario.machines and self._options.cluster_file is None
         if self._scenario.missing is not None and (needs_machines or not self._scenario.machines):
             raise RunError(f"{self._scenario.name} is not possible here: {self._scenario.missing}")
-        if self._scenario.kafka and self._options.cluster_file is not None:
-            raise RunError(f"{self._scenario.name} needs a cluster of its own: a cluster file has no ports for Kafka")
-        if self._scenario.mirror is not None and self._options.cluster_file is not None:
-            raise RunError(f"{self._scenario.name} needs two clusters of its own, and a cluster file describes one")
+        if self._options.cluster_file is not None:
+            self._check_cluster_file()
         if needs_machines and not machines.is_isolated():
             return self._perform_isolated()
         try:
@@ -132,6 +131,15 @@ class Run:
                 raise RunError(str(error)) from error
             self._trouble.append(f"the run was aborted: {error}")
         return self._judge()
+
+    def _check_cluster_file(self) -> None:
+        """Raise RunError if the scenario needs what a cluster file cannot describe."""
+        if self._scenario.kafka:
+            raise RunError(f"{self._scenario.name} needs a cluster of its own: a cluster file has no ports for Kafka")
+        if self._scenario.mirror is not None:
+            raise RunError(f"{self._scenario.name} needs two clusters of its own, and a cluster file describes one")
+        if self._scenario.workload.tiered:
+            raise RunError(f"{self._scenario.name} needs a cluster of its own: a cluster file names no tier")
 
     def _perform_isolated(self) -> Document:
         """Let a process in new namespaces perform the run. When this one is interrupted, that one heals and ends."""
@@ -199,6 +207,7 @@ class Run:
             options = LocalOptions(
                 scenario.nodes, scenario.spare, scenario.hosts, scenario.limits, program=self._options.program,
                 kafka=scenario.kafka, direct=scenario.direct, machines=scenario.machines, racks=scenario.workload.racks,
+                tier_location=str(location_in(self._folder)) if scenario.workload.tiered else "",
             )  # fmt: skip
             if scenario.machines:
                 context = testbeds.on_machines(self._folder, options)
@@ -207,7 +216,14 @@ class Run:
         async with context as testbed:
             for note in testbed.notes:
                 self._options.say(note)
-            yield testbed
+            if not self._scenario.workload.tiered:
+                yield testbed
+                return
+            tier = Tier(self._folder, self._folder / LOGS, testbed.cluster.bootstrap)
+            try:
+                yield replace(testbed, site=replace(testbed.site, tier=tier))
+            finally:
+                tier.service.kill()
 
     def _plan(self, testbed: Testbed) -> plans.Plan:
         if self._options.schedule is not None:
@@ -255,6 +271,9 @@ class Run:
     async def _read_all(self, testbed: Testbed, recorder: Recorder, workload: Workload) -> None:
         healthy = not self._trouble
         recorder.note("runner", "phase", name="final", healthy=healthy)
+        if testbed.site.tier is not None:
+            kept = [topic.name for topic in self._scenario.workload.tiered if not topic.drops]
+            self._trouble += await testbed.site.tier.doubts(kept)
         self._options.say("reading everything")
         try:
             await workload.final(testbed.cluster.bootstrap, FINAL_PATIENCE_S)

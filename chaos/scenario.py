@@ -260,7 +260,7 @@ GROUP_FAULTS = [fault.name for fault in registry.GROUPS["group"]]
 CHANGES = [fault.name for fault in registry.GROUPS["change"]]
 """They come one after the other, without other faults: nobody may notice them."""
 _OF_MIRRORS = ("mirror", "mirror-link", "mirror-node")
-_APART = ("change", "address", "machine", "queue", "lasting", "damage", *_OF_MIRRORS)
+_APART = ("change", "address", "machine", "queue", "lasting", "damage", "tier", *_OF_MIRRORS)
 """Groups of faults that need scenarios of their own."""
 _EVERYTHING = [fault.name for group, faults in registry.GROUPS.items() if group not in _APART for fault in faults]
 
@@ -354,6 +354,25 @@ NEAREST = replace(
     racks=RACKS,
 )
 """Each rack has readers of both isolation levels. Groups have Penstock's client and three of Kafka's."""
+
+_IN_TIER: Mapping[str, int] = {"remote_storage": True, "local_retention_bytes": 1}
+TIERS = WorkloadOptions(
+    topics=(
+        TopicPlan(ORDERS, 3, config=_IN_TIER),
+        TopicPlan(TRANSFERS, 3, config=_IN_TIER),
+        TopicPlan(TRIMMED, 2, config=_IN_TIER, drops=True),
+    ),
+    senders=(Senders(count=1, rate=30.0, sizes=(8_000, 16_000)), Senders(count=1, rate=20.0, topics=(TRIMMED,))),
+    transactors=Transactors(count=2, rate=3.0, aborted=0.3),
+    readers=Readers(count=2, topics=(ORDERS, TRANSFERS)),
+    ends=EndWatchers(topics=(ORDERS, TRANSFERS), starts=(ORDERS, TRANSFERS, TRIMMED)),
+    rereaders=Rereaders(count=2, topics=(ORDERS, TRANSFERS, TRIMMED), every_s=10.0, most_records=100),
+    trimmers=Trimmers(count=1, retained=(), every_s=3.0),
+).only("senders", "transactors", "readers", "ends", "rereaders", "trimmers")
+"""Records leave the disks as soon as they are saved, and consumers read them from the start again and again."""
+TIER_LIMITS = GROUP_LIMITS | {"tier_cache_bytes": 4 * 1024 * 1024, "tier_unsaved_ms": 20_000}
+"""The cache is so small that rereading needs the location."""
+_OF_TIERS = ("kill-backup", "fail-location", "hang-location")
 
 
 def _lasting(name: str, summary: str, workload: WorkloadOptions) -> Scenario:
@@ -522,6 +541,30 @@ _ALL: tuple[Scenario, ...] = (
     replace(
         _of_kafka("nearest", "consumers of both protocols read from followers", NEAREST),
         limits=GROUP_LIMITS | DROPPING_LIMITS,
+    ),
+    Scenario(
+        "tiers",
+        "records go to a tier while nodes and the backup service are killed, and the location hangs or fails",
+        Profile(
+            dict.fromkeys((*_OF_TIERS, "kill-in-turn", "kill-leader", "kill-all", "pause-leader", "cut-node"), 1.0),
+            (2.0, 12.0),
+            quiet_s=(4.0, 8.0),
+            warm_up_s=10.0,
+            overlap=0.4,
+        ),
+        300.0,
+        TIERS,
+        limits=TIER_LIMITS,
+    ),
+    Scenario(
+        "tiers-lasting",
+        "the backup service or the location stays away for 44 s: producers must go on, health must say why",
+        Profile(dict.fromkeys(_OF_TIERS, 1.0), (44.0, 44.0), quiet_s=(15.0, 15.0), warm_up_s=50.0),
+        215.0,
+        TIERS,
+        limits=TIER_LIMITS,
+        tail_s=75.0,
+        lasting=True,
     ),
     _of_queues(
         "queues",

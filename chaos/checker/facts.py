@@ -91,6 +91,10 @@ class Facts:
             self._deletable = self.metadata.deletable()
         return self.spots[spot].topic in self._deletable
 
+    def is_tiered(self, spot: int) -> bool:
+        """Whether the topic may have a tier, which keeps no aborted records."""
+        return bool(self.metadata.settings(self.spots[spot].topic, "remote_storage"))
+
     def is_complete(self, spot: int) -> bool:
         """Whether the final reading of a partition is complete, from start to end in both isolation levels."""
         if spot not in self._complete:
@@ -148,7 +152,8 @@ class Facts:
         """Return how many records at [first, end) the poll's reader should have got: those that somebody has read."""
         spot = self.polls.spots[poll]
         log = self.logs[spot]
-        if self.polls.isolations[poll] == UNCOMMITTED or spot not in self.transactions.spots:
+        gets_aborted = self.polls.isolations[poll] == UNCOMMITTED and not self.is_tiered(spot)
+        if gets_aborted or spot not in self.transactions.spots:
             return log.known_between(first, end)
         offsets = range(first, min(end, len(log)))
         rows = [self.writes.rows.get(log.values[offset]) for offset in offsets if log.seen[offset]]

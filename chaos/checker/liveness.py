@@ -15,6 +15,8 @@ from penstock.chaos.measure.windows import Fault
 
 CALM_S, RED_S, RETURN_S = 60.0, 10.0, 120.0
 CHANGES_A_MINUTE = 6
+REASONS = {"kill-backup": "TIER_NOT_SAVED", "fail-location": "TIER_UNREADABLE", "hang-location": "TIER_UNREADABLE"}
+"""The problem by which health names each lasting fault that is not a node's."""
 
 
 class FalseGreen:
@@ -89,7 +91,7 @@ class NoRest:
 
 
 class FaultNotNamed:
-    """From BOUND_S into a lasting fault on, a sound node never tells its health, or once names no node at fault."""
+    """From BOUND_S into a lasting fault on, a sound node never tells its health, or once does not name the fault."""
 
     kind: ClassVar[str] = "fault-not-named"
 
@@ -98,7 +100,7 @@ class FaultNotNamed:
         for fault, began, ended in _lasting(facts):
             due = [one for one in facts.course.answers if began + BOUND_S <= one["began"] and one["time"] <= ended]
             for node in sorted({one["node"] for one in facts.course.answers}.difference(fault.nodes)):
-                named = [not set(one["named"]).isdisjoint(fault.nodes) for one in due if one["node"] == node]
+                named = [_names(one, fault) for one in due if one["node"] == node]
                 if not named or not all(named):
                     yield _under(self.kind, fault, f"node {node} named it in {sum(named)} of {len(named)} answers")
 
@@ -137,6 +139,10 @@ def _lasting(facts: Facts) -> Iterator[tuple[Fault, float, float]]:
         began, ended = fault.injected or inf, facts.course.repairs.get(fault.id, 0.0)
         if ended - began > BOUND_S + RED_S and fault.hit and fault.no_majority_from is None:
             yield fault, began, ended
+
+
+def _names(answer: Entry, fault: Fault) -> bool:
+    return REASONS.get(fault.fault) in answer["reasons"] or not set(answer["named"]).isdisjoint(fault.nodes)
 
 
 def _between_steps(facts: Facts) -> Iterator[tuple[tuple[str, float], float]]:

@@ -178,10 +178,17 @@ def _missing(facts: Facts, final: set[int]) -> Iterator[_Due]:
 def _read_and_missing(facts: Facts, spot: int) -> Iterator[_Due]:
     log = facts.logs[spot]
     for offset, flags in enumerate(log.seen):
-        if flags == READ and not _is_acknowledged(facts, spot, offset):
+        if flags == READ and not _is_acknowledged(facts, spot, offset) and not _is_left_out(facts, spot, offset):
             poll = log.polls[offset]
             why = f"read by {facts.reader(poll)}"
             yield _Due(spot, offset, log.values[offset], why, facts.poll_operation(poll))
+
+
+def _is_left_out(facts: Facts, spot: int, offset: int) -> bool:
+    """Whether a tier may lack the record that was read here, because its transaction may be aborted."""
+    value, transactions = facts.logs[spot].values[offset], facts.transactions
+    row = facts.writes.rows.get(value)
+    return row is not None and transactions.is_hidden(row) and value not in transactions.seen and facts.is_tiered(spot)
 
 
 def _is_elsewhere(facts: Facts, row: int) -> bool:

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from penstock.chaos.links import Links
     from penstock.chaos.mirror_processes import MirrorService
     from penstock.chaos.roles import Roles
+    from penstock.chaos.tier import Tier
 
 Params = Mapping[str, Any]
 """The parameters of one injection, as JSON."""
@@ -55,6 +56,8 @@ class Site:
     """The names of the workload's queues."""
     mirror: "MirrorSite | None" = None
     """None: the run has one cluster."""
+    tier: "Tier | None" = None
+    """None: the run has no tiered topics."""
 
 
 @dataclass(slots=True)

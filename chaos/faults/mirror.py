@@ -32,7 +32,7 @@ def _mirror_of(site: Site) -> MirrorSite:
 
 
 @dataclass(slots=True)
-class _Undone:
+class Undone:
     """A fault that a function heals."""
 
     effect: Effect
@@ -61,7 +61,7 @@ class _ProcessFault:
     async def inject(self, site: Site, params: Params) -> Injected:
         """As Fault."""
         del params
-        return _Undone(Effect(self.summary), self.begin(_mirror_of(site).service))
+        return Undone(Effect(self.summary), self.begin(_mirror_of(site).service))
 
     def begin(self, service: MirrorService) -> Callable[[], Hit]:
         """Do it, and return the function that heals it."""
@@ -215,7 +215,7 @@ class _NodeFault(_ClusterFault):
         async with mirror.starting:
             if self.cluster in mirror.lost:
                 missed = Hit(hit=False, evidence="no node was running")
-                return _Undone(Effect(f"the {self.cluster} is lost"), lambda: missed)
+                return Undone(Effect(f"the {self.cluster} is lost"), lambda: missed)
             return _InCluster(mirror, self.cluster, await self.fault.inject(mirror.clusters[self.cluster], params))
 
 

@@ -16,6 +16,7 @@ from penstock.chaos.faults import (
     process,
     queues,
     silence,
+    tier,
 )
 from penstock.chaos.faults.base import Fault
 
@@ -32,6 +33,7 @@ GROUPS: Mapping[str, tuple[Fault, ...]] = {
     "queue": queues.FAULTS,
     "change": changes.FAULTS,
     "lasting": lasting.FAULTS,
+    "tier": tier.FAULTS,
     "mirror": mirror.OF_PROCESS,
     "mirror-link": mirror.OF_LINKS,
     "mirror-node": mirror.OF_NODES,

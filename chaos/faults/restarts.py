@@ -85,10 +85,11 @@ class RollingRestart:
 
     name: ClassVar[str] = "rolling-restart"
     summary: ClassVar[str] = "stop and start each node in turn, waiting until the cluster is healthy before the next"
+    action: ClassVar[Action] = Action.STOP
 
     def missing(self, site: Site) -> str | None:
         """As Fault."""
-        return needs(site, Action.STOP, Action.START)
+        return needs(site, self.action, Action.START)
 
     def draw(self, rng: random.Random, shape: Shape) -> Params:
         """As Fault."""
@@ -97,23 +98,32 @@ class RollingRestart:
     async def inject(self, site: Site, params: Params) -> Injected:
         """As Fault."""
         nodes = await running_in_order(site, params)
-        detail = f"stop and start in turn {', '.join(map(str, nodes))}"
+        detail = f"{self.action} and start in turn {', '.join(map(str, nodes))}"
         effect = Effect(detail, tuple(nodes), await goes_on(site.cluster, nodes[:1]))
-        return _RolledOver(site, effect)
+        return _RolledOver(site, effect, self.action)
+
+
+class KillInTurn(RollingRestart):
+    """Kills all nodes one by one, so each leads again with only what its disk has."""
+
+    name = "kill-in-turn"
+    summary = "kill -9 and start each node in turn, waiting until the cluster is healthy before the next"
+    action = Action.KILL
 
 
 class _RolledOver:
     """The restarts in progress. They are always completed, even if the fault is healed earlier."""
 
-    def __init__(self, site: Site, effect: Effect) -> None:
+    def __init__(self, site: Site, effect: Effect, action: Action) -> None:
         self.effect = effect
         self._site = site
+        self._action = action
         self._restarted: list[int] = []
         self._work = asyncio.create_task(self._restart_each())
 
     async def _restart_each(self) -> None:
         for node_id in self.effect.nodes:
-            await self._site.cluster.do(Action.STOP, node_id)
+            await self._site.cluster.do(self._action, node_id)
             gone = not await self._site.cluster.is_running(node_id)
             await start_missing(self._site.cluster, [node_id])
             if gone:

@@ -341,6 +341,11 @@ class WorkloadOptions:
     racks: tuple[str, ...] = ()
     """Of the nodes. Readers, rereaders and members name these in turn, and so read from followers."""
 
+    @property
+    def tiered(self) -> list[TopicPlan]:
+        """The topics whose old records leave the disks."""
+        return [topic for topic in self.topics if topic.config.get("remote_storage")]
+
     def rack(self, number: int) -> str | None:
         """Return the rack of a client."""
         return self.racks[number % len(self.racks)] if self.racks else None

@@ -32,7 +32,7 @@ def test_combined_plays_many_faults_in_two_minutes_and_all_in_its_own_time(seed:
 
 def test_special_lengths_and_steps_are_those_of_faults_that_exist() -> None:
     assert LENGTHS_S.keys() <= FAULTS.keys()
-    assert {fault.name for fault in GROUPS["process"]} >= STEPWISE
+    assert FAULTS.keys() >= STEPWISE
 
 
 @pytest.mark.parametrize("shape", SHAPES, ids=lambda shape: f"{len(shape.nodes)} nodes")

@@ -34,6 +34,7 @@ class Story:
     frozen: range = range(0)
     """The runner stands still."""
     red: range = range(22, 112)
+    reason: str = "UNDER_REPLICATED"
     unnamed: range = range(0)
     askers: range = range(1_000)
     """When node 2 answers."""
@@ -90,7 +91,7 @@ class Story:
         is_red = at in self.red
         for node in (1, 2, 3) if at in self.askers else (1, 3):
             named = [3] if is_red and node != 3 and at not in self.unnamed else []
-            said = {"healthy": not is_red, "reasons": ["UNDER_REPLICATED"] * is_red, "named": named}
+            said = {"healthy": not is_red, "reasons": [self.reason] * is_red, "named": named}
             yield at, f"observer/health{node}.0", "ok", "health", {"node": node, "began": at, **said}
         epoch = sum(one <= at for one in self.flaps)
         isr = [1, 2] if at in self.out_of_sync else [1, 2, 3]
@@ -104,6 +105,7 @@ class Story:
 NEVER = range(0)
 GREEN = Story(lasting=False, refused=range(20, 70), red=NEVER)
 RED = Story(lasting=False, red=range(22, 200))
+HUNG = Story(effect={"fault": "hang-location", "nodes": []}, reason="TIER_UNREADABLE")
 STORIES = {
     "all goes well": (Story(), ""),
     "green while writes fail": (GREEN, "false-green"),
@@ -136,6 +138,9 @@ STORIES = {
     "health once names nobody": (Story(unnamed=range(80, 81)), "fault-not-named"),
     "health names nobody at first": (Story(unnamed=range(20, 49)), ""),
     "health names nobody for a fault without effect": (Story(unnamed=range(240), hit=False), ""),
+    "health names a location that hangs": (HUNG, ""),
+    "health gives another reason for it": (replace(HUNG, reason="TIER_NOT_SAVED"), "fault-not-named"),
+    "health is green while it hangs": (replace(HUNG, red=range(22, 100)), "fault-not-named"),
     "a sound node does not answer": (Story(askers=range(20)), "fault-not-named"),
     "the node stays out of sync": (Story(out_of_sync=range(23, 235)), "no-return"),
     "the node leads no more": (Story(not_leading=range(23, 240)), "no-return"),

@@ -131,3 +131,17 @@ def test_copies(book: Ledger, copies: Records, anomalies: set[str]) -> None:
         book.recorder.read(f"final/{isolation}.0", "poll", 0.0, isolation=isolation, reads=[read], final=True)
     found = kinds(book.check())
     assert found - {"group-lost", "commit-skip"} == anomalies  # nobody is said to have read anything
+
+
+@pytest.mark.parametrize(
+    ("config", "outcome", "is_skip"),
+    [({"remote_storage": True}, "fail", False), ({"remote_storage": True}, "ok", True), ({}, "fail", True)],
+)
+def test_a_reader_of_uncommitted_records_may_miss_only_the_aborted_ones_of_a_tier(book, config, outcome, is_skip):
+    book.change("create_topic", "t", topic_id="id", partitions=2, replication=3, config=config)
+    book.finish(book.begin(1, 2), outcome, 0, 0)
+    book.poll([(0, 1)], 0, 2)
+    book.poll([], 0, 2, process="c1/read2.0")
+    book.finals([], [])
+    found = kinds(book.check())
+    assert ("poll-skip" in found, "unseen" in found) == (is_skip, is_skip)

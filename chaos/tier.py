@@ -1,0 +1,63 @@
+"""The tier of a run: a folder that the nodes read, and the service `penstock backup create --every` that writes it."""
+
+import itertools
+from collections.abc import Sequence
+from pathlib import Path
+
+from penstock.chaos.mirror_options import PENSTOCK
+from penstock.chaos.mirror_processes import MirrorProcess
+from penstock.client import Admin, PenstockError
+
+TIER = "tier"
+"""The folder of a run that has the location."""
+SERVICE_OPTIONS = ("--every", "2s", "--keep", "1")
+
+
+def location_in(run: Path) -> Path:
+    """Return the nodes' `tier.location`. It is a symbolic link, so that a fault can replace it in one step."""
+    return run / TIER / "location"
+
+
+class Tier:
+    """Creates the location and starts the service. Call `service.kill` in the end."""
+
+    def __init__(self, run: Path, logs: Path, bootstrap: str) -> None:
+        self.location = location_in(run)
+        self.objects = self.location.with_name("objects")
+        self.objects.mkdir(parents=True)
+        self.link_to(self.objects)
+        logs.mkdir(exist_ok=True)
+        self._logs = (logs / f"backup-{number}.log" for number in itertools.count(1))
+        self._bootstrap = bootstrap
+        self._started: list[MirrorProcess] = []
+        self.start_service()
+
+    @property
+    def service(self) -> MirrorProcess:
+        """The process that was started last."""
+        return self._started[-1]
+
+    def start_service(self) -> None:
+        """Start a process of the service."""
+        arguments = ("backup", "create", str(self.location), *SERVICE_OPTIONS, "--bootstrap-server", self._bootstrap)
+        self._started.append(MirrorProcess([*PENSTOCK, *arguments], next(self._logs)))
+
+    def link_to(self, target: Path) -> None:
+        """Let the location lead to `target`."""
+        link = self.location.with_name("next")
+        link.symlink_to(target)
+        link.replace(self.location)
+
+    async def doubts(self, topics: Sequence[str]) -> list[str]:
+        """Return why reading these topics from offset 0 would not prove that their tiers work."""
+        ended = [one for one in self._started if one.code is not None and not one.was_killed]
+        found = [f"the backup service has ended by itself: see {one.log.name}" for one in ended]
+        try:
+            async with Admin(self._bootstrap) as admin:
+                logs = [log for node in await admin.list_logs(topics=topics) for log in node.logs]
+        except PenstockError as error:
+            return [*found, f"it is not known what has left the disks: {error}"]
+        whole = sorted({f"{log.topic}-{log.partition}" for log in logs if not log.log_start_offset})
+        if whole or not logs:
+            found.append(f"no record was read from the tier of {', '.join(whole or topics)}: a disk has them all")
+        return found
