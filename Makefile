@@ -95,7 +95,7 @@ test: $(VENV)/.installed-test $(TOXIPROXY) ## about three minutes: a first proof
 test-long: $(VENV)/.installed-test $(TOXIPROXY) ## all other tests, about half an hour: simulated worlds, faults, other clients: TEST_JOBS=N (4), PYTEST_ARGS
 	@$(PYTEST) --long $(PYTEST_ARGS)
 
-suites: $(VENV)/.installed-test ## run other projects' Kafka clients, tools and applications: SUITES='franz-go kafka-tools share-consumers churn debezium flink quix-streams mirror-maker kafka-move second-site nearest proxies chart h2spec grpc-interop' AIOKAFKA_CHECKOUT=folder CONFLUENT_KAFKA_CHECKOUT=folder
+suites: $(VENV)/.installed-test ## run other projects' Kafka clients, tools and applications: SUITES='franz-go kafka-tools share-consumers churn debezium flink quix-streams mirror-maker kafka-move second-site nearest tiers proxies chart h2spec grpc-interop' AIOKAFKA_CHECKOUT=folder CONFLUENT_KAFKA_CHECKOUT=folder
 	@$(BIN)/python -m tests.suites $(SUITES)
 
 # $(call option,flag,value): --flag value, if there is a value.

@@ -28,6 +28,7 @@ from tests.suites import (
     running,
     sarama,
     share_consumers,
+    tiers,
 )
 from tests.suites.applications import debezium, flink, mirror_maker, quix
 from tests.suites.chart import suite as chart
@@ -56,6 +57,7 @@ SUITES: dict[str, Callable[[], list[Result]]] = {
     "kafka-move": move.run,
     "second-site": second_site.run,
     "nearest": nearest.run,
+    "tiers": tiers.run,
     "proxies": proxies.run,
     "chart": chart.run,
     "h2spec": grpc_judges.run_h2spec,
