@@ -216,6 +216,7 @@ async def test_rule_97_a_slow_backup_harms_no_object_of_another(tmp_path):
     await world.free_disk()
     with pytest.raises(BackupError, match="does not return what was written"):
         await slow.save(1)
+    world.elect(world.copy_of_log())  # the cache is empty again
     assert await world.values() == ["a"]
 
 
