@@ -8,7 +8,6 @@ from pathlib import Path
 
 from tests.simulation.cluster.plan import Action, from_json, to_json
 from tests.simulation.cluster.world import STORE_VARIABLE, Result
-from tests.simulation.queues import plan as queue_plan
 from tests.simulation.store import plan as store_plan
 from tests.simulation.store.lmdb_disk import TMPFS
 from tests.simulation.tiering.plan import has_real_store, in_small, options_of, plan_of
@@ -20,7 +19,7 @@ __all__ = ["Action", "Result", "from_json", "options_of", "plan_of", "run", "to_
 def run(seed, plan=None, *, record=False):
     """Run a seed's world."""
     plan, folder = plan_of(seed) if plan is None else plan, None
-    with in_small(seed), queue_plan.in_small(seed), contextlib.ExitStack() as stack:
+    with in_small(seed), contextlib.ExitStack() as stack:
         if has_real_store(seed) or os.environ.get(STORE_VARIABLE) == "lmdb":
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="penstock-world-", dir=TMPFS)))
             stack.enter_context(store_plan.in_small(random.Random(f"{seed} store limits")))

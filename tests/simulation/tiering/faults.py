@@ -105,7 +105,7 @@ class TierFaults(QueueFaults):
         self._delete_torn_objects()
 
     def _delete_torn_objects(self):
-        """Backups do not read their manifests and the notice back. The operator must delete those that are torn."""
+        """A backup may fail before it has deleted a torn manifest or notice. Then the operator must do that."""
         place = self._world.location
         for name in [name for name in place.torn if name == NOTICE or name.startswith(FOLDER)]:
             self._world.checks.count("torn objects deleted by hand")

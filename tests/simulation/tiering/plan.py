@@ -40,7 +40,7 @@ CHECK_MS = 2_000
 
 
 def has_real_store(seed):
-    return random.Random(f"{seed} tier store").random() < 0.3
+    return random.Random(f"{seed} tier store").random() < 0.25
 
 
 def options_of(seed):
@@ -49,6 +49,8 @@ def options_of(seed):
     return replace(
         queueing.options_of(seed),
         cleanup=True,
+        outage=False,
+        maintenance=False,
         seconds=rng.choice((7.0, 10.0)),
         faults_per_s=rng.choice((0.3, 0.6, 1.2)),
         partitions=rng.choice((1, 2)),

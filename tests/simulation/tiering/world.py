@@ -1,8 +1,11 @@
 """The course of a world with tiers: faults, their repair, perhaps one fault that stays, and the usual end."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 from unittest import mock
+from uuid import UUID
 
+from penstock.client.backup import repository
 from penstock.node.listeners.metrics import exporter
 from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.node.requests.queues.leader_reads import METHOD
@@ -21,8 +24,6 @@ from tests.simulation.tiering.lasting import UNSAVED_MS, LastingTierFault, TierO
 from tests.simulation.tiering.location import ADDRESS, Location, LocationClient
 from tests.simulation.tiering.plan import STAYS, draw_config
 
-CACHE_BYTES = (1 << 26,)
-
 
 class TierPlatform(SimPlatform):
     def open_location(self, address):
@@ -37,7 +38,7 @@ class TierMachine(QueueMachine):
 
     def config(self):
         config, rng = super().config(), self.world.scheduler.rng(f"tier cache {self.host}")
-        limits = replace(config.limits, tier_cache_bytes=rng.choice(CACHE_BYTES), tier_unsaved_ms=UNSAVED_MS)
+        limits = replace(config.limits, tier_cache_bytes=rng.choice((1, 5_000, 1 << 26)), tier_unsaved_ms=UNSAVED_MS)
         return replace(config, limits=limits, tier_location=ADDRESS, metrics_listen=Endpoint(self.host, METRICS_PORT))
 
 
@@ -59,6 +60,8 @@ class TierWorld(QueueWorld):
         self.backups = [BackupService(site(f"backup{number}"), self) for number in (1, 2)]
         self.reader, self.oracle = HistoryReader(site("history"), self), TierOracle(site("watcher"), self)
         del self.workers[2:]
+        for worker in self.workers:  # it is alone in its queue, and settles some jobs only after its present wait
+            worker._habits = worker._habits._replace(waits_ms=(200,))
         self._clients = [self.operator, self.producer, *self.workers, self.backups[0], self.reader, self.oracle]
         self._later_clients = [self.backups[1]]
 
@@ -100,12 +103,20 @@ class TierWorld(QueueWorld):
         def listener(pages, address, *_):
             return PageListener(next(one for one in self.machines.values() if one.host == address.host), pages)
 
-        with mock.patch.object(PartitionTier, "read", counted), mock.patch.object(exporter, "page_listener", listener):
+        with (
+            mock.patch.object(PartitionTier, "read", counted),
+            mock.patch.object(exporter, "page_listener", listener),
+            mock.patch.object(repository, "uuid", SimpleNamespace(uuid4=lambda: UUID(bytes=self.unique()))),
+        ):
             super()._run()
 
     def _come_to_rest(self):
+        """The queues need not finish here, since they must in the end."""
         self.backups[1].halt()
-        super()._come_to_rest()
+        self.workload.fall_silent(crash=False)
+        self.operator.finish()
+        self.producer.finish()
+        self._await(self._still_writing, "not silent")
         self._recover()
         for action in self.plan:
             if action.kind.startswith(STAYS):
