@@ -49,6 +49,7 @@ from penstock.client.backup.queue_plan import saved_state
 from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
 from penstock.client.backup.tier_job import TierWriter
+from penstock.client.backup.tier_recovery import save_later_records
 from penstock.client.errors import UnknownGroupError, UnknownQueueError
 from penstock.client.network.failures import UnknownCallError
 from penstock.client.records import TopicPartition
@@ -126,9 +127,10 @@ class BackupJob:
         await self.cluster.check_administrator()
         await self.cluster.check_own_addresses()
         cluster_id = (await self.cluster.describe_cluster()).cluster_id
-        topics = self._topics(await self.cluster.list_topics(), patterns)
+        present = await self.cluster.list_topics()
         former = self._former_manifest = await self._former(cluster_id, takes_over=takes_over)
-        await self._find_tiers(topics, takes_over=takes_over)
+        await self._find_tiers([topic for topic in present if not topic.config.restoring], takes_over=takes_over)
+        topics = self._topics(present, patterns)
         self.present = await self._readable(former)
         try:
             manifest = await self._make(cluster_id, topics, every=not patterns)
@@ -188,6 +190,9 @@ class BackupJob:
         names = set(chosen([topic.name for topic in present], patterns))
         if patterns and not names:
             raise BackupError(f"no topic matches {' or '.join(patterns)}")
+        if others := {topic.name for topic in present if topic.topic_id in self._tiered} - names:
+            names |= others  # the last backup is the one that is held or restored after a disaster
+            self.progress.notes.append(f"a backup to this location has all tiered topics, so also {min(others)}")
         restoring = [topic.name for topic in present if topic.name in names and topic.config.restoring]
         self.progress.notes += [f"topic {name} is left out: it is being restored itself" for name in restoring]
         return [topic for topic in present if topic.name in names and not topic.config.restoring]
@@ -368,11 +373,15 @@ class BackupJob:
         elif wanted:
             where = f"read their tiers from {tiers.location}" if tiers.location else "have no tier.location"
             self.progress.notes.append(f"the nodes {where}, so this backup lets no record leave their disks")
+        if takes_over:
+            self.progress.notes += await save_later_records(self.repository, tiers.cluster_uuid, self.cluster.now_ms())
         if self._tiered or await self.repository.owner() is not None:
             self.progress.notes += await self.repository.claim(tiers.cluster_uuid, takes_over=takes_over)
 
     async def _save_tier(self, place: TopicPartition, topic_id: bytes, end: int | None) -> PartitionBackup:
         """Continue a tier up to an offset. None: up to all that is committed."""
+        known = former_partitions(self._former_manifest, topic_id.hex(), compacts=False)
+        previous = known[place.partition] if place.partition < len(known) else None
         for _ in range(ATTEMPTS):
             log = await self.cluster.describe_tier(place, topic_id)
             if not is_same_location(self.repository.address, log.location):
@@ -380,17 +389,11 @@ class BackupJob:
                 raise BackupError(f"{text} ({log.location or 'none'}): give all nodes the same")
             if log.tier.index and log.tier.index not in self.present:  # another run may have written it meanwhile
                 self.present |= {name: one.size for name, one in (await self.repository.store.list(TIER)).items()}
-            if not log.tier.sequence and self._had_tier(place, topic_id):
-                await self.hold_former(f"the cluster has forgotten the tier of {place.topic!r}")
             with suppress(LogChangedError):
-                writer = TierWriter(self, place, topic_id, log)
+                writer = TierWriter(self, place, topic_id, log, previous)
                 return await writer.save(log.last_stable_offset if end is None else min(end, log.last_stable_offset))
         text = f"the tier of partition {place.partition} of {place.topic!r} changes all the time"
         raise BackupError(f"{text}: does another backup write to this location?")
-
-    def _had_tier(self, place: TopicPartition, topic_id: bytes) -> bool:
-        known = former_partitions(self._former_manifest, topic_id.hex(), compacts=False)
-        return place.partition < len(known) and bool(known[place.partition].index)
 
     async def _save_tiers_alone(self, topics: Sequence[TopicDescription]) -> None:
         """Save what can be saved although the backup has failed: one bad partition must not fill the disks."""

@@ -48,6 +48,7 @@ from penstock.client.backup.restore_plan import (
     targets,
 )
 from penstock.client.backup.tier_job import attach_restored
+from penstock.client.backup.tier_recovery import save_later_records
 from penstock.client.errors import UnknownGroupError
 from penstock.client.records import CommitPoint, TopicPartition
 from penstock.internal.v1 import data_pb2
@@ -209,7 +210,14 @@ class RestoreJob:
         self._limiter = pace
         self._now_ms = now_ms
 
-    async def default_backup(self, wishes: RestoreOptions) -> BackupManifest:
+    async def find_backup(self, name: str | None, wishes: RestoreOptions, *, validate_only: bool) -> BackupManifest:
+        """Return the backup to restore, by the beginning of its name if there is one. Raises BackupError."""
+        if wishes.takes_over and not validate_only:
+            cluster_uuid = await self._check_location(wishes)
+            self.result.notes += await save_later_records(self._repository, cluster_uuid, self._cluster.now_ms())
+        return await (self._repository.find(name) if name else self._default_backup(wishes))
+
+    async def _default_backup(self, wishes: RestoreOptions) -> BackupManifest:
         """Return the backup from which an interrupted restore of these topics has begun, or else the latest one."""
         begun, names = await self._begun(), await self._repository.names()
         for name in sorted(set(begun.values()).intersection(names), reverse=True):
@@ -335,7 +343,11 @@ class RestoreJob:
                 return
             for filler in empty_batches(OffsetGap(await writer.write([]), saved.end)):
                 await writer.write([filler])
-            await attach_restored(self._cluster, self._repository, (place, ids[log.topic]), saved)
+            lost = [one.last_offset + 1 for one in source.lost if (one.topic, one.partition) == place]
+            await attach_restored(self._cluster, self._repository, (place, ids[log.topic]), saved, max(lost, default=0))
+            if lost:
+                text = f"topic {log.topic}: readers of partition {log.partition} wait where its tier has lost records"
+                self.result.notes.append(f"{text}, until you run `penstock backup create` with --skip-missing")
             self.result.records += saved.end - saved.log_start
 
         await for_each(logs_of(found), fill, PARTITIONS_AT_ONCE)

@@ -57,6 +57,12 @@ def parse_name(path: str) -> TierObjectName | None:
     return found and TierObjectName(bytes.fromhex(found[1]), int(found[2]), int(found[3]), bool(found[4]))
 
 
+def sequence_of(path: str) -> int:
+    """Return the sequence in the name of a tier's object. It is 0 for any other text."""
+    name = parse_name(path)
+    return 0 if name is None else name.sequence
+
+
 # ---- Segments
 
 
@@ -113,19 +119,38 @@ def with_table(
     rows = b"".join(_BLOCK.pack(*block) for block in blocks)
     table = rows + google_crc32c.value(rows).to_bytes(4)
     content += _NONCE_TAG + nonce + _TABLE_TAG + varint(len(table)) + table
-    entry = IndexEntry(
+    name = TierObjectName(topic_id, 0, sequence)
+    return _entry(segment, name, content, batches, [block.max_time_ms for block in blocks]), content
+
+
+def entry_of(segment: BackupSegment, content: bytes | None) -> IndexEntry:
+    """Return the entry of a tier's segment again. Without its content, the entry fits no object."""
+    name = parse_name(segment.path) or TierObjectName(b"", 0, 0)
+    if content is None:
+        sha256 = bytes.fromhex(segment.name[-64:])
+        return IndexEntry(
+            segment.start, segment.end, 0, 0, segment.leader_epoch, 0, 0, name.sequence, name.topic_id, sha256
+        )
+    batches = batches_in(content)
+    return _entry(segment, name, content, batches, [time_ms for _, time_ms, _ in _blocks(batches)])
+
+
+def _entry(
+    segment: BackupSegment, name: TierObjectName, content: bytes, batches: Sequence[StoredBatch], times: Sequence[int]
+) -> IndexEntry:
+    """`times` has the latest time of each block."""
+    return IndexEntry(
         start=segment.start,
         end=segment.end,
-        max_time_ms=max(block.max_time_ms for block in blocks),
+        max_time_ms=max(times),
         first_append_ms=batches[0].append_time_ms,
         leader_epoch=segment.leader_epoch,
         size_bytes=len(content),
-        table_bytes=len(table),
-        sequence=sequence,
-        topic_id=topic_id,
+        table_bytes=len(times) * _BLOCK.size + 4,
+        sequence=name.sequence,
+        topic_id=name.topic_id,
         sha256=bytes.fromhex(name_of(content)),
     )
-    return entry, content
 
 
 def _blocks(batches: Iterable[StoredBatch]) -> Iterator[tuple[int, int, int]]:

@@ -26,13 +26,16 @@ from penstock.client.backup.cluster import BackupAdmin, LogChangedError
 from penstock.client.backup.errors import BackupError, DamagedObjectError
 from penstock.client.backup.repository import BackupRepository
 from penstock.client.backup.tier_format import (
+    INDEX_SUFFIX,
     MAX_INDEX_BYTES,
     NO_NONCE,
     IndexEntry,
     TierIndex,
     TierObjectName,
     encode_index,
+    entry_of,
     parse_name,
+    sequence_of,
     with_table,
 )
 from penstock.client.records import TopicPartition
@@ -108,7 +111,16 @@ def index_object(name: TierObjectName, entries: Iterable[IndexEntry], nonce: byt
 class TierWriter:
     """One attempt to continue the tier of a partition. Raises LogChangedError if another attempt must follow."""
 
-    def __init__(self, run: TierRun, partition: TopicPartition, topic_id: bytes, log: DescribeTierResponse) -> None:
+    def __init__(
+        self,
+        run: TierRun,
+        partition: TopicPartition,
+        topic_id: bytes,
+        log: DescribeTierResponse,
+        previous: PartitionBackup | None = None,
+    ) -> None:
+        """`previous`: the partition in the last manifest."""
+        self._previous = previous
         self._run = run
         self._partition = partition
         self._topic_id = topic_id
@@ -129,6 +141,8 @@ class TierWriter:
         common = former.common_end(self._epochs.end_of)
         if max(common, start) < former.end:
             await self._run.hold_former(f"the log of {self._name} has lost records that it has")
+        if former.path != self._index:  # rule 103: a cluster on snapshots has given the same epochs to other records
+            common = min(common, self._log.local_start_offset)
         reopened = await self._take_over(former, common, end)
         offset = self._entries[-1].end if self._entries else start
         async with aclosing(self._batches(reopened, offset, end)) as batches:
@@ -151,30 +165,44 @@ class TierWriter:
         return PartitionBackup(self._log.start_offset, max(end, self._log.start_offset), ())
 
     async def _former_index(self) -> TierIndex:
-        """Return the index to continue.
+        """Return the index to continue: the pointer's, or a substitute if that is lost or ends too early (rule 103)."""
+        log, index = self._log, TierIndex()
+        if self._previous is not None and sequence_of(self._previous.index) > self._attached:
+            await self._run.hold_former(f"the cluster has gone back in time, and with it the tier of {self._name}")
+            self._sequence = max([self._sequence - 1, *map(sequence_of, self._own_indexes())]) + 1
+        with suppress(DamagedObjectError):
+            index = await read_index(self._run.repository, self._index) if self._index else index
+        if log.start_offset >= log.local_start_offset or index.end >= log.local_start_offset:
+            return index
+        for path in self._own_indexes():
+            with suppress(DamagedObjectError):
+                index = await read_index(self._run.repository, path)
+                self._sequence = max(self._sequence, sequence_of(path) + 1)
+                break
+        if self._previous is not None and sequence_of(self._previous.index) > sequence_of(index.path):
+            return await self._rebuilt(self._previous, index)
+        return index
 
-        After the last resort the pointer may be older than the log, or than the last pruning. Then the location has a
-        later index of the lost nodes (rule 103).
-        """
-        log, path = self._log, self._index
-        is_needed = log.start_offset < log.local_start_offset
-        if is_needed and (log.tier.end_offset < log.local_start_offset or path not in self._run.present):
-            names = ((parse_name(one), one) for one in self._run.present)
-            own = TierObjectName(self._topic_id, self._partition.partition, 0, is_index=True)
-            later = [(name.sequence, one) for name, one in names if name and name._replace(sequence=0) == own]
-            sequence, newest = max(later, default=(0, ""))
-            if sequence >= self._sequence:
-                path, self._sequence = newest, sequence + 1
-        try:
-            return await read_index(self._run.repository, path) if path else TierIndex()
-        except DamagedObjectError as error:
-            if not is_needed:
-                return TierIndex()
-            if self._run.skips_missing:
-                await self._run.hold_former(f"the tier of {self._name} has lost its index")
-                return TierIndex()
-            way_out = f"Put it back, or give up all offsets below {log.local_start_offset} with --skip-missing"
-            raise BackupError(f"the tier of {self._name} cannot be continued: {error}. {way_out}") from error
+    def _own_indexes(self) -> list[str]:
+        """Return the partition's indexes in the location, the latest first."""
+        own = TierObjectName(self._topic_id, self._partition.partition, 0, is_index=True)
+        names = ((parse_name(path), path) for path in self._run.present if INDEX_SUFFIX in path)
+        return sorted((path for name, path in names if name and name._replace(sequence=0) == own), key=sequence_of)[
+            ::-1
+        ]
+
+    async def _rebuilt(self, saved: PartitionBackup, earlier: TierIndex) -> TierIndex:
+        """Return the lost index of a manifest. Only the segments that an earlier index lacks are read."""
+        known, entries = {entry.segment(self._partition.partition): entry for entry in earlier.entries()}, []
+        for segment in saved.segments:
+            try:
+                entries.append(known.get(segment) or entry_of(segment, await self._run.repository.read(segment.path)))
+            except DamagedObjectError as error:
+                if not self._run.skips_missing:
+                    text = f"the tier of {self._name} has lost its index, and {error}"
+                    raise BackupError(f"{text}. Put one back, or give the segment up with --skip-missing") from error
+                entries.append(entry_of(segment, None))
+        return TierIndex("", encode_index(entries, NO_NONCE))
 
     async def _take_over(self, former: TierIndex, common: int, end: int) -> Sequence[StoredBatch]:
         """Keep the segments that stay. Return the batches of the next one, if only the location has them."""
@@ -238,8 +266,9 @@ class TierWriter:
         batches = [*empty_batches(gap)]
         if batches and gap.end > self._log.start_offset and not self._run.skips_missing:  # rule 101
             offsets = f"offsets {max(gap.start, self._log.start_offset)} to {gap.end - 1} of {self._name}"
-            text = f"neither the disks nor the tier have {offsets}, as after unclean elections, and readers wait there"
-            raise BackupError(f"{text}. To give these records up, run `backup create --skip-missing` once")
+            text = f"neither the disks nor any index in the location have {offsets}, and readers wait there"
+            way_out = "Put back what the location has lost, or give these records up: run once with --skip-missing"
+            raise BackupError(f"{text}. {way_out}")
         for batch in batches:
             batch.leader_epoch = leader_epoch
         if batches:
@@ -316,11 +345,16 @@ class TierWriter:
 
 
 async def attach_restored(
-    cluster: BackupAdmin, repository: BackupRepository, place: tuple[TopicPartition, bytes], saved: PartitionBackup
+    cluster: BackupAdmin,
+    repository: BackupRepository,
+    place: tuple[TopicPartition, bytes],
+    saved: PartitionBackup,
+    missing_end: int,
 ) -> None:
     """Give a restored partition the tier of a backup. Its log must have empty batches up to the backup's end.
 
     `place`: the partition and its topic's id. The segments get the leader epochs of those batches (rule 104).
+    `missing_end`: the offset after the last one that the backup has lost, or 0.
     """
     partition, topic_id = place
     log = await cluster.describe_tier(partition, topic_id)
@@ -335,6 +369,7 @@ async def attach_restored(
         index=path,
         index_bytes=len(content),
         restored_start_offset=saved.log_start,
+        missing_end_offset=missing_end,
     )
     try:
         await cluster.attach_tier(partition, request)

@@ -133,10 +133,18 @@ async def test_rule_94_records_leave_the_disks_and_stay_at_their_offsets(tmp_pat
             assert copy["bytes"] > 5_000_000
             assert not (tmp_path / "second" / "tier").exists()
 
+            sent += await send(cluster, "t", ["in no manifest"])
+            await admin.create_topic("young", 1, 1, TIERED)
+            young = await send(cluster, "young", ["in no manifest either"])
+            young_id = (await admin.describe_topic("young")).topic_id
+            last = (await backup(cluster, "create", location))["backup"]
+            (location / "backups" / f"{last}.json").unlink()  # as if the run had ended before it
+
     with tiered_cluster(tmp_path / "new", location) as cluster:
         assert "--take-over" in await backup(cluster, "prune", location, "--keep", 1, code=1)
         assert "--take-over" in await backup(cluster, "restore", location, "--attach", code=1)
         await backup(cluster, "restore", location, "--attach", "--take-over")
+        assert await read(cluster, f"recovered-{young_id.hex()}") == young
         sent += await send(cluster, "t", ["after the restore"])
         for held in (location / "backups").glob("*.held"):
             held.unlink()
@@ -146,6 +154,7 @@ async def test_rule_94_records_leave_the_disks_and_stay_at_their_offsets(tmp_pat
         async with Admin(cluster.bootstrap) as admin:
             assert sum(log.size_bytes for log in (await admin.list_logs(topics=["t"]))[0].logs) < 1_000
             await admin.delete_topic("t")
+            await admin.delete_topic(f"recovered-{young_id.hex()}")
         await backup(cluster, "create", location, "--keep", 1)
         assert not [*(location / "tier").iterdir()]
 
@@ -234,13 +243,20 @@ async def test_health_tells_what_only_a_backup_can_find(tmp_path, location):
             await reasons_become(admin, {"TIER_UNREADABLE"})
             assert "has found its object missing" in str((await admin.health()).problems)
 
+            await admin.delete_topic("t")
+            await reasons_become(admin, set())
+            made = await backup(cluster, "restore", location, "--attach", "--skip-damaged", code=10)
+            assert "--skip-missing" in made["notes"][-1]
+            await reasons_become(admin, {"TIER_UNREADABLE"})
+
 
 async def test_a_restore_goes_on_with_its_own_backup_while_the_service_prunes(tmp_path, location):
     with tiered_cluster(tmp_path / "nodes", location) as cluster:
         async with Admin(cluster.bootstrap) as admin:
             await admin.create_topic("t", 1, 1, TIERED)
             sent = await send(cluster, "t", ["a record"])
-            first = (await backup(cluster, "create", location))["backup"]
+            await admin.create_topic("other", 1, 1)
+            first = (await backup(cluster, "create", location, "--topics", "other"))["backup"]
             await admin.delete_topic("t")
             await backup(cluster, "create", location)
             assert f"--backup {first}" in await backup(cluster, "restore", location, "--topics", "t", code=1)

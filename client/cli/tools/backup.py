@@ -421,7 +421,7 @@ def restore(  # noqa: PLR0913  the options of the command
     async def once(cluster: BackupAdmin) -> int:
         repository = BackupRepository(place)
         job = RestoreJob(cluster, repository, pace, now_ms)
-        manifest = await (repository.find(name) if name else job.default_backup(options))
+        manifest = await job.find_backup(name, options, validate_only=settings.dry_run)
         result = job.result
         total = sum(one.end - one.log_start for topic in manifest.topics for one in topic.partitions)
         with ProgressBar(lambda: (result.records, f"{result.records:,} records"), total):

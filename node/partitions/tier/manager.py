@@ -133,7 +133,8 @@ class TierManager:
             raise PenstockError(Reason.INVALID_ARGUMENT, "index is not the name of a later index of this partition")
         if not 0 < request.index_bytes <= MAX_INDEX_BYTES:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"index_bytes is not in 1..{MAX_INDEX_BYTES}")
-        index = await self._read_index(request)
+        known = _tier(partition).loaded_index() if _tier(partition).pointer.index == request.index else None
+        index = known or await self._read_index(request)
         await self._change(partition, lambda: self._with_index(partition, request, name.sequence, index), deadline_s)
         _tier(partition).keep_index(index)
         if request.HasField("restored_start_offset"):

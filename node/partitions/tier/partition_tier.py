@@ -246,9 +246,10 @@ class PartitionTier:
     # ---- failures
 
     async def check(self, start: int, end: int) -> None:
-        """Find out whether the offsets of [start, end) can be read, at the cost of one small request.
+        """Find out whether the offsets of [start, end) can be read, at the cost of two small requests.
 
-        It looks at the oldest segment, which a bucket's rules by age take first, or at the offset that has failed.
+        It looks at the index, at the oldest segment, which a bucket's rules by age take first, and at the offset that
+        has failed.
         """
         failed = None if self.failure is None or not start <= self.failure.offset < end else self.failure.offset
         offset = start
@@ -256,6 +257,7 @@ class PartitionTier:
             if start < end:
                 entry = next((await self._until(partial(self._index_with, start))).entries(start))
                 await self._cache.fetch(entry.path(self._shell.key.partition), entry.size_bytes - 1, 1)
+                await self._cache.fetch(self.pointer.index, self.pointer.index_bytes - 1, 1)
                 await self._until(partial(self._index_with, offset := end - 1))
             if failed is not None:
                 await self._until(partial(self._read, PartitionReadRequest(offset := failed, 1, 0), end))

@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import shutil
 import sys
 from dataclasses import replace
 
@@ -315,11 +316,11 @@ async def test_rule_101_a_backup_gives_up_no_offset_by_itself(tmp_path):
     assert await world.values() == ["a", WAITS]
 
 
-async def test_rule_101_a_tier_without_its_index_can_be_given_up(tmp_path):
+async def test_rule_101_a_tier_that_is_gone_can_be_given_up(tmp_path):
     world = await saved(tmp_path, "a")
-    (tmp_path / world.partition.tier.pointer.index).unlink()
+    shutil.rmtree(tmp_path / "tier")
     world.write("b")
-    with pytest.raises(BackupError, match="all offsets below 1 with --skip-missing"):
+    with pytest.raises(BackupError, match=r"has lost its index, and .* --skip-missing"):
         await world.save()
     await world.save(skips_missing=True)
     assert await world.values() == ["b"]
@@ -374,9 +375,42 @@ async def test_rule_103_a_pointer_that_went_back_loses_nothing(tmp_path):
     world._publish(replace(world.view.image, tiers=earlier))
     world.elect(world.copy_of_log())
     world.write("c")
+    world.previous = None
     assert await world.values() == ["a", WAITS]
     await world.save()
     assert await world.values() == ["a", "b", "c"]
+
+
+async def test_rule_103_a_cluster_on_snapshots_keeps_its_own_records(tmp_path):
+    world = await saved(tmp_path, "a")
+    snapshot, tiers, index = world.copy_of_log(), world.view.image.tiers, world.partition.tier.pointer.index
+    world.elect(snapshot)
+    world.write("lost")
+    await world.save()
+    (tmp_path / index).unlink()  # it was pruned
+    world._publish(replace(world.view.image, tiers=tiers))
+    world.leader_epoch -= 1
+    world.elect(snapshot)
+    world.write("new")
+    await world.save()
+    await world.free_disk()
+    assert (world.partition.local_start, await world.values()) == (2, ["a", "new"])
+
+
+@pytest.mark.parametrize("lost", [1, 2])
+async def test_a_lost_index_is_made_again(tmp_path, lost):
+    world = await saved(tmp_path, "a")
+    world.elect(world.copy_of_log())
+    world.write("b")
+    await world.save()
+    await world.free_disk()
+    entries = await entries_of(world)
+    for path in sorted((tmp_path / "tier").glob("*.index.*"))[-lost:]:
+        path.unlink()
+    await world.partition.tier.check(0, 2)
+    assert "missing" in world.partition.tier.failure.text
+    await world.save()
+    assert (await entries_of(world), await world.values()) == (entries, ["a", "b"])
 
 
 async def test_rule_104_batches_have_the_epoch_of_their_entry(tmp_path):
@@ -497,7 +531,14 @@ MUTANTS = {
         103,
         TierWriter,
         "_former_index",
-        "if sequence >= self._sequence:",
+        "for path in self._own_indexes():",
+        "for path in ():",
+    ),
+    "a substitute is trusted above the local start": (
+        103,
+        TierWriter,
+        "save",
+        "if former.path != self._index:",
         "if False:",
     ),
     "stored epochs are served": (104, PartitionTier, "_read", "batch.leader_epoch == found.leader_epoch and ", ""),

@@ -35,6 +35,7 @@ class World:
         self.repository = BackupRepository(str(folder))
         self.view = MetadataCache(MetadataImage(1, "c", TIER_LEVEL))
         self.attached = []
+        self.previous = None
         self.leader_epoch = 0
         self.elect()
 
@@ -113,10 +114,11 @@ class World:
         job = BackupJob(self, self.repository, ByteRateLimiter(None), float)
         job.skips_missing = skips_missing
         job.present = {name: one.size for name, one in (await self.repository.objects()).items()}
-        return TierWriter(job, PLACE, KEY.topic_id, self.manager.describe(self.partition))
+        return TierWriter(job, PLACE, KEY.topic_id, self.manager.describe(self.partition), self.previous)
 
     async def save(self, skips_missing=False):
-        return await (await self.writer(skips_missing)).save(self.partition.high_watermark)
+        self.previous = await (await self.writer(skips_missing)).save(self.partition.high_watermark)
+        return self.previous
 
     # ---- what a backup needs of its cluster
 
