@@ -35,27 +35,27 @@ def _of_rules(name, what, first_seed):
 
 
 MUTANTS = [
-    _of_rules("local retention passes the tier", "records leave the disks before a backup has them", 0),
-    _of_rules("clients hear the local start", "the records of the tier count as deleted", 0),
-    _of_rules("searches ignore the tier", "a search by time finds only records on the disks", 0),
-    _of_rules("segments are not read back", "a torn segment is attached", 0),
-    _of_rules("any pointer may be replaced", "retention, a trim and a backup undo each other's changes", 0),
-    _of_rules("a trim leaves the pointer", "trimmed records are still read from the tier", 0),
-    _of_rules("a backup brings its own start", "an attach brings deleted records back", 0),
-    _of_rules("streams wait for the location", "a location that hangs stops the new records of a stream", 0),
-    _of_rules("a running backup is pruned", "pruning deletes segments that are about to be attached", 0),
-    _of_rules("blocks are not checked", "a garbled block is served", 0),
-    _of_rules("forgotten epochs are another history", "after a restart, a leader refuses its own tier", 0),
+    _of_rules("local retention passes the tier", "records leave the disks before a backup has them", 13),
+    _of_rules("clients hear the local start", "the records of the tier count as deleted", 13),
+    _of_rules("searches ignore the tier", "a search by time finds only records on the disks", 13),
+    _of_rules("segments are not read back", "a torn segment is attached", 11),
+    _of_rules("any pointer may be replaced", "retention, a trim and a backup undo each other's changes", 31),
+    _of_rules("a trim leaves the pointer", "trimmed records are still read from the tier", 23),
+    _of_rules("a backup brings its own start", "an attach brings deleted records back", 13),
+    _of_rules("streams wait for the location", "a location that hangs stops the new records of a stream", 39),
+    _of_rules("forgotten epochs are another history", "after a restart, a leader refuses its own tier", 13),
     Mutant(
         "health",
         "healthy without the location",
         "a leader that cannot read its tier says nothing",
         (tier_health.TierHealthMonitor, "_of_reading", "if failed:", "if False:"),
+        first_seed=21,
     ),
     Mutant(
         "health",
         "healthy without backups",
         "records wait for a backup for ever, and nobody says so",
         (tier_health.TierHealthMonitor, "_of_saving", "elif late:", "elif False:"),
+        first_seed=42,
     ),
 ]

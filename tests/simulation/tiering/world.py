@@ -60,8 +60,6 @@ class TierWorld(QueueWorld):
         self.backups = [BackupService(site(f"backup{number}"), self) for number in (1, 2)]
         self.reader, self.oracle = HistoryReader(site("history"), self), TierOracle(site("watcher"), self)
         del self.workers[2:]
-        for worker in self.workers:  # it is alone in its queue, and settles some jobs only after its present wait
-            worker._habits = worker._habits._replace(waits_ms=(200,))
         self._clients = [self.operator, self.producer, *self.workers, self.backups[0], self.reader, self.oracle]
         self._later_clients = [self.backups[1]]
 
@@ -118,6 +116,8 @@ class TierWorld(QueueWorld):
         self.producer.finish()
         self._await(self._still_writing, "not silent")
         self._recover()
+        for worker in self.workers:  # a channel without keepalive would call a node's former address for ever
+            worker.loop.run(worker.connect)
         for action in self.plan:
             if action.kind.startswith(STAYS):
                 LastingTierFault(self, action.kind.removeprefix(STAYS), action.value).run()
