@@ -7,7 +7,7 @@ ENV PENSTOCK_REQUIRE_COMPILED=1
 # Which versions fit is said in pyproject.toml.
 # hadolint ignore=DL3013
 RUN python -m venv --without-pip /opt/penstock \
-    && pip --python /opt/penstock install --no-cache-dir '.[node,kafka]'
+    && pip --python /opt/penstock install --no-cache-dir '.[node,kafka,s3]'
 
 FROM python:3.14-slim-trixie
 # Nodes load nghttp2 for HTTP/2. Debian keeps only the newest version of a package, so none is named.

@@ -10,9 +10,11 @@ from typing import Any
 
 import pytest
 import yaml
+from typer.main import get_command
 
 from deploy.docker.container import complete
 from penstock.client.cli.mirror.source_options import source_of
+from penstock.client.cli.tools.backup import app as backup_commands
 from penstock.node.guard.access.first_administrator import read_token
 from penstock.node.settings.config import NodeConfig, load
 from tests.docs.repository import ROOT
@@ -40,13 +42,15 @@ mirror:
   options: [--topics, "orders-*", --memory, 100000000]
 """
 MIRROR_OF_PENSTOCK = SECURE + "mirror: {enabled: true, from: 'site-a:9092', sourceSecret: old, tokenSecret: ours}"
+TIER = "tier: {location: 's3://backups/main', credentialsSecret: reader}\n"
+BACKUP = SECURE + TIER + "backup: {enabled: true, credentialsSecret: writer, tokenSecret: root}"
 OUTSIDE = SECURE + "outside: {enabled: true, host: log.example.com"
 NODE_PORTS = OUTSIDE + ", type: NodePort, pods: {enabled: true}}"
 BALANCERS = OUTSIDE + ", ingress: {enabled: true}, pods: {enabled: true, host: 'log-{id}.example.com'}}"
 SINCE_0_16 = (
     "administratorSecret outside upgradeCheck machineFromHost topologySpreadConstraints affinity podLabels envFrom"
     " extraVolumes extraVolumeMounts initContainers extraContainers priorityClassName podSecurityContext"
-    " securityContext commonLabels commonAnnotations serviceAccount service serviceMonitor"
+    " securityContext commonLabels commonAnnotations serviceAccount service serviceMonitor tier backup"
 )
 pytestmark = pytest.mark.skipif(HELM is None, reason="helm is not installed; see https://helm.sh")
 
@@ -148,6 +152,13 @@ def test_settings_and_certificates_reach_the_nodes(tmp_path: Path) -> None:
         ("mirror: {enabled: true}", "either mirror.fromKafka or mirror.from"),
         ("mirror: {enabled: true, from: 'a:1', fromKafka: 'b:1'}", "either mirror.fromKafka or mirror.from"),
         ("mirror: {replicas: 2}", "replicas"),
+        ("backup: {enabled: true}", "set it"),
+        (SECURE + TIER + "backup: {enabled: true}", "set backup.tokenSecret"),
+        ("backup: {replicas: 2}", "replicas"),
+        ("backup: {every: often}", "every"),
+        ("backup: {keep: 0}", "keep"),
+        ("tier: {location: backups/main}", "location"),
+        ("tier: {location: 's3://minio:9000/backups'}", "location"),
         ("repicas: 5", "repicas"),
         ("config: {limits: {store_bytes: 1G}}", "store_bytes"),
         ("newClusterUntil: tomorrow", "newClusterUntil"),
@@ -164,7 +175,7 @@ def test_wrong_values_are_refused(values: str, problem: str) -> None:
     assert problem in done.stderr
 
 
-@pytest.mark.parametrize("values", ["", SECURE, MIRROR_OF_KAFKA, MIRROR_OF_PENSTOCK, BALANCERS])
+@pytest.mark.parametrize("values", ["", SECURE, MIRROR_OF_KAFKA, MIRROR_OF_PENSTOCK, BALANCERS, BACKUP])
 @pytest.mark.parametrize("version", ["1.28", "1.37"])
 def test_kubernetes_takes_what_the_chart_makes(values: str, version: str) -> None:
     validator = pytest.importorskip("kubernetes_validate", reason="kubernetes-validate is not installed")
@@ -173,7 +184,7 @@ def test_kubernetes_takes_what_the_chart_makes(values: str, version: str) -> Non
             validator.validate(resource, version, strict=True)
 
 
-@pytest.mark.parametrize("values", ["", NODE_PORTS, BALANCERS, "serviceMonitor: {enabled: true}"])
+@pytest.mark.parametrize("values", ["", NODE_PORTS, BALANCERS, BACKUP, "serviceMonitor: {enabled: true}"])
 def test_reused_values_which_lack_the_newer_defaults_give_the_same(values: str, tmp_path: Path) -> None:
     chart = shutil.copytree(CHART, tmp_path / "penstock")
     defaults = yaml.safe_load((CHART / "values.yaml").read_text())
@@ -262,3 +273,32 @@ def test_a_mirror_has_a_token_for_each_side_and_not_the_key_of_the_nodes():
     assert source_of({}, variables).credentials["PENSTOCK_TOKEN"] == "old/token"
     [clients] = [volume["secret"] for volume in pod["volumes"] if volume["name"] == "clients"]
     assert [item["key"] for item in clients["items"]] == ["ca.crt"]
+
+
+def test_nodes_and_backup_have_one_location_and_each_its_own_credentials(tmp_path):
+    resources = rendered(BACKUP + "\nenvFrom: [{configMapRef: {name: more}}]")
+    nodes, backup = (resources["StatefulSet", f"log-penstock{end}"]["spec"]["template"] for end in ("", "-backup"))
+    (node,), (service,) = nodes["spec"]["containers"], backup["spec"]["containers"]
+    assert configuration(resources, 1, tmp_path).tier_location == service["args"][0] == "s3://backups/main"
+    assert node["envFrom"] == [{"configMapRef": {"name": "more"}}, {"secretRef": {"name": "reader"}}]
+    assert service["envFrom"] == [{"secretRef": {"name": "writer"}}]
+    assert {"name": "PENSTOCK_TOKEN", "valueFrom": {"secretKeyRef": {"name": "root", "key": "token"}}} in service["env"]
+    [clients] = [volume["secret"] for volume in backup["spec"]["volumes"] if volume["name"] == "clients"]
+    assert [item["key"] for item in clients["items"]] == ["ca.crt"]
+
+
+def test_one_backup_runs_at_a_time_and_is_not_taken_for_a_node():
+    resources = rendered(BACKUP)
+    backup = resources["StatefulSet", "log-penstock-backup"]["spec"]
+    assert backup["replicas"] == 1
+    nodes = resources["Service", "log-penstock"]["spec"]["selector"]
+    assert not nodes.items() <= backup["template"]["metadata"]["labels"].items()
+    assert ("StatefulSet", "log-penstock-backup") not in rendered(TIER)
+
+
+def test_the_command_line_takes_the_options_of_the_backup():
+    resources = rendered(TIER + "backup: {enabled: true, every: 1h30m, keepDays: 0, options: [--rate, 50000000]}")
+    (container,) = resources["StatefulSet", "log-penstock-backup"]["spec"]["template"]["spec"]["containers"]
+    assert container["command"] == ["penstock", "backup", "create"]
+    given = get_command(backup_commands).commands["create"].make_context("create", container["args"]).params
+    assert [given[name] for name in ("every", "keep", "keep_days", "rate")] == ["1h30m", 3, 0, "50000000"]

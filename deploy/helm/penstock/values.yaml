@@ -121,7 +121,7 @@ extraVolumeMounts: []
 initContainers: []
 extraContainers: []
 
-# For all pods: nodes, mirror and upgrade check.
+# For all pods: nodes, mirror, backup and upgrade check.
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
@@ -133,7 +133,7 @@ securityContext: {}
 commonLabels: {}
 commonAnnotations: {}
 
-# For nodes and mirror, which never call Kubernetes.
+# For nodes, mirror and backup, which never call Kubernetes.
 serviceAccount:
   create: false
   name: ""
@@ -163,6 +163,30 @@ mirror:
   tokenSecret: ""
   options: [] # of `penstock mirror run`: [--topics, "orders-*"]
   env: [] # more environment variables, such as PENSTOCK_MIRROR_FROM_TLS_CERTIFICATE
+  resources:
+    requests: {cpu: 500m, memory: 512Mi}
+    limits: {memory: 1Gi}
+
+# Tiered storage: docs/operations/tiered-storage.md. This and `backup` need an image of version 0.17.0 or later.
+tier:
+  location: "" # s3://BUCKET/PREFIX, or a folder that extraVolumes and backup.extraVolumes share
+  # A secret with the variables of docs/backup.md, such as AWS_ACCESS_KEY_ID. The nodes need only the right to read.
+  credentialsSecret: ""
+
+# The service that writes backups to tier.location. Without it, no record leaves the disks.
+backup:
+  enabled: false
+  every: 5m
+  keep: 3 # the last backups
+  keepDays: 14 # also the last backup of so many days
+  credentialsSecret: "" # like the nodes', with the rights to list, read, write and delete
+  serviceAccountName: "" # for a cloud's role instead of a secret. Default: that of the nodes
+  # With access control: a secret with the key `token`, of an administrator.
+  tokenSecret: ""
+  options: [] # more of `penstock backup create`: [--rate, 50M]
+  env: [] # more environment variables, such as PENSTOCK_TLS_CERTIFICATE
+  extraVolumes: []
+  extraVolumeMounts: []
   resources:
     requests: {cpu: 500m, memory: 512Mi}
     limits: {memory: 1Gi}

@@ -10,11 +10,14 @@ import threading
 import time
 import traceback
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
+from penstock.chaos.toxiproxy import ToxiproxyServer
+from tests.client.backup.seaweed import BUCKET, seaweed
 from tests.suites.chart import control_plane, provider
-from tests.suites.chart.control_plane import Object, api, until
+from tests.suites.chart.control_plane import HOST, Object, api, until
 from tests.suites.chart.kubelet import TICK_S, Kubelet
 from tests.suites.chart.release import CHART, DNS_ANNOTATION, Release
 from tests.suites.chart.suite import HOME
@@ -56,6 +59,10 @@ affinity:
 extraVolumes: [{name: more, configMap: {name: kube-root-ca.crt}}]
 extraVolumeMounts: [{name: more, mountPath: /etc/more}]
 """
+TIERED = f"""
+tier: {{location: "s3://{BUCKET}/main", credentialsSecret: reader}}
+backup: {{enabled: true, every: 2s, credentialsSecret: writer, tokenSecret: penstock-tiers-administrator}}
+"""
 FILL = (
     "penstock topic create orders --partitions 6 --replication-factor 3 && seq 100 | penstock produce orders"
     " && penstock topic create other"
@@ -86,6 +93,14 @@ def release(kubelet: Kubelet, request: pytest.FixtureRequest) -> Iterator[Releas
     made = Release(request.cls.name, kubelet)
     yield made
     made.run("kubectl delete pods,statefulsets --all --grace-period=1 --wait=false")
+
+
+@pytest.fixture(scope="class")
+def bucket() -> Iterator[dict[str, str]]:
+    """Yield the variables for a bucket. It listens on loopback, so pods reach it through a proxy."""
+    with seaweed(HOME / "bucket") as (_, variables), closing(ToxiproxyServer.start(HOME / "proxy.log")) as proxies:
+        proxies.create("bucket", variables["AWS_ENDPOINT_URL"].removeprefix("http://"), f"{HOST}:24900")
+        yield variables | {"AWS_ENDPOINT_URL": f"http://{HOST}:24900"}
 
 
 def assert_nothing_lost(release: Release, token: str = "") -> None:
@@ -220,6 +235,38 @@ class TestNew:
         assert "There are volumes already" in release.run(f"helm install penstock {CHART} -f -", SECURE + USUAL)
         release.wait()
         assert_nothing_lost(release)
+
+
+class TestTiers:
+    name = "penstock-tiers"
+
+    def test_records_leave_the_volumes_and_are_read_from_the_bucket(
+        self, release: Release, bucket: dict[str, str]
+    ) -> None:
+        for name in ("reader", "writer"):
+            api("POST", f"{release.core}/secrets", {"metadata": {"name": name}, "stringData": bucket})
+        release.run(f"helm install {self.name} {CHART} -f -", SECURE + TIERED)
+        release.wait()
+        release.shell(FILL)
+        release.shell("penstock topic alter orders --config remote_storage=true --config local_retention_bytes=1")
+        release.shell("for n in 0 1 2 3 4 5; do echo 0 | penstock produce orders --partition $n; done")
+
+        def have_left() -> bool:
+            logs = json.loads(release.shell("penstock broker logs --format json"))["logs"]
+            counts = [log["record_count"] for log in logs if log["topic"] == "orders"]
+            return len(counts) == 18 and max(counts) <= 1
+
+        until(have_left, "the records to leave the volumes")
+        values = release.shell("penstock consume orders --from-beginning --exit-at-end").split()
+        assert sorted(map(int, values)) == [0] * 6 + [*range(1, 101)]
+
+    def test_a_change_of_the_backup_replaces_its_pod_and_no_node(self, release: Release) -> None:
+        pods, name = release.pods(), f"{self.name}-backup-0"
+        former = release.kubelet.pods[name]
+        release.upgrade("--set backup.every=3s")
+        until(lambda: release.kubelet.pods[name] is not former, "a new pod")
+        until(lambda: "written" in release.kubelet.pods[name].log.read_text(), "its first backup")
+        assert release.pods() == pods
 
 
 class TestFormer:

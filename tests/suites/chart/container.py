@@ -21,7 +21,9 @@ IMAGE_COMMAND = ("python", "/opt/penstock/container.py", "start")
 IMAGE_VARIABLES = {"PATH": f"{Path(sys.executable).parent}:/usr/bin:/bin", "HOME": "/run/penstock"}
 BYTECODE = "/bytecode"
 """pip compiles what is in the real image. Here the first container does, into a folder that later ones share."""
-_SYSTEM = ("/usr", "/bin", "/lib", "/lib64", "/etc/ld.so.cache", "/etc/nsswitch.conf", sys.base_prefix)
+_SYSTEM = (
+    "/usr", "/bin", "/lib", "/lib64", "/etc/ld.so.cache", "/etc/nsswitch.conf", "/etc/ssl/certs", sys.base_prefix,
+)  # fmt: skip
 _numbers = itertools.count(1)
 
 

@@ -80,7 +80,7 @@ class Pod:
         self.running = Container(tag, self._network, list(self._mounts()), self._variables(), self._user)
         command = [*self._container.get("command", IMAGE_COMMAND), *self._container.get("args", [])]
         process = self.running.start(command, self.log)
-        self._report("Running", is_ready=False)
+        self._report("Running", is_ready="readinessProbe" not in self._container)
         is_dead = threading.Event()
         if "startupProbe" in self._container:
             threading.Thread(target=self._watch, args=(process, is_dead), daemon=True).start()
@@ -162,6 +162,8 @@ class Pod:
         fields = self._fields("labels")
         fields["spec.nodeName"] = self._spec["nodeName"]
         found = {"KUBERNETES_SERVICE_HOST": API_SERVICE, "KUBERNETES_SERVICE_PORT": "443"}
+        for reference in (source["secretRef"] for source in self._container.get("envFrom", [])):
+            found |= {key: value.decode() for key, value in self._data("secrets", reference["name"], reference).items()}
         for variable in self._container["env"]:
             match variable.get("valueFrom"):
                 case {"fieldRef": reference}:

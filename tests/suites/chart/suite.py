@@ -13,7 +13,7 @@ FORMER = "360a9ad4"
 HOME = running.FOLDER / "chart"
 ROOT = Path(__file__).parents[3]
 FROM_CONDA = ("helm", "kubectl", "etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy")
-PROGRAMS = (*FROM_CONDA, "coredns", "bwrap", "ip", "nft", "unshare", "nsenter", "setpriv")
+PROGRAMS = (*FROM_CONDA, "coredns", "bwrap", "weed", "toxiproxy-server", "ip", "nft", "unshare", "nsenter", "setpriv")
 TIMEOUT_S = 3_600.0
 
 

@@ -56,6 +56,9 @@ peer = "${PENSTOCK_HOST}:9093"
 {{- range $id := untilStep 1 (int (add1 .Values.voters)) 1 }}
 {{ $id }} = "{{ $name }}-{{ $id }}.{{ $domain }}:9093"
 {{- end }}
+{{- with (.Values.tier | default dict).location }}
+{{- include "penstock.toml" (dict "path" "tier" "table" (dict "location" .)) }}
+{{- end }}
 {{- include "penstock.toml" (dict "path" "security" "table" $security) }}
 {{- range $path := list "kafka" "limits" }}
 {{- with get $.Values.config $path }}

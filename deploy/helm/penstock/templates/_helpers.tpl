@@ -54,7 +54,7 @@ annotations: {{- toYaml . | nindent 2 }}
 {{- toYaml $result }}
 {{- end -}}
 
-{{/* What the pods of nodes, mirror and check have in common. */}}
+{{/* What the pods of nodes, mirror, backup and check have in common. */}}
 {{- define "penstock.pod" -}}
 enableServiceLinks: false
 {{- $security := dict "runAsNonRoot" true "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001 "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
@@ -75,7 +75,24 @@ terminationMessagePolicy: FallbackToLogsOnError
 securityContext: {{- include "penstock.override" (list $security .Values.securityContext) | nindent 2 }}
 {{- end -}}
 
-{{/* The service account of nodes and mirror. Empty: the namespace's default. */}}
+{{/* The variables with which mirror and backup reach this cluster, as the user of `tokenSecret`. */}}
+{{- define "penstock.login" -}}
+{{- $name := include "penstock.name" .root -}}
+- name: PENSTOCK_BOOTSTRAP
+  value: {{ $name }}:9092
+- name: PENSTOCK_CLUSTER_ID
+  value: {{ .root.Values.clusterId | default (printf "%s-%s" .root.Release.Namespace $name) | quote }}
+{{- if include "penstock.secret" (dict "root" .root "for" "clients") }}
+- name: PENSTOCK_TLS_CA
+  value: /etc/penstock/clients/ca.crt
+{{- end }}
+{{- with .tokenSecret }}
+- name: PENSTOCK_TOKEN
+  valueFrom: {secretKeyRef: {name: {{ . | quote }}, key: token}}
+{{- end }}
+{{- end -}}
+
+{{/* The service account of nodes, mirror and backup. Empty: the namespace's default. */}}
 {{- define "penstock.account" -}}
 {{- with .Values.serviceAccount }}{{ .name | default (.create | default false | ternary (include "penstock.name" $) "") }}{{ end -}}
 {{- end -}}

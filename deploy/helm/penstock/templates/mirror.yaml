@@ -3,7 +3,6 @@
 {{- if eq (empty $mirror.fromKafka) (empty $mirror.from) }}
 {{- fail "a mirror needs one source: set either mirror.fromKafka or mirror.from" }}
 {{- end }}
-{{- $name := include "penstock.name" . }}
 {{- $tls := include "penstock.secret" (dict "root" . "for" "clients") }}
 apiVersion: apps/v1
 kind: Deployment
@@ -33,18 +32,7 @@ spec:
             {{- end }}
           {{- end }}
           env:
-            - name: PENSTOCK_BOOTSTRAP
-              value: {{ $name }}:9092
-            - name: PENSTOCK_CLUSTER_ID
-              value: {{ .Values.clusterId | default (printf "%s-%s" .Release.Namespace $name) | quote }}
-            {{- if $tls }}
-            - name: PENSTOCK_TLS_CA
-              value: /etc/penstock/clients/ca.crt
-            {{- end }}
-            {{- with $mirror.tokenSecret }}
-            - name: PENSTOCK_TOKEN
-              valueFrom: {secretKeyRef: {name: {{ . | quote }}, key: token}}
-            {{- end }}
+            {{- include "penstock.login" (dict "root" . "tokenSecret" $mirror.tokenSecret) | nindent 12 }}
             {{- if $mirror.fromKafka }}
             - name: PENSTOCK_MIRROR_FROM_KAFKA
               value: {{ $mirror.fromKafka | quote }}

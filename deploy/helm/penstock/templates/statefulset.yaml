@@ -65,7 +65,11 @@ spec:
       containers:
         - name: node
           {{- include "penstock.container" . | nindent 10 }}
-          {{- with .Values.envFrom }}
+          {{- $envFrom := .Values.envFrom | default list }}
+          {{- with (.Values.tier | default dict).credentialsSecret }}
+          {{- $envFrom = append $envFrom (dict "secretRef" (dict "name" .)) }}
+          {{- end }}
+          {{- with $envFrom }}
           envFrom: {{- toYaml . | nindent 12 }}
           {{- end }}
           env:
