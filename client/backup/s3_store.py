@@ -302,6 +302,9 @@ class S3ObjectStore:
         except (BaseError, ValueError) as error:
             if "root_certificate" in settings["client_options"] and "builder error" in str(error):
                 raise BackupError(f"AWS_CA_BUNDLE: {os.environ['AWS_CA_BUNDLE']} has a damaged certificate") from error
+            if "No CA certificates" in str(error):
+                text = "this machine has no CA certificates, which the library for S3 needs even for http://"
+                raise BackupError(f"{text}: install ca-certificates, or set AWS_CA_BUNDLE") from error
             raise _S3RequestError(self._address, self._failure(error)) from error
 
     async def list(self, prefix: str) -> dict[str, StoredObjectInfo]:

@@ -5,6 +5,7 @@ import base64
 import hashlib
 import os
 import ssl
+import sys
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
@@ -296,6 +297,14 @@ async def test_certificates_that_cannot_be_used(clock: Clock, monkeypatch: pytes
             await clock.store().list("d/")
     file.write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
     with pytest.raises(BackupError, match=r"AWS_CA_BUNDLE: .*ca.pem has a damaged certificate"):
+        clock.store()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems keep their CAs elsewhere")
+def test_a_machine_without_cas(clock: Clock, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
+        monkeypatch.setenv(name, str(tmp_path / "none"))
+    with pytest.raises(BackupError, match="install ca-certificates"):
         clock.store()
 
 
