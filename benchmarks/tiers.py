@@ -9,13 +9,11 @@ is restarted, and by turns a consumer reads from the tier, and as much of a topi
 import argparse
 import asyncio
 import os
-import re
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
-import urllib.request
 from pathlib import Path
 
 from benchmarks.procfs import usage
@@ -53,12 +51,7 @@ async def _read(cluster: DevCluster, topic: str, start: int, records: int) -> fl
         return 1000 * (usage(pid).cpu_s - before_s) * MEGABYTE / ((offset - start) * RECORD_BYTES)
 
 
-def _requests(port: int) -> int:
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://127.0.0.1:{port}/metrics") as page:
-        return int(float(re.findall(r"^penstock_tier_requests_total (\S+)", page.read().decode(), re.MULTILINE)[0]))
-
-
-async def _measure(cluster: DevCluster, options: argparse.Namespace, metrics_port: int) -> None:
+async def _measure(cluster: DevCluster, options: argparse.Namespace) -> None:
     store, part = options.store_megabytes, options.store_megabytes // 4
     async with Admin(cluster.bootstrap) as admin:
         await admin.create_topic("disk", 1, 1)
@@ -78,10 +71,6 @@ async def _measure(cluster: DevCluster, options: argparse.Namespace, metrics_por
     cluster.stop()
     cluster.start()
     cluster.wait_serving()
-    async with Consumer(cluster.bootstrap) as consumer:
-        await consumer.assign([TopicPartition("tier", 0)], start=5 * store * len(VALUES))
-        await consumer.poll(1, timeout=60.0)
-        print(f"requests from the start of the node until the first old record has arrived: {_requests(metrics_port)}")
     records = part * len(VALUES)
     costs = [
         (await _read(cluster, "tier", number * records, records), await _read(cluster, "disk", 0, records))
@@ -98,15 +87,14 @@ def main() -> None:
     parser.add_argument("--store-megabytes", type=int, default=1_000)
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
-    metrics_port, *ports = free_ports(3)
     limits = {"store_bytes": options.store_megabytes * MEGABYTE}
-    plan = make_plan(ports, limits=limits, tier_location=options.location).with_metrics([metrics_port])
+    plan = make_plan(free_ports(2), limits=limits, tier_location=options.location)
     with tempfile.TemporaryDirectory() as folder:
         cluster = DevCluster.create(Path(folder), plan)
         try:
             cluster.start()
             cluster.wait_serving()
-            asyncio.run(_measure(cluster, options, metrics_port))
+            asyncio.run(_measure(cluster, options))
         finally:
             cluster.stop()
 

@@ -261,14 +261,19 @@ class TierManager:
         if retention.is_unlimited or log is None or (index := tier.loaded_index()) is None:
             return
         start, end = partition.log_start_offset, index.common_end(tier.epoch_end)
-        state = log.state
-        size = index.size_between(start, end)
-        if state.log_end_offset <= partition.high_watermark:  # only committed records count, and none of them twice
-            size = max(size, index.size_between(start, min(end, state.log_start_offset)) + state.size_bytes)
-        entries = takewhile(lambda entry: entry.start < state.log_start_offset, islice(index.entries(start), AT_ONCE))
-        choice = choose_log_start(entries, size, end, retention, self._node.wall.trusted_ms())
-        if choice.log_start_offset is not None:
-            self.expire(partition, choice.log_start_offset)
+        state, now_ms = log.state, self._node.wall.trusted_ms()
+
+        def expire(below: int, other_bytes: int) -> None:
+            entries = takewhile(lambda one: one.start < state.log_start_offset, islice(index.entries(start), AT_ONCE))
+            choice = choose_log_start(entries, index.size_between(start, below) + other_bytes, below, retention, now_ms)
+            if choice.log_start_offset is not None:
+                self.expire(partition, choice.log_start_offset)
+
+        # A record has one size in a segment and another in the log. So each sum counts it once, and drops only
+        # segments that it has counted. The second one has the records that wait for a backup, if all are committed.
+        expire(end, 0)
+        if state.log_end_offset <= partition.high_watermark and partition not in self._wanted:
+            expire(min(end, state.log_start_offset), state.size_bytes)
 
 
 def _tier(partition: Partition) -> PartitionTier:

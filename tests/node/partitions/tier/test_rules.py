@@ -492,8 +492,8 @@ MUTANTS = {
         94,
         manager.TierManager,
         "_apply_retention",
-        "if state.log_end_offset <= partition.high_watermark:",
-        "if True:",
+        "state.log_end_offset <= partition.high_watermark and ",
+        "",
     ),
     "blocks evict their tables": (99, TierCache, "get", "if part.is_directory else", "if False else"),
     "a trim leaves the pointer": (
