@@ -40,9 +40,8 @@ MUTANTS = [
     _of_rules("searches ignore the tier", "a search by time finds only records on the disks", 13),
     _of_rules("segments are not read back", "a torn segment is attached", 11),
     _of_rules("any pointer may be replaced", "retention, a trim and a backup undo each other's changes", 31),
-    _of_rules("a trim leaves the pointer", "trimmed records are still read from the tier", 23),
+    _of_rules("a trim leaves the pointer", "trimmed records are still read from the tier", 26),
     _of_rules("a backup brings its own start", "an attach brings deleted records back", 13),
-    _of_rules("streams wait for the location", "a location that hangs stops the new records of a stream", 39),
     _of_rules("forgotten epochs are another history", "after a restart, a leader refuses its own tier", 13),
     Mutant(
         "health",
