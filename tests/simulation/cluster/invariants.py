@@ -169,7 +169,7 @@ class MarksNeverGoBack(Invariant):
         core = partition.shell.core
         if core is None:
             return
-        mark, start = min(partition.high_watermark, core.log.durable_end), partition.log_start_offset
+        mark, start = min(partition.high_watermark, core.log.durable_end), partition.local_start
         known = self._marks.get(partition, (0, 0))
         if mark < known[0] or start < known[1]:
             self.breach(f"{partition.key}: node {machine.node_id} went from HW, start {known} to {(mark, start)}")
