@@ -275,6 +275,9 @@ class BackupJob:
             place = TopicPartition(extent.topic.name, extent.partition)
             if extent.topic.topic_id in self._tiered:
                 saved[place] = await self._save_tier(place, extent.topic.topic_id, extent.end)
+                previous = self._previous(place, extent.topic.topic_id)
+                if (unsaved := max(extent.log_start, 0 if previous is None else previous.end)) < extent.end:
+                    self._note_overtaken(extent, unsaved, saved[place].log_start)
             else:
                 saved[place] = await self._save_partition(extent, plan)
 
@@ -290,6 +293,13 @@ class BackupJob:
             for topic in topics
         )
 
+    def _note_overtaken(self, extent: _PartitionRange, first: int, log_start: int) -> None:
+        """Tell the operator if the start of a log has passed an offset that was still to be read."""
+        if log_start > first:
+            gone = LostOffsets(extent.topic.name, extent.partition, first, min(log_start, extent.end) - 1)
+            self.progress.is_overtaken = True
+            self.progress.notes.append(f"topic {gone}: deleted while the backup ran, so it does not have them")
+
     async def _save_partition(self, extent: _PartitionRange, plan: IncrementalBackupPlan) -> PartitionBackup:
         """Save a log. If it changes meanwhile, begin again where it starts then."""
         log_start, attempts = extent.log_start, 0
@@ -304,12 +314,7 @@ class BackupJob:
                     attempts += 1
                 plan = IncrementalBackupPlan((), ResumePosition(log_start))
                 continue
-            if log_start > extent.log_start:
-                gone = LostOffsets(
-                    extent.topic.name, extent.partition, extent.log_start, min(log_start, extent.end) - 1
-                )
-                self.progress.is_overtaken = True
-                self.progress.notes.append(f"topic {gone}: deleted while the backup ran, so it does not have them")
+            self._note_overtaken(extent, extent.log_start, log_start)
             end = segments[-1].end if segments else max(extent.end, log_start)
             return PartitionBackup(log_start, end, tuple(segments))
         text = f"partition {extent.partition} of {extent.topic.name!r} changes faster than it can be read"
@@ -380,10 +385,12 @@ class BackupJob:
 
     async def _save_tier(self, place: TopicPartition, topic_id: bytes, end: int | None) -> PartitionBackup:
         """Continue a tier up to an offset. None: up to all that is committed."""
-        known = former_partitions(self._former_manifest, topic_id.hex(), compacts=False)
-        previous = known[place.partition] if place.partition < len(known) else None
-        for _ in range(ATTEMPTS):
+        previous, attempts, start = self._previous(place, topic_id), 0, 0
+        while attempts < ATTEMPTS:
             log = await self.cluster.describe_tier(place, topic_id)
+            if end is None or log.start_offset <= start:
+                attempts += 1
+            start = log.start_offset
             if not is_same_location(self.repository.address, log.location):
                 text = f"the leader of partition {place.partition} of {place.topic!r} has another tier.location"
                 raise BackupError(f"{text} ({log.location or 'none'}): give all nodes the same")
@@ -394,6 +401,10 @@ class BackupJob:
                 return await writer.save(log.last_stable_offset if end is None else min(end, log.last_stable_offset))
         text = f"the tier of partition {place.partition} of {place.topic!r} changes all the time"
         raise BackupError(f"{text}: does another backup write to this location?")
+
+    def _previous(self, place: TopicPartition, topic_id: bytes) -> PartitionBackup | None:
+        known = former_partitions(self._former_manifest, topic_id.hex(), compacts=False)
+        return known[place.partition] if place.partition < len(known) else None
 
     async def _save_tiers_alone(self, topics: Sequence[TopicDescription]) -> None:
         """Save what can be saved although the backup has failed: one bad partition must not fill the disks."""

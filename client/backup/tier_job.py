@@ -141,6 +141,9 @@ class TierWriter:
         common = former.common_end(self._epochs.end_of)
         if max(common, start) < former.end:
             await self._run.hold_former(f"the log of {self._name} has lost records that it has")
+            way_back = "`backup restore --backup NAME --attach --rename OLD=NEW` brings the held backup's records back"
+            lost = LostOffsets(*self._partition, max(common, start), former.end - 1)
+            self._run.note_lost(lost, f"the log has lost them, as by an unclean election. {way_back}")
         if former.path != self._index:  # rule 103: a cluster on snapshots has given the same epochs to other records
             common = min(common, self._log.local_start_offset)
         reopened = await self._take_over(former, common, end)

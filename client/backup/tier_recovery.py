@@ -42,7 +42,8 @@ async def save_later_records(repository: BackupRepository, cluster_uuid: str, no
     indexes = await _latest_indexes(repository)
     unknown = indexes.keys() - {topic.topic_id for manifest in manifests for topic in manifest.topics}
     added = [TopicBackup(f"recovered-{one}", one, 3, _UNKNOWN_CONFIG, ()) for one in sorted(unknown)]
-    topics = [await _extended(repository, one, indexes.get(one.topic_id, {})) for one in (*last.topics, *added)]
+    found = [await _extended(repository, one, indexes.get(one.topic_id, {})) for one in (*last.topics, *added)]
+    topics = [topic for topic in found if topic.topic_id not in unknown or _has_own_records(topic)]
     later = [topic.name for topic in topics if topic not in last.topics]
     if not later:
         return []
@@ -51,6 +52,11 @@ async def save_later_records(repository: BackupRepository, cluster_uuid: str, no
         await repository.store.write(METADATA + last.metadata, b"")
     await repository.write_checked(path_of(manifest.name), encode_manifest(manifest))
     return [f"topic {name} has records that no complete backup had: {manifest.name} has them now" for name in later]
+
+
+def _has_own_records(topic: TopicBackup) -> bool:
+    """Return whether a topic has more than the segments of another one, which a restore has attached."""
+    return any(segment.name.startswith(topic.topic_id) for one in topic.partitions for segment in one.segments)
 
 
 async def _latest_indexes(repository: BackupRepository) -> dict[str, dict[int, str]]:

@@ -291,8 +291,8 @@ async def test_rule_102_two_unclean_elections_join_no_histories(tmp_path, locati
                 await until(leads)
                 return await send(cluster, "t", names)
 
-            async def save(node_id, offset):
-                made = await backup(cluster, "create", location, "--keep", 1)
+            async def save(node_id, offset, code=0):
+                made = await backup(cluster, "create", location, "--keep", 1, code=code)
                 await local_start_reaches(admin, "t", offset, [node_id])
                 return made
 
@@ -304,7 +304,7 @@ async def test_rule_102_two_unclean_elections_join_no_histories(tmp_path, locati
 
             of_second = await go_on_with(second, first, [f"second {number}" for number in range(6)])
             assert await read(cluster, "t") == common + of_second
-            await save(second, 7)
+            assert (await save(second, 7, code=10))["lost"][0]["first_offset"] == 2
             assert await read(cluster, "t") == common + of_second
 
             later = await go_on_with(first, second, ["later"])
@@ -314,7 +314,7 @@ async def test_rule_102_two_unclean_elections_join_no_histories(tmp_path, locati
                 assert await consumer.poll(timeout=0.0) == []
             assert "offsets 2 to 4" in await backup(cluster, "create", location, code=1)
             made = await backup(cluster, "create", location, "--keep", 1, "--skip-missing", code=10)
-            assert [(one["first_offset"], one["last_offset"]) for one in made["lost"]] == [(2, 4)]
+            assert [(one["first_offset"], one["last_offset"]) for one in made["lost"]] == [(2, 7)]
             assert await read(cluster, "t") == common + of_first[3:] + later
 
             assert held["backup"] in (await backup(cluster, "list", location))["held"]

@@ -15,7 +15,7 @@ def facts_of(seed):
     return result.facts
 
 
-@pytest.mark.parametrize("seed", [13])
+@pytest.mark.parametrize("seed", [23])
 def test_records_leave_the_disks_and_are_read_from_the_tier(seed):
     facts_of(seed)
 

@@ -14,6 +14,7 @@ from penstock.client.backup.errors import BackupError
 from penstock.client.backup.repository import BackupRepository
 from penstock.client.backup.tier_format import TierIndex, TierObjectName
 from penstock.client.backup.tier_job import TierWriter, index_object, read_index
+from penstock.client.backup.tier_recovery import save_later_records
 from penstock.internal.v1 import controller_pb2
 from penstock.internal.v1.metadata_pb2 import SetTiers, TierChange
 from penstock.node.partitions import Partition, PartitionReadRequest
@@ -432,6 +433,14 @@ async def test_rule_105_one_cluster_writes_a_location(tmp_path):
         await repository.claim("second")
     await repository.claim("second", takes_over=True)
     assert await repository.owner() == "second"
+
+
+async def test_a_take_over_makes_no_topic_of_what_a_restore_has_attached(tmp_path):
+    world = await saved(tmp_path, "a")
+    await world.repository.store.write(*index_object(TierObjectName(b"r" * 16, 0, 1), await entries_of(world)))
+    await world.repository.claim("first")
+    await save_later_records(world.repository, "second", 0)
+    assert [topic.topic_id for topic in (await world.repository.find(None)).topics] == [KEY.topic_id.hex()]
 
 
 # The rule, where the function is, its name, and what its module says rightly and wrongly.
