@@ -1,1 +1,1 @@
-"""Who may do what, and how much of it."""
+"""Access control and quotas: what each client may do, and how much of it."""

@@ -40,7 +40,7 @@ def console_listener(parts: BrokerComponents, servers: GrpcServers, address: End
 
 
 def _methods(parts: BrokerComponents, servers: GrpcServers) -> Mapping[str, GatewayMethod]:
-    """Return the calls that handlers of gRPC answer."""
+    """Return the console's calls that gRPC handlers serve."""
     reader = MetadataReader(parts.view, parts.has_served, check_serving=parts.locator.check_serving)
     own = ConsoleService(
         ConsoleDependencies(parts.config.node_id, parts.locator, parts.groups.leaders, parts.reads, parts.quotas)

@@ -80,7 +80,7 @@ class GrpcServers:
         groups, passed_on = parts.groups.handlers(reader)
         self._add_peer_services(passed_on)
         self.cluster_service = self._new_cluster_service(reader)
-        """The caller closes it."""
+        """The owner of this object must close it."""
         self.figures = FiguresService(parts, self.cluster_service.usage)
         figures_pb2_grpc.add_FiguresServiceServicer_to_server(self.figures, self._peer_services)
         self._add_public_services(reader, groups)

@@ -1,14 +1,14 @@
-"""Limits the records that a node has begun to write and has not answered: of Produce streams, Publish and Kafka's port.
+"""Limits the bytes that a node has begun to write but not yet answered, across Produce streams, Publish and Kafka.
 
-A request that finds no room waits for its turn, and meanwhile nothing more is read from its stream, so that flow
-control slows the client down. A refusal would make it send everything again, and keep the node busy with refusing.
+A request that does not fit waits in a queue. Meanwhile its stream is not read, so flow control slows the client down.
+Refusing the request would make the client resend everything, and keep the node busy with refusals.
 
-Large requests find room only for as much of them as the node answers in QUEUE_S. More would add nothing but waiting:
-followers would lag until they leave the in-sync replicas. If next to nothing of them is answered, the node is not busy
-with them: it waits for replicas of some partitions. What waits then does not keep others out.
+Large requests are admitted only up to the amount that the node answers in QUEUE_S. More would only add latency, and
+followers would lag until they leave the ISR. If almost none of them is answered, the node is not busy: it is waiting
+for the replicas of some partitions. Those requests count as stalled, and do not keep others out.
 
-Little requests pass large ones, and take none of their room. Both share only the limit, and there they take turns. So a
-request waits for those of its own kind that came before it, and never for a stream of later ones.
+Small requests overtake large ones, and do not use up their allowance. The two kinds share only the overall limit, at
+which they take turns. So a request waits for earlier ones of its own kind, and later ones cannot starve it.
 """
 
 import asyncio
@@ -19,16 +19,16 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 PATIENCE_S = 5.0
-"""How long a single call waits for room."""
+"""How long a unary call waits for admission."""
 QUEUE_S = 0.5
 LEAST_BYTES = 8 * 1024 * 1024
-"""The room for large requests, however little was answered lately."""
+"""Large requests may always have this much in flight, however little was answered recently."""
 STILL_BYTES = LEAST_BYTES // 8
-"""If less than this is answered in QUEUE_S or longer, what is unanswered counts as stalled."""
+"""If less than this is answered in QUEUE_S or longer, the large requests in flight count as stalled."""
 STALL_KEPT = 0.9
-"""The share of that which still counts so after each QUEUE_S with answers."""
-LITTLE_BYTES = 64 * 1024
-"""A client with no more than this in its request and unanswered before it is not the cause of an overload."""
+"""The fraction of the stalled bytes that still counts as stalled after each QUEUE_S with progress."""
+SMALL_BYTES = 64 * 1024
+"""A request is small if it and its client's unanswered requests total at most this. It cannot cause an overload."""
 
 _AdmissionQueue = dict["asyncio.Future[None]", int]
 """Requests that wait for room, the oldest first, and their sizes."""
@@ -41,55 +41,55 @@ class InFlightLimit:
         self.limit = limit
         self.used = 0
         self._now_s = now_s
-        self._little: _AdmissionQueue = {}
+        self._small: _AdmissionQueue = {}
         self._large: _AdmissionQueue = {}
         self._large_bytes = 0
-        """Of `used`."""
+        """The part of `used` that belongs to large requests."""
         self._queued_bytes = 0
-        """Of the requests that wait."""
+        """The total size of the requests that wait."""
         self._answered = 0
-        """Bytes of large requests since `_since_s`."""
+        """The bytes of large requests that were answered since `_since_s`."""
         self._since_s: float | None = None
         self._pace = 0.0
-        """Bytes in QUEUE_S before that."""
+        """The bytes of large requests that were answered per QUEUE_S in the period before `_since_s`."""
         self._stalled = 0.0
 
-    def add(self, size: int, *, is_little: bool = False) -> None:
-        """Count what has been read."""
+    def add(self, size: int, *, is_small: bool = False) -> None:
+        """Count bytes that were read as in flight."""
         self.used += size
-        if not is_little:
+        if not is_small:
             self._large_bytes += size
 
-    def remove(self, size: int, *, is_little: bool = False) -> None:
-        """Count what has been answered. `is_little`: as when it was counted."""
-        if not is_little:
+    def remove(self, size: int, *, is_small: bool = False) -> None:
+        """Stop counting bytes that were answered. `is_small` must be the same as when they were added."""
+        if not is_small:
             self._answered += size
-        self.release(size, is_little=is_little)
+        self.release(size, is_small=is_small)
 
-    def release(self, size: int, *, is_little: bool = False) -> None:
-        """Give back room that was not used."""
+    def release(self, size: int, *, is_small: bool = False) -> None:
+        """Stop counting bytes without crediting them as answered, and admit the waiting requests that now fit."""
         self.used -= size
-        if not is_little:
+        if not is_small:
             self._large_bytes -= size
-        if self.used > self.limit or not (self._little or self._large):
+        if self.used > self.limit or not (self._small or self._large):
             return
-        is_due = self._large and self._is_short()  # asked first: the little ones may fill the node again
-        while self._little and self.used <= self.limit:
-            self._admit(self._little)
+        is_due = self._large and self._is_short()  # checked first: small requests may fill the node again
+        while self._small and self.used <= self.limit:
+            self._admit(self._small)
         while is_due:
             self._admit(self._large)
             is_due = self._large and self._is_short()
 
-    def enter(self, size: int, *, is_little: bool) -> bool:
-        """Count a request if it need not wait. Return whether it was counted."""
-        may = self.used <= self.limit and not self._little if is_little else not self._large and self._is_short()
+    def enter(self, size: int, *, is_small: bool) -> bool:
+        """Admit a request if it need not wait. Return whether it was admitted."""
+        may = self.used <= self.limit and not self._small if is_small else not self._large and self._is_short()
         if may:
-            self.add(size, is_little=is_little)
+            self.add(size, is_small=is_small)
         return may
 
-    async def turn(self, size: int, *, is_little: bool, every_s: float, waits_on: Callable[[], None]) -> None:
-        """Wait until a request that could not enter is counted. `waits_on` is called each `every_s`, and may raise."""
-        line, call = self._little if is_little else self._large, asyncio.get_running_loop().create_future()
+    async def turn(self, size: int, *, is_small: bool, every_s: float, waits_on: Callable[[], None]) -> None:
+        """Wait for admission after `enter` has failed. `waits_on` is called every `every_s`, and may raise."""
+        line, call = self._small if is_small else self._large, asyncio.get_running_loop().create_future()
         line[call] = size
         self._queued_bytes += size
         try:
@@ -100,20 +100,20 @@ class InFlightLimit:
                     waits_on()
         except BaseException:
             if line.pop(call, None) is None:
-                self.release(size, is_little=is_little)
+                self.release(size, is_small=is_small)
             raise
         finally:
             self._queued_bytes -= size
 
     def queue_time_s(self) -> float:
-        """Estimate how long a large request waits that arrives now: all that waits, at the latest pace."""
+        """Estimate how long a large request would wait now: the time to answer all queued bytes at the recent rate."""
         return QUEUE_S * self._queued_bytes / max(LEAST_BYTES, self._pace, self._answered)
 
     async def hold(self, size: int) -> None:
-        """Count a single call, which is little up to LITTLE_BYTES. Raises OVERLOADED if it finds no room in time."""
-        is_little = size <= LITTLE_BYTES
-        if not self.enter(size, is_little=is_little):
-            await self.turn(size, is_little=is_little, every_s=PATIENCE_S, waits_on=self._refuse)
+        """Admit a unary call, which is small up to SMALL_BYTES. Raises OVERLOADED if it is not admitted in time."""
+        is_small = size <= SMALL_BYTES
+        if not self.enter(size, is_small=is_small):
+            await self.turn(size, is_small=is_small, every_s=PATIENCE_S, waits_on=self._refuse)
 
     def _refuse(self) -> None:
         text = f"this node has {self.used} bytes of unanswered batches, and no room for {PATIENCE_S:.0f} s; try again"
@@ -121,11 +121,11 @@ class InFlightLimit:
 
     def _admit(self, line: _AdmissionQueue) -> None:
         call = next(iter(line))
-        self.add(line.pop(call), is_little=line is self._little)
+        self.add(line.pop(call), is_small=line is self._small)
         call.set_result(None)
 
     def _is_short(self) -> bool:
-        """Whether a large request may join what is unanswered."""
+        """Whether the backlog of large requests is short enough to admit another one."""
         large = self._large_bytes
         self._stalled = min(self._stalled, large)
         if large <= LEAST_BYTES or self.used > self.limit:

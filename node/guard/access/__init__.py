@@ -1,5 +1,5 @@
-"""Who calls, what they may do, and what is written down of it.
+"""Authentication, authorization and the audit log.
 
-`authentication` finds out who calls, `decisions` says what they may do, and `call_rules` says what each gRPC method
-needs. `interceptor` brings them together. Users and ACLs are in the metadata (`raft/metadata/access.py`).
+`authentication` identifies the caller, `decisions` evaluates ACLs, and `call_rules` lists what each gRPC method
+requires. `interceptor` brings them together. Users and ACLs are in the metadata (`raft/metadata/access.py`).
 """

@@ -1,4 +1,4 @@
-"""ACLs as they come from outside: checks, filters, and their order in lists. Pure."""
+"""Validates, filters and sorts the ACLs that clients send or ask for. Pure."""
 
 from collections.abc import Iterable
 
@@ -56,7 +56,7 @@ def problem_of_host(host: str) -> str | None:
 
 
 def matching(acls: Iterable[AclInfo], asked: v1.AclFilter) -> list[AclInfo]:
-    """Return the ACLs that fit a filter, in order."""
+    """Return the ACLs that match a filter, sorted."""
     return sorted(acl for acl in acls if _fits(acl, asked))
 
 

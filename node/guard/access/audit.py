@@ -1,6 +1,6 @@
 """The audit log: who changed what, and who was refused, as a line of JSON each.
 
-The file is only for its owner. When it is full it is renamed, and the oldest is deleted. It never contains passwords,
+Only its owner can read the file. When it is full it is renamed, and the oldest is deleted. It never contains passwords,
 tokens or records: only users, addresses, calls, the names of resources, and settings. A refusal that is repeated within
 a minute is only counted.
 """
@@ -27,14 +27,14 @@ MAX_FILE_BYTES = 64 * 1024 * 1024
 KEPT_FILES = 5
 REPEATED_MS = 60_000
 MAX_REMEMBERED = 10_000
-"""Refusals whose repetitions are counted."""
+"""The maximum number of distinct refusals whose repetitions are counted."""
 MAX_UNKNOWN = 1_000
-"""Different refusals of unknown callers in REPEATED_MS. Further ones are only counted, or a stranger could push all
-other lines out of the files."""
+"""The most distinct refusals of unauthenticated callers that are logged per REPEATED_MS. Further ones are only counted,
+so that such callers cannot push all other lines out of the files."""
 MAX_NEEDS = 100
-"""Resources in one line."""
+"""The maximum number of resources in one line."""
 _SETTINGS: ContextVar[list[dict[str, object]] | None] = ContextVar("settings", default=None)
-"""What the change that is being handled sets. None: no line is written for this call."""
+"""The settings that the current call changes. None if this call is not audited."""
 
 
 class AuditLog:
@@ -45,8 +45,8 @@ class AuditLog:
         self._path = path
         self._wall_ms = wall_ms
         self._file = self._open()
-        self._said: dict[tuple[object, ...], tuple[int, int]] = {}  # of refusals: since when, and how often
-        self._unknown = (0, 0)  # since when, and how many different ones
+        self._said: dict[tuple[object, ...], tuple[int, int]] = {}  # refusal -> first time, count
+        self._unknown = (0, 0)  # start of the period, and distinct refusals in it
         self._failed = False
 
     def _open(self) -> IO[bytes]:
@@ -54,21 +54,21 @@ class AuditLog:
         return os.fdopen(descriptor, "ab", buffering=0)
 
     def close(self) -> None:
-        """Write what was only counted, and close the file."""
+        """Write the pending counts of repeated refusals, and close the file."""
         for key, (_, count) in self._said.items():
             self._repeated(key, count)
         self._file.close()
 
     def changed(self, identity: CallerIdentity, event: str, fields: Mapping[str, object]) -> None:
-        """Note an administrative call."""
+        """Log an administrative call."""
         self._write({"event": event, **_who(identity), **fields})
 
     def refused(self, identity: CallerIdentity, need: RequiredPermission, call: str) -> None:
-        """Note that a caller may not do something."""
+        """Log that a caller was denied a permission."""
         self._refusal((identity.user, identity.host, call, str(need)))
 
     def unknown(self, host: str, call: str, why: str) -> None:
-        """Note that a caller has not proved who it is."""
+        """Log that a caller failed to authenticate."""
         key, now_ms = ("", host, call, why), self._wall_ms()
         if key not in self._said:
             since_ms, count = self._unknown
@@ -147,7 +147,7 @@ class NoAuditLog:
 def audited(
     audit: AuditLog | NoAuditLog, caller: CallerPermissions, needs: Iterable[RequiredPermission], *, is_dry_run: bool
 ) -> Iterator[None]:
-    """Enclose an administrative call, and write down how it ends. ACCESS_DENIED is written down already."""
+    """Wrap an administrative call, and log its result. ACCESS_DENIED is skipped, since it was logged when raised."""
     outcome, settings = Reason.OUTCOME_UNKNOWN.name, list[dict[str, object]]()
     _SETTINGS.set(settings)
     try:
@@ -165,7 +165,7 @@ def audited(
 
 
 def note_settings(old: Mapping[str, object], new: Mapping[str, object], **whose: str | None) -> None:
-    """Add settings to the line of the call that is being handled. Pass only checked ones: others may be secrets."""
+    """Add settings to the current call's audit line. Pass only validated ones: others may be secrets."""
     if (settings := _SETTINGS.get()) is not None:
         named = {kind: name for kind, name in whose.items() if name is not None}
         for name, value in new.items():

@@ -1,6 +1,6 @@
-"""Finds out who calls, from what a request shows: a token, a password, or the client's certificate.
+"""Authenticates a caller by its token, its password, or its client certificate.
 
-What is shown must be valid: a wrong token is refused, even if there is also a certificate.
+Credentials that are presented must be valid: a wrong token is refused, even if there is also a certificate.
 """
 
 import asyncio
@@ -21,10 +21,10 @@ from penstock.raft.metadata.access import AccessControlImage, ScramCredential
 from penstock.v1 import access_service_pb2 as v1
 
 MAX_BASIC = 16 * 1024
-"""Characters of an Authorization header with a password."""
+"""The maximum length in characters of an Authorization header with a password."""
 WEB_TOKEN_START = "eyJ"  # noqa: S105  base64 of {"
 MAX_SHOWN = 100
-"""Characters of a wrong name in errors and in the audit log."""
+"""How many characters of a wrong name appear in errors and in the audit log."""
 
 
 class Authenticator:
@@ -48,7 +48,7 @@ class Authenticator:
         self._web_tokens = web_tokens
 
     async def identify(self, host: str, authorization: str, subject: str | None) -> CallerIdentity:
-        """Return who calls, by the Authorization header of its request (or ""), or else by its certificate."""
+        """Identify the caller by its Authorization header, or by its certificate if the header is ""."""
         if authorization:
             return await self._by_header(host, authorization)
         return self.by_certificate(host, subject) if subject is not None else anonymous(host)
@@ -66,7 +66,7 @@ class Authenticator:
         raise _refused("the Authorization header is neither `Bearer TOKEN` nor `Basic BASE64`")
 
     def by_certificate(self, host: str, subject: str) -> CallerIdentity:
-        """Return who shows a certificate with this subject. Its issuer is trusted."""
+        """Identify the caller by the subject of its certificate, whose issuer is trusted."""
         name = self._name_of(subject)
         if name is None and not subject:
             raise _refused(
@@ -78,7 +78,7 @@ class Authenticator:
         return CallerIdentity(name, host, "certificate")
 
     def by_token(self, host: str, text: str) -> CallerIdentity:
-        """Return who shows this token: one of the cluster's own, or a JSON Web Token."""
+        """Identify the caller by a token: one of the cluster's own, or a JSON Web Token."""
         if len(text) > MAX_TOKEN:
             raise _refused(f"the token has {len(text):,} characters; a token has at most {MAX_TOKEN:,}")
         if self._web_tokens is not None and not text.startswith(PREFIX):
@@ -91,7 +91,7 @@ class Authenticator:
         return found
 
     async def by_password(self, host: str, user: str, password: str) -> CallerIdentity:
-        """Return who shows this password. It may also be a token of the user, for programs that know only passwords."""
+        """Identify the caller by a password. A token of the user works too, for programs that only know passwords."""
         if password.startswith(PREFIX):
             found = self.by_token(host, password)
             if found.user == user:
@@ -106,19 +106,18 @@ def _refused(text: str) -> PenstockError:
 
 
 # ---- passwords
+# Verifying a password takes some milliseconds in another thread, so correct passwords are cached.
 #
-# A check takes some milliseconds of another thread, so good passwords are remembered.
-#
-# Keeps a hash of them with a key that only this process has, until the user's password changes.
+# The cache keeps their hashes, under a key that only this process has, until the user's password changes.
 
 MAX_CHECKS = 100
-"""Checks that may wait at the same time. Further ones are refused, except the only one of an address."""
+"""The maximum number of pending password checks. Beyond it, only an address with none pending is admitted."""
 MAX_REMEMBERED = 10_000
 MAX_PASSWORD = 1_000
-"""Characters."""
+"""The maximum length of a password, in characters."""
 
 _NOBODY = ScramCredential(v1.SCRAM_MECHANISM_SHA_256, b"nobody has this", ITERATIONS, b"", b"")
-"""Compared with for users that do not exist, so that nobody learns from the time which do."""
+"""A dummy credential to check for unknown users, so that timing does not reveal which users exist."""
 
 
 class _VerifiedPassword(NamedTuple):
@@ -140,7 +139,7 @@ class PasswordVerifier:
     async def credential(
         self, table: AccessControlImage, user: str, password: str, host: str
     ) -> ScramCredential | None:
-        """Return what the cluster keeps of the user's password if it is this one, or else None. Raises OVERLOADED."""
+        """Return the user's stored credential if the password is right, or else None. Raises OVERLOADED."""
         if len(password) > MAX_PASSWORD:
             return None
         known = table.users.get(user)

@@ -1,6 +1,6 @@
-"""What callers may do, by the latest metadata of this node. Answers are remembered until users or ACLs change.
+"""Authorizes callers by this node's latest metadata. Decisions are cached until users or ACLs change.
 
-Invariant: an answer is never older than the table that the metadata has now.
+Invariant: a decision is never older than the current table of users and ACLs.
 """
 
 import logging
@@ -26,21 +26,21 @@ from penstock.v1.access_service_pb2 import OPERATION_DESCRIBE
 _log = logging.getLogger("penstock.node.guard.access.authorizer")
 
 MAX_REMEMBERED = 100_000
-"""Answers and callers. Above this number all are forgotten."""
+"""The maximum number of cached decisions and callers. Above it, the cache is cleared."""
 
 
 class AccessDenialLog(Protocol):
-    """The part of `AuditLog` that writes down what was denied."""
+    """The part of `AuditLog` that logs denials."""
 
     def refused(self, identity: CallerIdentity, need: RequiredPermission, call: str) -> None:
-        """Note that a caller may not do something."""
+        """Log that a caller was denied a permission."""
         ...
 
 
 class Authorizer:
-    """The node's judge of ACLs, with a cache of its decisions. Loop thread only.
+    """The node's evaluator of ACLs, with a cache of its decisions. Loop thread only.
 
-    `administrators` may do everything. Without `enforces`, refusals are only written down.
+    `administrators` may do everything. Without `enforces`, denials are only logged.
     """
 
     def __init__(
@@ -55,14 +55,14 @@ class Authorizer:
         self.administrators = frozenset(administrators)
         self._refusals = refusals
         self.enforces = enforces
-        self.is_current: Callable[[], bool] = lambda: True  # False: the node starts or is cut off
+        self.is_current: Callable[[], bool] = lambda: True  # False while the node starts or is cut off
         self._table = NO_ACCESS_TABLE
         self._answers: dict[tuple[str, str, int, int, str], bool] = {}
         self._callers: dict[tuple[str, str], tuple[AclInfo, ...]] = {}
 
     @property
     def table(self) -> AccessControlImage:
-        """The present users and ACLs."""
+        """The current users and ACLs."""
         return self._read_table()
 
     def allows(self, identity: CallerIdentity, operation: int, resource_type: int, name: str) -> bool:
@@ -81,14 +81,14 @@ class Authorizer:
         return answer
 
     def allows_some(self, identity: CallerIdentity, operation: int, resource_type: int) -> bool:
-        """Whether there may be a resource of this type with which the caller may do this."""
+        """Whether the caller may do this on at least one possible resource of this type."""
         if self.is_revoked(identity):
             return False
         self._follow()
         return self.is_administrator(identity.user) or allows_some(self._acls_for(identity), operation, resource_type)
 
     def allows_all(self, identity: CallerIdentity, operation: int, resource_type: int, names: ResourceNameSet) -> bool:
-        """Whether the caller may do this with all resources that have such names, also with future ones."""
+        """Whether the caller may do this on every resource with one of these names, including future ones."""
         if self.is_revoked(identity):
             return False
         self._follow()
@@ -97,7 +97,7 @@ class Authorizer:
         )
 
     def check_admits(self, identity: CallerIdentity) -> None:
-        """Raise UNAUTHENTICATED if the caller has not said who it is, and nothing is allowed without that."""
+        """Raise UNAUTHENTICATED if the caller is anonymous, and anonymous callers may do nothing."""
         self._follow()
         if identity.is_known or self.is_administrator(identity.user):
             return
@@ -117,7 +117,7 @@ class Authorizer:
         return user in self.administrators or (known is not None and known.administrator)
 
     def note(self, identity: CallerIdentity, need: RequiredPermission, call: str) -> None:
-        """Write down that a caller may not do something."""
+        """Log that a caller was denied a permission."""
         self._refusals.refused(identity, need, call)
 
     def _follow(self) -> None:
@@ -128,7 +128,7 @@ class Authorizer:
             self._callers.clear()
 
     def is_revoked(self, identity: CallerIdentity) -> bool:
-        """Whether the token or the password is gone that the caller has shown, perhaps long ago."""
+        """Whether the token or password with which the caller once authenticated has been removed since."""
         if identity.method not in {"token", "password"}:
             return False
         known = self.table.users.get(identity.user)
@@ -150,7 +150,7 @@ class Authorizer:
 
 
 class CallerPermissions:
-    """The permissions of one caller, by the ACLs of this moment."""
+    """The permissions of one caller, always evaluated against the current ACLs."""
 
     __slots__ = ("_authorizer", "call", "identity", "is_open")
 
@@ -160,7 +160,7 @@ class CallerPermissions:
         self.identity = identity
         self.call = call
         self.is_open: Final = authorizer is None
-        """Whether nobody needs to ask: everything is allowed, and nothing is written down."""
+        """Whether checks can be skipped: everything is allowed, and nothing is logged."""
 
     @property
     def is_enforced(self) -> bool:
@@ -168,26 +168,26 @@ class CallerPermissions:
         return self._authorizer is not None and self._authorizer.enforces
 
     def may(self, operation: int, resource_type: int, name: str) -> bool:
-        """Whether the caller may do this. For what is left out of answers; `permits` also writes refusals down."""
+        """Whether the caller may do this. Use it to filter responses; unlike `permits`, it logs no denial."""
         authorizer = self._authorizer
         if authorizer is None or not authorizer.enforces:
             return True
         return authorizer.allows(self.identity, operation, resource_type, name)
 
     def has(self, operation: int, resource_type: int, name: str) -> bool:
-        """Whether this is granted to the caller, also where nothing is refused."""
+        """Whether the caller has been granted this, even if ACLs are not enforced."""
         authorizer = self._authorizer
         return authorizer is None or authorizer.allows(self.identity, operation, resource_type, name)
 
     def may_some(self, operation: int, resource_type: int) -> bool:
-        """Whether there may be a resource of this type with which the caller may do this."""
+        """Whether the caller may do this on at least one possible resource of this type."""
         authorizer = self._authorizer
         if authorizer is None or not authorizer.enforces:
             return True
         return authorizer.allows_some(self.identity, operation, resource_type)
 
     def may_all(self, operation: int, resource_type: int, names: ResourceNameSet) -> bool:
-        """Whether the caller may do this with all resources that have such names, also with future ones."""
+        """Whether the caller may do this on every resource with one of these names, including future ones."""
         authorizer = self._authorizer
         if authorizer is None or not authorizer.enforces:
             return True
@@ -195,11 +195,11 @@ class CallerPermissions:
 
     @property
     def basis(self) -> object:
-        """What the answers depend on. As long as it is the same object, so are they."""
+        """The object on which decisions depend. They stay valid for as long as it is the same object."""
         return None if self._authorizer is None else self._authorizer.table
 
     def permits(self, operation: int, resource_type: int, name: str) -> bool:
-        """Whether the caller may do this. If not, it is written down."""
+        """Whether the caller may do this. A denial is logged."""
         authorizer = self._authorizer
         if authorizer is None or authorizer.allows(self.identity, operation, resource_type, name):
             return True
@@ -207,7 +207,7 @@ class CallerPermissions:
         return not authorizer.enforces
 
     def permits_one(self, operation: int, resource_type: int, names: Iterable[str]) -> bool:
-        """Whether the caller may do this with one of these resources. If not, it is written down for the first."""
+        """Whether the caller may do this on any of these resources. A denial is logged for the first one."""
         authorizer, needs = self._authorizer, [RequiredPermission(operation, resource_type, name) for name in names]
         if authorizer is None or any(
             authorizer.allows(self.identity, operation, resource_type, need.name) for need in needs
@@ -261,6 +261,6 @@ def denied(identity: CallerIdentity, need: RequiredPermission) -> PenstockError:
 
 
 EVERYTHING = CallerPermissions(None, anonymous(""))
-"""Of calls inside the cluster, and of everybody where access control is off."""
+"""Unrestricted permissions: for calls between nodes, and for all callers if access control is off."""
 PERMISSIONS: ContextVar[CallerPermissions] = ContextVar("permissions", default=EVERYTHING)
-"""Of the caller whose gRPC call is being handled."""
+"""The permissions of the caller whose gRPC call is being handled."""

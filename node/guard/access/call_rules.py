@@ -1,6 +1,6 @@
-"""What each method of the public gRPC API needs, as one table. A method that is not in it is refused.
+"""The permissions that each method of the public gRPC API requires. A method that is not in the table is refused.
 
-Where a rule has no needs, the service itself leaves out of its answer what the caller may not see, or refuses parts of
+If a rule requires nothing, the service itself omits from its response what the caller may not see, or refuses parts of
 the request (`PERMISSIONS` in node/services). Pure.
 """
 
@@ -30,9 +30,9 @@ class MethodAccessRule(NamedTuple):
     needs: Needs = _nothing
     """Returns what the caller of a request must be allowed to do."""
     for_everybody: bool = False
-    """Also for callers that have not said who they are."""
+    """Whether anonymous callers may call the method too."""
     is_change: bool = False
-    """Each call is written to the audit log."""
+    """Whether each call is written to the audit log."""
 
 
 CREATE, DELETE, ALTER, DESCRIBE = v1.OPERATION_CREATE, v1.OPERATION_DELETE, v1.OPERATION_ALTER, v1.OPERATION_DESCRIBE
@@ -48,12 +48,12 @@ def _cluster(operation: int) -> Needs:
 
 
 def _field(operation: int, resource_type: int, name: str) -> Needs:
-    """For requests that name their resource in a field."""
+    """Require an operation on the resource that a field of the request names."""
     return lambda request, _image: (RequiredPermission(operation, resource_type, getattr(request, name)),)
 
 
 def _topic(operation: int) -> Needs:
-    """For requests that name their topic by name or by id."""
+    """Require an operation on the topic that the request names, by name or by id."""
 
     def needs(request: Any, image: MetadataImage) -> Iterable[RequiredPermission]:
         if request.WhichOneof("topic") == "name":
@@ -64,7 +64,7 @@ def _topic(operation: int) -> Needs:
 
 
 def _topics(operation: int, topic_ids: Iterable[bytes], image: MetadataImage) -> Iterator[RequiredPermission]:
-    """Of topics by id, each once. Unknown ones are left to the service."""
+    """Require an operation once on each of these topics. Unknown ids are left to the service."""
     for topic_id in dict.fromkeys(topic_ids):
         topic = image.topics.get(topic_id)
         if topic is not None:
@@ -72,7 +72,7 @@ def _topics(operation: int, topic_ids: Iterable[bytes], image: MetadataImage) ->
 
 
 def _items(operation: int, field: str) -> Needs:
-    """For requests with items that name their topic by id."""
+    """Require an operation on the topic of each item in the request, named by id."""
     return lambda request, image: _topics(operation, (item.topic_id for item in getattr(request, field)), image)
 
 
@@ -82,13 +82,13 @@ def _restored(request: Any, image: MetadataImage) -> Iterator[RequiredPermission
 
 
 def _offsets(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
-    """Who commits offsets says that it has read the topics."""
+    """Committing offsets also requires the permission to read their topics."""
     yield RequiredPermission(READ, GROUP, request.group_id)
     yield from _topics(READ, (offset.topic_id for offset in request.offsets), image)
 
 
 def _mirrored(needs: Needs) -> Needs:
-    """For the writes of a mirror, which also need the right to change the cluster."""
+    """A mirror's writes also require the permission to change the cluster."""
     return lambda request, image: (*_cluster(ALTER)(request, image), *needs(request, image))
 
 
@@ -113,7 +113,7 @@ def _end_transaction(request: Any, image: MetadataImage) -> Iterator[RequiredPer
 
 
 def _settle(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
-    """Queues have the ACLs of groups. Who settles a job says that it has read its topic, whose id is in the receipt."""
+    """Queues use the ACLs of groups. Settling a job also requires READ on its topic, whose id is in the receipt."""
     yield RequiredPermission(READ, GROUP, request.queue)
     yield from _topics(READ, (one.receipt[_RECEIPT_TOPIC] for one in request.settlements), image)
 
@@ -125,7 +125,7 @@ def _take(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
 
 
 def _queue_with_topics(operation: int, *fields: str) -> Needs:
-    """For requests that let a queue begin in topics. `fields` have their names, or items with names."""
+    """Return the needs of a request that starts a queue in topics. `fields` hold topic names, or items with names."""
 
     def needs(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
         del image
@@ -138,7 +138,7 @@ def _queue_with_topics(operation: int, *fields: str) -> Needs:
 
 
 def _schema(operation: int) -> Needs:
-    """For requests with a schema. Their errors can tell what is in the schemas to which it refers."""
+    """Return the needs of a request with a schema, whose errors could reveal the schemas that it references."""
 
     def needs(request: Any, image: MetadataImage) -> Iterator[RequiredPermission]:
         del image
@@ -156,12 +156,12 @@ def _compatibility(request: Any, image: MetadataImage) -> Iterable[RequiredPermi
 
 
 def _own_or_alter(request: Any, image: MetadataImage) -> Iterable[RequiredPermission]:
-    """Everybody may have tokens of their own."""
+    """Any user may manage its own tokens."""
     return _cluster(ALTER)(request, image) if request.user else ()
 
 
 def _own_or_describe(request: Any, image: MetadataImage) -> Iterable[RequiredPermission]:
-    """Everybody may ask for its own permissions."""
+    """Any user may ask for its own permissions."""
     return _cluster(DESCRIBE)(request, image) if request.user else ()
 
 
@@ -189,7 +189,7 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
     "penstock.v1.BackupService": {
         "ReadMetadata": MethodAccessRule(
             _cluster(ALTER), is_change=True
-        ),  # it changes nothing, but has what proves passwords
+        ),  # it changes nothing, but contains password credentials
         "RestoreMetadata": MethodAccessRule(_cluster(ALTER), is_change=True),
         "RestoreBatches": MethodAccessRule(_restored, is_change=True),
         "ListTiers": MethodAccessRule(_cluster(ALTER)),
@@ -296,4 +296,4 @@ _SERVICES: dict[str, dict[str, MethodAccessRule]] = {
     "grpc.reflection.v1alpha.ServerReflection": {"ServerReflectionInfo": OPEN},
 }
 RULES = {f"/{service}/{method}": rule for service, methods in _SERVICES.items() for method, rule in methods.items()}
-"""By the full name of the method."""
+"""The rule of each method, by its full name."""

@@ -1,7 +1,7 @@
-"""Decides by ACLs, with Kafka's meaning. Pure.
+"""Evaluates ACLs with Kafka's semantics. Pure.
 
-What no ACL allows is denied. An ACL that denies wins over those that allow. To read, write, delete or alter something
-includes to describe it.
+Anything that no ACL allows is denied. A DENY wins over any ALLOW. The permission to read, write, delete or alter a
+resource implies the permission to describe it.
 """
 
 from collections.abc import Iterable
@@ -27,16 +27,16 @@ class RequiredPermission(NamedTuple):
     """v1.ResourceType."""
     name: str
     named_as: str = ""
-    """What the request has instead of the name. Who may not describe the resource does not get its name."""
+    """How the request identifies the resource, if not by name. Only callers that may describe it learn the name."""
 
     @property
     def operation_name(self) -> str:
-        """As `READ`."""
+        """The operation's name, such as `READ`."""
         return v1.Operation.Name(self.operation).removeprefix("OPERATION_")  # type: ignore[arg-type]  # one of them
 
     @property
     def type_name(self) -> str:
-        """As `TOPIC`."""
+        """The resource type's name, such as `TOPIC`."""
         return v1.ResourceType.Name(self.resource_type).removeprefix("RESOURCE_TYPE_")  # type: ignore[arg-type]
 
     def __str__(self) -> str:
@@ -44,26 +44,26 @@ class RequiredPermission(NamedTuple):
 
 
 def principals_of(table: AccessControlImage, user: str) -> frozenset[str]:
-    """Return what ACLs may call this user: itself, its roles, and everybody."""
+    """Return the principals that stand for this user in ACLs: the user, its roles, and the wildcard."""
     known = table.users.get(user)
     roles = known.roles if known is not None else ()
     return frozenset((f"User:{user}", ANYONE, *(f"Role:{role}" for role in roles)))
 
 
 def acls_for(acls: Iterable[AclInfo], principals: frozenset[str], host: str) -> tuple[AclInfo, ...]:
-    """Return the ACLs that concern a caller."""
+    """Return the ACLs that apply to a caller."""
     theirs = (acl for acl in acls if acl.principal in principals)
     return tuple(acl for acl in theirs if acl.host == ANY or is_same_host(acl.host, host))
 
 
 def allows(acls: Iterable[AclInfo], need: RequiredPermission) -> bool:
-    """Decide by the ACLs that concern the caller."""
+    """Return whether the ACLs that apply to the caller allow this."""
     decides = deciding(acls, need)
     return decides is not None and not decides.denies
 
 
 def deciding(acls: Iterable[AclInfo], need: RequiredPermission) -> AclInfo | None:
-    """Return the ACL that decides: one that denies, or else the first that allows. None: nothing allows it."""
+    """Return the deciding ACL: one that denies, or else the first that allows, or None if there is neither."""
     granting = {need.operation, _ALL} | _INCLUDED_IN.get(need.operation, frozenset())
     allowing = None
     for acl in acls:
@@ -77,11 +77,11 @@ def deciding(acls: Iterable[AclInfo], need: RequiredPermission) -> AclInfo | Non
 
 
 class ResourceNameSet(Protocol):
-    """Some names that a request means without naming each, as those that match a pattern."""
+    """A set of resource names that a request does not list one by one, such as those that match a pattern."""
 
     @property
     def beginning(self) -> str:
-        """Text with which all of them begin."""
+        """A prefix that all the names share."""
         ...
 
     def has(self, name: str) -> bool:
@@ -90,8 +90,8 @@ class ResourceNameSet(Protocol):
 
 
 def allows_all(acls: Iterable[AclInfo], operation: int, resource_type: int, names: ResourceNameSet) -> bool:
-    """Decide for all resources with these names, also those that do not exist yet. May say no where nothing is denied
-    to the names themselves, but to others that begin alike."""
+    """Return whether this is allowed on all resources with these names, including future ones. It may say no when only
+    other names with the same prefix are denied."""
     granting = {operation, _ALL} | _INCLUDED_IN.get(operation, frozenset())
     start, allowed = names.beginning, False
     for acl in acls:
@@ -108,14 +108,14 @@ def allows_all(acls: Iterable[AclInfo], operation: int, resource_type: int, name
 
 
 def allows_some(acls: Iterable[AclInfo], operation: int, resource_type: int) -> bool:
-    """Decide whether there may be a resource of this type with which the caller may do this."""
+    """Return whether the caller may do this on at least one possible resource of this type."""
     relevant = [acl for acl in acls if acl.resource_type == resource_type and acl.operation in (operation, _ALL)]
     denied = [acl for acl in relevant if acl.denies]
     return any(not acl.denies and not any(_covers(other, acl) for other in denied) for acl in relevant)
 
 
 def _covers(wide: AclInfo, narrow: AclInfo) -> bool:
-    """Whether `wide` is for all resources for which `narrow` is."""
+    """Whether `wide` applies to every resource to which `narrow` applies."""
     if wide.prefixed:
         return narrow.resource_name.startswith(wide.resource_name) and (narrow.prefixed or narrow.resource_name != ANY)
     return wide.resource_name == ANY or (not narrow.prefixed and wide.resource_name == narrow.resource_name)

@@ -28,7 +28,7 @@ def read_token(path: Path) -> str:
 
 
 def name_administrator(data_dir: Path, user: str, now_ms: int, text: str | None = None) -> str:
-    """Write down who the first administrator is. Return its token, which is not stored. Raises OSError.
+    """Record the first administrator. Return its token, which is not stored. Raises OSError.
 
     `text` is a token from `read_token`. Without it, a new one is made.
     """
@@ -47,7 +47,7 @@ def name_administrator(data_dir: Path, user: str, now_ms: int, text: str | None 
 
 
 def named_administrator(data_dir: Path) -> metadata.UserChange | None:
-    """Return the user that the cluster has not been told of yet. None: there is nothing to tell."""
+    """Return the administrator that the cluster has not been told about yet, or None."""
     try:
         return metadata.UserChange.FromString((data_dir / FILE).read_bytes())
     except (FileNotFoundError, DecodeError):

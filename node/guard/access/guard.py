@@ -1,4 +1,4 @@
-"""What stands before each API of a node: finds out who calls, checks what a call needs, and writes it down."""
+"""The guard in front of each API of a node: authenticates the caller, authorizes the call, and audits it."""
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, nullcontext
@@ -20,7 +20,7 @@ class CallerCredentials(NamedTuple):
     authorization: str = ""
     """The Authorization header."""
     subject: str | None = None
-    """Of the client's certificate."""
+    """The subject of the client's certificate."""
 
 
 class AccessGuard:
@@ -32,7 +32,7 @@ class AccessGuard:
         self._audit = audit
 
     async def identify(self, shown: CallerCredentials, call: str, *, admits_everybody: bool = False) -> CallerIdentity:
-        """Return who calls. Raises UNAUTHENTICATED, and so it does for callers without a name that may do nothing."""
+        """Identify the caller. Raises UNAUTHENTICATED, also for an anonymous caller that may do nothing."""
         try:
             identity = await self._authenticator.identify(*shown)
             if not admits_everybody:
@@ -58,10 +58,10 @@ class AccessGuard:
         is_change: bool,
         request: object = None,
     ) -> Iterator[None]:
-        """Enclose the work of a call. Raises ACCESS_DENIED before it begins. A change is written down at its end.
+        """Wrap the work of a call. Raises ACCESS_DENIED before it begins. A change is audited when it ends.
 
-        What is refused is written down already, and only counted when it is repeated. `request`: a message of
-        the API, which may ask for a dry run.
+        A denial is logged when it is raised, and only counted if it is repeated. `request` is the API's message, which
+        may ask for a dry run.
         """
         needs, is_dry_run = tuple(needs), getattr(request, "validate_only", False)
         with audited(self._audit, permissions, needs, is_dry_run=is_dry_run) if is_change else nullcontext():

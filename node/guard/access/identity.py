@@ -18,22 +18,22 @@ class CallerIdentity:
     host: str
     """The client's address, without its port."""
     method: str = ""
-    """How the node knows: `certificate`, `token`, `jwt`, `password`. Empty: it does not; the user is ANONYMOUS."""
+    """How it authenticated: `certificate`, `token`, `jwt` or `password`. Empty if it did not; the user is ANONYMOUS."""
     token_id: str = ""
-    """The token that was shown. Without it the caller may do nothing any more."""
+    """The id of the token that the caller presented. Once that token is revoked, the caller may do nothing."""
     expires_ms: int = 0
-    """When the caller must say again who it is. 0: never."""
+    """When the caller must authenticate again. 0 means never."""
     credential: ScramCredential | None = None
-    """Of the password that was shown. Like a token, it may be gone later."""
+    """The stored credential of the password that the caller presented. Like a token, it may be removed later."""
 
     @property
     def is_known(self) -> bool:
-        """Whether the caller has proved who it is."""
+        """Whether the caller has authenticated."""
         return bool(self.method)
 
 
 def anonymous(host: str) -> CallerIdentity:
-    """Return a caller that has not said who it is."""
+    """Return the identity of a caller that has not authenticated."""
     return CallerIdentity(ANONYMOUS_USER, host)
 
 
@@ -53,12 +53,12 @@ def token_text(token_id: str, secret: bytes) -> str:
 
 
 def hash_of(text: str) -> bytes:
-    """Return what is stored of a token."""
+    """Return the token's hash, which is all that is stored of it."""
     return hashlib.sha256(text.encode()).digest()
 
 
 def identity_by_token(table: AccessControlImage, text: str, host: str, now_ms: int) -> CallerIdentity | None:
-    """Return who shows a token. None: it does not exist, or it has expired."""
+    """Return the identity that a token stands for, or None if it does not exist or has expired."""
     token_id, separator, _ = text.removeprefix(PREFIX).partition("_")
     user = table.users.get(table.token_users.get(token_id, ""))
     if not separator or user is None:

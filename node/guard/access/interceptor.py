@@ -1,4 +1,4 @@
-"""Guards the public gRPC API: finds out who calls, checks what the call needs, and writes changes to the audit log.
+"""Guards the public gRPC API: authenticates the caller, authorizes the call, and writes changes to the audit log.
 
 While a handler runs, `PERMISSIONS` has what its caller may do. So services can leave out or refuse parts.
 """
@@ -32,10 +32,10 @@ from penstock.raft.metadata.image import MetadataImage
 
 
 class CredentialLease:
-    """A stream's leave to go on, until its caller's credentials expire or are revoked."""
+    """A stream's permission to continue until its caller's credentials expire or are revoked."""
 
     def __init__(self, identity: CallerIdentity, ends_s: float | None) -> None:
-        """`ends_s`: by the clock of the event loop; None: never."""
+        """`ends_s` is the expiry by the event loop's clock, or None if there is none."""
         self.identity = identity
         self.told = {"stream": "ended"}
         """Metadata of the error. The stream may add how far it got."""
@@ -45,7 +45,7 @@ class CredentialLease:
 
     @asynccontextmanager
     async def limited(self) -> AsyncIterator[None]:
-        """Enclose work of the stream. Raises UNAUTHENTICATED when the lease ends."""
+        """Wrap work of the stream. Raises UNAUTHENTICATED when the lease ends."""
         try:
             async with asyncio.timeout_at(self._ends_s) as self._limit:
                 yield
@@ -62,7 +62,7 @@ class CredentialLease:
             raise self._error()
 
     def end(self) -> None:
-        """The caller has lost what it showed."""
+        """End the lease, because the caller's credentials were revoked."""
         self._why = "the token was revoked, or the password was changed"
         self._ends_s = asyncio.get_running_loop().time()
         if self._limit is not None and not self._limit.expired():
@@ -73,7 +73,7 @@ class CredentialLease:
 
 
 LEASE: ContextVar[CredentialLease | None] = ContextVar("lease", default=None)
-"""Of the gRPC stream that is being handled. None: it may go on for as long as it likes."""
+"""The lease of the gRPC stream that is being handled. None if the stream may run indefinitely."""
 
 
 class CredentialLeases:
@@ -104,7 +104,7 @@ class CredentialLeases:
             raise PenstockError(Reason.UNAUTHENTICATED, "the token has expired")
 
     def check(self) -> None:
-        """Users have changed: end the streams of those that have lost what they showed."""
+        """End the streams whose credentials were revoked. Called when users have changed."""
         for lease in self._open:
             if self._is_revoked(lease.identity):
                 lease.end()
@@ -118,9 +118,9 @@ Context = grpc.aio.ServicerContext[Any, Any]
 
 
 class AuthenticationInterceptor(grpc.aio.ServerInterceptor):
-    """The gRPC interceptor that finds out who calls, before the request is read, and sets what the caller may do.
+    """The gRPC interceptor that authenticates the caller before the request is read, and sets its permissions.
 
-    It raises PenstockError, so an interceptor that maps errors must stand before it.
+    It raises PenstockError, so an interceptor that maps errors must come before it.
     """
 
     def __init__(self, guard: AccessGuard, subject_of: Callable[[Mapping[str, Iterable[bytes]]], str | None]) -> None:
@@ -186,7 +186,7 @@ class AccessInterceptor(grpc.aio.ServerInterceptor):
             return await behavior(request, context)
 
     async def _stream(self, behavior: Any, request: Any, context: Context) -> None:
-        """Guard a handler that writes its responses to the context. Streams have no needs: their services check."""
+        """Guard a handler that writes its responses to the context. For streams, the service checks permissions."""
         with self._leases.new(PERMISSIONS.get().identity) as lease:
             LEASE.set(lease)
             async with lease.limited():

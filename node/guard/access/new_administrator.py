@@ -1,4 +1,4 @@
-"""An administrator that somebody names who can write to a node's data directory: the way back in when all are lost.
+"""Recovery when all administrators are lost: anyone who can write to a node's data directory can name a new one.
 
 Until the node has told the cluster, a file there has the user's name and the hash of its token.
 """
@@ -16,7 +16,7 @@ from penstock.node.guard.access.identity import ID_BYTES, SECRET_BYTES, hash_of,
 FILE = "new-administrator"
 COMMAND = "penstockd add-administrator"
 LIFETIME_MS = 24 * 3_600_000
-"""Of the token. It is meant for making a lasting one."""
+"""The lifetime of the token. It is meant only for creating a lasting one."""
 
 
 def request_administrator(data_dir: Path, user: str, now_ms: int) -> str:
@@ -37,7 +37,7 @@ def request_administrator(data_dir: Path, user: str, now_ms: int) -> str:
 
 
 def requested_administrator(data_dir: Path) -> metadata.UserChange | None:
-    """Return the change that waits. None: there is none. Raises OSError."""
+    """Return the pending request for an administrator, or None. Raises OSError."""
     try:
         return metadata.UserChange.FromString((data_dir / FILE).read_bytes())
     except FileNotFoundError:

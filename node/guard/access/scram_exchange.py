@@ -1,4 +1,4 @@
-"""The server's part of a login by SCRAM (RFC 5802), with what the cluster keeps of passwords. Pure.
+"""The server side of a SCRAM login (RFC 5802), against the cluster's stored credentials. Pure.
 
 Names are taken as they come: SASLprep is left out, as by Kafka's clients. Extensions are ignored. There is no channel
 binding.
@@ -22,22 +22,22 @@ _BAD_NAME = re.compile(r"=(?!2C|3D)")
 
 
 class LoginError(Exception):
-    """A login in which the client has not proved who it is. The message may be shown to it."""
+    """A failed login. The message may be shown to the client."""
 
 
 class ScramExchange:
     """One login: `begin` with the client's first message, then `end` with its last."""
 
     def __init__(self, mechanism: str, find: Callable[[str], ScramCredential], nonce: str) -> None:
-        """`find` returns the credential of a user, also of one that does not exist. `nonce`: of the server, random."""
+        """`find` returns a user's credential, even for an unknown user. `nonce` is the server's random nonce."""
         self._hash = HASHES[MECHANISMS[mechanism]]
         self._find = find
         self._nonce = nonce
         self.credential: ScramCredential | None = None
-        """Of the user."""
+        """The user's stored credential, set by `begin`."""
         self._said = ""  # the messages that are signed
         self._binding = ""
-        self._nonces: tuple[str, ...] = ()  # that the last message may have
+        self._nonces: tuple[str, ...] = ()  # the nonces that the last message may have
         self.user = ""
 
     def begin(self, message: bytes) -> bytes:

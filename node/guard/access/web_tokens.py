@@ -35,15 +35,15 @@ LEEWAY_S = 30
 MAX_FILE_BYTES = 1 << 20
 MAX_KEYS = 100
 MAX_REMEMBERED = 10_000
-"""Tokens whose signature was checked."""
+"""How many tokens with a verified signature are cached."""
 MAX_SHOWN = 200
-"""Characters of a value from outside in an error."""
+"""How many characters of an untrusted value appear in an error."""
 _KINDS: Mapping[Any, str] = {"RSA": "RS256", "EC": "ES256", "OKP": "EdDSA"}
 """The types of keys, each with an algorithm of PyJWT that converts such a key."""
 _PRIVATE = frozenset({"d", "p", "q", "dp", "dq", "qi", "oth"})
-"""Members of a key (RFC 7518, 6). With them PyJWT makes a private key, which checks no signatures."""
+"""The private members of a key (RFC 7518, 6). With them PyJWT makes a private key, which cannot verify signatures."""
 _SIGNATURE_ONLY: Any = {f"verify_{claim}": False for claim in ("iss", "aud", "exp", "nbf", "iat", "sub", "jti")}
-"""Options of PyJWT, whose errors about claims name no values."""
+"""Options that leave the claims unchecked by PyJWT, since its errors about them name no values."""
 
 
 class JwksFileError(Exception):
@@ -113,7 +113,7 @@ class JwtVerifier:
         self._good: dict[bytes, tuple[str, int]] = {}
 
     def identify(self, text: str, host: str) -> CallerIdentity:
-        """Return who shows this token. Raises UNAUTHENTICATED."""
+        """Identify the caller by this token. Raises UNAUTHENTICATED."""
         self._follow()
         digest = hashlib.sha256(text.encode("utf-8", "replace")).digest()
         user, expires_ms = self._good.get(digest, ("", 0))
@@ -125,7 +125,7 @@ class JwtVerifier:
         return CallerIdentity(user, host, "jwt", expires_ms=expires_ms)
 
     def _checked(self, text: str) -> tuple[str, int]:
-        """Return user and expiry."""
+        """Verify a token, and return its user and expiry."""
         settings = self._settings
         try:
             claims = self._claims(text)
@@ -176,7 +176,7 @@ class JwtVerifier:
         _log.info("there are new keys for JSON Web Tokens")
 
     def _stamp_now(self) -> tuple[int, ...]:
-        """Return what changes with the file's content."""
+        """Return a fingerprint of the file that changes when its content does."""
         try:
             found = self._settings.keys.stat()
         except OSError:
@@ -196,7 +196,7 @@ def _problem_of_parties(claims: Mapping[str, Any], settings: WebTokenSettings) -
 
 
 def _problem_of_times(claims: Mapping[str, Any], now_s: float) -> str | None:
-    """Return why a token does not hold now."""
+    """Return why a token is not valid at this time."""
     times = {"nbf": 0, "iat": 0, **claims}
     for name in ("exp", "nbf", "iat"):
         try:
@@ -228,7 +228,7 @@ def _each(values: Iterable[object]) -> str:
 
 
 def _shown(value: object) -> str:
-    """Return a value from outside as one short line."""
+    """Format an untrusted value as one short line."""
     text = ascii(value)
     return text if len(text) <= MAX_SHOWN else f"{text[:MAX_SHOWN]}..."
 

@@ -1,8 +1,8 @@
-"""Who has used how much of its quotas. Pure.
+"""Tracks how much of its quotas each client has used. Pure.
 
-An account is the time up to which it has paid, if it went on at its quota. Whoever is idle has credit for BURST_S, so
-an account that is older than that is as good as a new one and can be forgotten. This is the generic cell rate
-algorithm, a token bucket without a timer. When a quota is raised, what is owed is paid at the new one.
+An account is one timestamp: the time by which its usage is paid off at the rate of its quota. An idle client has credit
+for BURST_S, so an older account equals a new one and can be dropped. This is the generic cell rate algorithm, a token
+bucket without a timer. When a quota is raised, the remaining debt is paid at the new rate.
 
 Invariant: an account is never more than LONGEST_PAUSE_S ahead, or LONGEST_DEBT_S if it counts bytes.
 """
@@ -11,28 +11,28 @@ from penstock.node.guard.quotas.rules import CONSUMED, PRODUCED, EffectiveQuota
 from penstock.raft.metadata.quotas import QuotaEntity
 
 BURST_S = 1.0
-"""A client that was idle may use this much of its quota at once."""
+"""A client that was idle may use this many seconds' worth of its quota at once."""
 LONGEST_PAUSE_S = 60.0
-"""Time and connections that a client has used beyond this are forgotten: trying again would add to them for ever."""
+"""The cap on debt for request time and connections. Without it, a client's retries would add to the debt for ever."""
 LONGEST_DEBT_S = 86_400.0
-"""The same for bytes, which a client in debt cannot add to. So a quota holds also for batches far above it."""
+"""The cap on debt for bytes, which a client in debt cannot add to. It is high, so that quotas hold for huge batches."""
 MAX_ACCOUNTS = 100_000
-"""If more than so many clients are busy within a second, the others share one account for each quota."""
+"""If more clients than this are active within a second, the others share one account for each quota."""
 FIRST_SWEEP = 1_024
 OTHERS = QuotaEntity()
 
 
 class QuotaAccounts:
-    """The token buckets of all who have a quota. Times are seconds of any clock that never goes back."""
+    """The token buckets of all clients with a quota. Times are seconds of any monotonic clock."""
 
     def __init__(self) -> None:
         self._paid: dict[tuple[str, QuotaEntity], tuple[float, float]] = {}
-        """Up to which time, and at which quota."""
+        """For each account: the time by which its usage is paid off, and the quota at which that was computed."""
         self._sweep_at = FIRST_SWEEP
         self._swept_s = 0.0
 
     def charge(self, rule: EffectiveQuota, amount: float, now_s: float) -> float:
-        """Note what a client has used, or give it back if negative. Return how many seconds the client must pause."""
+        """Charge what a client has used, or refund a negative amount. Return how many seconds the client must pause."""
         key = self._key(rule, now_s)
         longest_s = LONGEST_DEBT_S if rule.key in {PRODUCED, CONSUMED} else LONGEST_PAUSE_S
         ahead_s = min(self._ahead_s(key, rule, now_s) + amount / rule.limit, longest_s)

@@ -1,4 +1,4 @@
-"""The quotas of gRPC's callers: who pays for a call, and unary calls of clients that are above a quota.
+"""Quotas for gRPC: finds the client to charge for a call, and throttles unary calls of clients above a quota.
 
 Such a call waits until the client has paid for the ones before it. If that takes longer than the client waits, the call
 is refused at once, with RetryInfo. Streams slow themselves down (node/services).
@@ -37,7 +37,7 @@ def meter_of(quotas: QuotaManager, context: Context) -> QuotaMeter:
 
 @contextmanager
 def connected(quotas: QuotaManager, context: Context) -> Iterator[QuotaMeter]:
-    """Give the meter of a stream's client, which is listed as connected until the stream ends."""
+    """Yield the meter of a stream's client, which is listed as connected until the stream ends."""
     meter = meter_of(quotas, context)
     quotas.connected.add(meter)
     try:
@@ -47,7 +47,7 @@ def connected(quotas: QuotaManager, context: Context) -> Iterator[QuotaMeter]:
 
 
 def client_id_of(user_agent: str) -> str:
-    """Return how a program calls itself: what it has set as its user agent. gRPC puts its own name behind it."""
+    """Return the client id: the user agent that the program has set, without the suffix that gRPC appends."""
     return " ".join(takewhile(lambda word: not (word.startswith("grpc-") and "/" in word), user_agent.split()))
 
 
@@ -62,7 +62,7 @@ class QuotaInterceptor(grpc.aio.ServerInterceptor):
         continuation: Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]],
         handler_call_details: grpc.HandlerCallDetails,
     ) -> "Handler | None":
-        """Return the handler, which asks for quotas if it is for unary calls of Penstock's."""
+        """Return the handler, wrapped in a quota check if it is a unary method of Penstock's API."""
         handler = await continuation(handler_call_details)
         method = handler_call_details.method
         if handler is None or not handler.unary_unary:
@@ -87,7 +87,7 @@ async def pay(quotas: QuotaManager, behavior: Any, request: Any, context: Contex
 async def _wait(meter: QuotaMeter, context: Context, published: int) -> None:
     """Wait until the client has paid for its earlier calls, and tell it. Raises THROTTLED.
 
-    `published`: bytes that this call writes. Those who come while it waits wait longer.
+    `published` is the number of bytes that this call writes. They also delay calls that arrive while it waits.
     """
     patience_s = min(PATIENCE_S, context.time_remaining() or PATIENCE_S)
     pause_s = pause_of(meter, (REQUESTS, PRODUCED) if published else (REQUESTS,), patience_s)

@@ -1,6 +1,6 @@
-"""Notes what clients use, and says how long they must pause. Loop thread only.
+"""Meters what clients use, and computes how long they must pause. Loop thread only.
 
-Without quotas in the metadata, and while nobody asks who uses how much, this costs a look at two empty tables.
+Without quotas in the metadata, and while no usage measurement runs, this costs only a look at two empty tables.
 """
 
 import types
@@ -18,7 +18,7 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.quotas import Limits, QuotaTable
 
 MAX_MEASURES = 10
-"""At the same time. Each costs all clients a little."""
+"""The maximum number of concurrent usage measurements. Each slows all clients slightly."""
 
 
 class ListedClientConnection(Protocol):
@@ -26,25 +26,25 @@ class ListedClientConnection(Protocol):
 
     @property
     def caller(self) -> MeteredCaller | None:
-        """Whose it is."""
+        """The client to which the connection belongs."""
         ...
 
 
 class QuotaManager:
-    """The quotas that hold at this node, and who uses it. `table`: returns those in the latest metadata."""
+    """The quotas in effect at this node, and its clients' usage. `table` returns the quotas in the latest metadata."""
 
     def __init__(self, table: Callable[[], QuotaTable], now_s: Callable[[], float] = loop_s) -> None:
         self.table = table
         self.now_s = now_s
         self.accounts = QuotaAccounts()
         self.measures: tuple[UsageMeasurement, ...] = ()
-        """Of those who ask just now who uses how much."""
+        """The usage measurements that are running."""
         self.connected: set[ListedClientConnection] = set()
-        """Who is listed even while it uses nothing."""
+        """The open connections, whose clients are listed even while they use nothing."""
         self._addresses: tuple[QuotaTable, Mapping[str, Limits]] = {}, {}
 
     def of_address(self, ip: str) -> Limits:
-        """Return the quotas of a client's address. The table is gone through only when it has changed."""
+        """Return the quotas of a client's address. The table is scanned only when it has changed."""
         table = self.table()
         if table is not self._addresses[0]:
             self._addresses = table, by_address(table)
@@ -56,7 +56,7 @@ class QuotaManager:
 
     @contextmanager
     def measuring(self) -> Iterator[UsageMeasurement]:
-        """Count what clients use meanwhile. Raises OVERLOADED."""
+        """Measure what clients use for the duration of the context. Raises OVERLOADED."""
         if len(self.measures) >= MAX_MEASURES:
             text = f"{MAX_MEASURES} others ask this node just now who uses it; try again"
             raise PenstockError(Reason.OVERLOADED, text)
@@ -83,15 +83,15 @@ class QuotaMeter:
 
     @property
     def is_noted(self) -> bool:
-        """Whether what the client uses must be noted: somebody has quotas, or asks who uses how much."""
+        """Whether usage must be recorded: some quota exists, or a usage measurement is running."""
         return bool(self._quotas.measures or self._quotas.table())
 
     def has_limit(self, key: str) -> bool:
-        """Whether a quota with this key holds for the client."""
+        """Whether a quota with this key applies to the client."""
         return self._rule(key) is not None
 
     def charge(self, key: str, amount: float) -> float:
-        """Note what the client has used. Return how many seconds it must pause; 0: it is within its quota."""
+        """Charge what the client has used. Return how many seconds it must pause, or 0 if it is within its quota."""
         rule = self._rule(key)
         pause_s = 0.0 if rule is None else self._quotas.accounts.charge(rule, amount, self._quotas.now_s())
         if self.caller is not None:
@@ -103,13 +103,13 @@ class QuotaMeter:
         return pause_s
 
     def count_request(self) -> None:
-        """Note that the client has asked for something."""
+        """Count one request of the client."""
         if self.caller is not None:
             for measure in self._quotas.measures:
                 measure.use_of(self.caller).requests += 1
 
     def charge_time(self, seconds: float) -> float:
-        """Note for how long the client has kept the event loop busy."""
+        """Charge the time for which the client has kept the event loop busy."""
         return self.charge(REQUESTS, 100 * seconds)
 
     def pause_s(self, key: str) -> float:
@@ -133,12 +133,11 @@ class QuotaMeter:
 
 
 UNLIMITED = QuotaManager(dict)
-"""For services without a node around them: nobody has quotas."""
+"""A manager without any quotas, for services that run outside a node."""
 
 
 # ---- request time
-#
-# It is the time for which a coroutine keeps the event loop busy, without that for which it waits.
+# Request time is the time for which a coroutine keeps the event loop busy, excluding the time that it waits.
 
 T = TypeVar("T")
 

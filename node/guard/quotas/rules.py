@@ -1,8 +1,8 @@
-"""Which quotas there are, and which of them hold for a client. Pure.
+"""The kinds of quotas, and which of them apply to a client. Pure.
 
-The most special quota decides, each kind by itself, in Kafka's order: that of a client of a user, then the user's, then
-the client's; and each name before "everybody else". All clients for which the same entry decides have an account each,
-if they differ in what the entry is about: a quota of a user is shared by all its clients.
+For each kind, the most specific quota applies, in Kafka's order: user and client id, then user, then client id; an
+explicit name comes before the default. Clients under the same entry have separate accounts only if they differ in what
+the entry names: a user's quota is shared by all clients of that user.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -31,7 +31,7 @@ KEYS_OF_ADDRESSES = (CREATED, CONNECTIONS)
 
 
 class EffectiveQuota(NamedTuple):
-    """A quota that holds for a client, and whose it is: the account that pays."""
+    """A quota that applies to a client, and the account that is charged for it."""
 
     key: str
     payer: QuotaEntity
@@ -39,7 +39,7 @@ class EffectiveQuota(NamedTuple):
 
 
 def rules_for(table: QuotaTable, user: str, client_id: str) -> dict[str, EffectiveQuota]:
-    """Return the quotas that hold for a client of a user, by key."""
+    """Return the quotas that apply to a client of a user, by key."""
     found: dict[str, EffectiveQuota] = {}
     for entity, payer in _entries(user, client_id):
         for key, limit in table.get(entity, {}).items():
@@ -48,7 +48,7 @@ def rules_for(table: QuotaTable, user: str, client_id: str) -> dict[str, Effecti
 
 
 def _entries(user: str, client_id: str) -> Iterator[tuple[QuotaEntity, QuotaEntity]]:
-    """Yield who may have quotas that hold for a client, the most special one first, and whose account pays."""
+    """Yield the entities whose quotas may apply to a client, most specific first, each with the account to charge."""
     for name in (user, EACH):
         for client in (client_id, EACH):
             yield QuotaEntity(name, client), QuotaEntity(user, client_id)
@@ -58,7 +58,7 @@ def _entries(user: str, client_id: str) -> Iterator[tuple[QuotaEntity, QuotaEnti
 
 
 def by_address(table: QuotaTable) -> Mapping[str, Limits]:
-    """Return the quotas of addresses, with those of all spellings of one together."""
+    """Return the quotas by address, merging different spellings of the same address."""
     found: dict[str, dict[str, float]] = {}
     for spelling in sorted(entity.ip for entity in table if entity.ip is not None):
         found.setdefault(address_of(spelling) or spelling, {}).update(table[QuotaEntity(ip=spelling)])
@@ -66,7 +66,7 @@ def by_address(table: QuotaTable) -> Mapping[str, Limits]:
 
 
 def rules_of_address(addresses: Mapping[str, Limits], ip: str) -> Limits:
-    """Return the quotas that hold for a client's address, by key. `addresses`: see `by_address`."""
+    """Return the quotas that apply to a client's address, by key. `addresses`: see `by_address`."""
     return {**addresses.get(EACH, {}), **addresses.get(address_of(ip) or ip, {})}
 
 

@@ -14,16 +14,15 @@ from penstock.raft.metadata.quotas import QuotaEntity
 #
 # A request whose client is above a quota waits, or is refused if that would take too long.
 #
-# Bytes to write are charged when their request gets in line, and it begins when all that was charged before is paid.
-# So the connections, streams and calls that share an account take turns, and none begins at the expense of a later
-# one.
+# A write is charged when its request is queued, and it begins when all earlier charges are paid off. So the
+# connections, streams and calls that share an account take turns, and none begins at the expense of a later one.
 
 THROTTLE_KEY = "penstock-throttle-time-ms"
-"""Metadata or header of the answers to calls that had to wait."""
+"""The metadata key or header that says how long a call was throttled."""
 PATIENCE_S = 10.0
-"""A call waits no longer than this, and no longer than its deadline. No request gets in a longer line."""
+"""The longest that a call waits, unless its deadline is earlier. No request joins a queue that is longer than this."""
 LOOK_S = 1.0
-"""Who waits looks so often whether its quota was raised."""
+"""How often a waiting request checks whether its quota was raised."""
 
 Tell = Callable[[float, str], None]
 """Tells a client how many seconds it has yet to wait, and the key of the quota."""
@@ -38,7 +37,7 @@ def pause_of(meter: QuotaMeter, keys: Iterable[str], patience_s: float = PATIENC
 
 
 def debt_of(meter: QuotaMeter, key: str) -> tuple[float, str]:
-    """Return how many seconds a request with bytes of this kind must wait, and the key of the quota that says so."""
+    """Return how many seconds a request with bytes of this kind must wait, and the key of the limiting quota."""
     return max((meter.pause_s(key), key), (meter.pause_s(REQUESTS), REQUESTS))
 
 
@@ -54,7 +53,7 @@ async def paid(meter: QuotaMeter, key: str, tell: Tell = lambda *_: None) -> Non
 
 @contextmanager
 def in_line(meter: QuotaMeter, size: int) -> Iterator[None]:
-    """Charge bytes to write, and give them back if their request ends while it waits."""
+    """Charge the bytes of a write, and refund them if the request ends while it waits."""
     meter.charge(PRODUCED, size)
     try:
         yield

@@ -1,4 +1,4 @@
-"""Who uses how much: what clients use is counted while somebody asks for it, and at no other time. Pure."""
+"""Usage by client. It is counted only while a measurement is running. Pure."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -7,11 +7,11 @@ from penstock.node.guard.quotas.rules import CONSUMED, PRODUCED, REQUESTS
 
 GRPC, KAFKA = "grpc", "kafka"
 MAX_COUNTED = 10_000
-"""Connections that are counted apart. What further ones use is added up."""
+"""How many connections are counted separately. The usage of further ones is added up."""
 MAX_ADDRESSES = 20
-"""That are told of a client."""
+"""How many addresses are reported for one client."""
 MAX_NAME = 200
-"""Characters that are kept of a name. Kafka's clients may send a client id of 32 kB."""
+"""How many characters of a name are kept. Kafka's clients may send a client id of 32 kB."""
 
 
 class MeteredClient(NamedTuple):
@@ -35,12 +35,12 @@ _TOO_MANY = MeteredCaller(MeteredClient("", "", ""), "", "")
 
 
 def caller_of(user: str, client_id: str, protocol: str, host: str, connection: str) -> MeteredCaller:
-    """Return a caller, with names that are not too long to be kept."""
+    """Return a caller, with its names truncated."""
     return MeteredCaller(MeteredClient(user[:MAX_NAME], client_id[:MAX_NAME], protocol), host, connection)
 
 
 class UsageCounters:
-    """The bytes, requests and time that somebody has used."""
+    """The bytes, requests and time that a client has used."""
 
     __slots__ = ("busy_s", "consumed", "produced", "requests", "slowed_by")
 
@@ -49,14 +49,14 @@ class UsageCounters:
         self.consumed = 0.0
         self.requests = 0
         self.busy_s = 0.0
-        """Time of the node's event loop."""
+        """The time for which the client has kept the node's event loop busy."""
         self.slowed_by: set[str] = set()
         """Keys of quotas that were exceeded."""
 
     def charge(self, key: str, amount: float) -> None:
-        """Add what a quota with this key is about."""
+        """Add an amount to the counter that belongs to this quota key."""
         if key == PRODUCED:
-            self.produced = max(0.0, self.produced + amount)  # what is given back may be older than this
+            self.produced = max(0.0, self.produced + amount)  # a refund may predate this measurement
         elif key == CONSUMED:
             self.consumed += amount
         elif key == REQUESTS:
@@ -64,11 +64,11 @@ class UsageCounters:
 
     @property
     def is_recent(self) -> bool:
-        """Whether this is more than the time of an older request, such as the one that asks for all this."""
+        """Whether there is more than the time of an earlier request, such as the one that began the measurement."""
         return bool(self.requests or self.produced or self.consumed)
 
     def add(self, other: "UsageCounters") -> None:
-        """Add what somebody else has used."""
+        """Add the counts of `other`."""
         self.produced += other.produced
         self.consumed += other.consumed
         self.requests += other.requests
@@ -89,7 +89,7 @@ class ClientUsageTotal:
 
     @property
     def rank(self) -> tuple[float, int, MeteredClient]:
-        """The busiest client has the lowest one."""
+        """The sort key that puts the busiest client first."""
         return -(self.use.produced + self.use.consumed), -self.use.requests, self.client
 
 
@@ -100,7 +100,7 @@ class UsageMeasurement:
         self._uses: dict[MeteredCaller, UsageCounters] = {}
 
     def use_of(self, caller: MeteredCaller) -> UsageCounters:
-        """Return where to count what a caller uses."""
+        """Return the counters for a caller's usage."""
         use = self._uses.get(caller)
         if use is None:
             if len(self._uses) >= MAX_COUNTED:
@@ -111,9 +111,9 @@ class UsageMeasurement:
     def clients(
         self, connected: Iterable[MeteredCaller], most: int
     ) -> tuple[list[ClientUsageTotal], UsageCounters | None]:
-        """Return the busiest clients, the busiest first, and what all others have used; None: there are no others.
+        """Return the busiest clients in descending order, and the total of all others, or None if there are no others.
 
-        `connected`: who is connected now, and has perhaps used nothing.
+        `connected` are the callers that are connected now, which may have used nothing.
         """
         totals: dict[MeteredClient, ClientUsageTotal] = {}
         active = (caller for caller, use in self._uses.items() if use.is_recent and caller is not _TOO_MANY)

@@ -1,4 +1,4 @@
-"""Finds out who uses the console: by the cookie of a session, or by the browser's certificate."""
+"""Authenticates users of the console by a session cookie, or by the browser's certificate."""
 
 import base64
 import secrets
@@ -11,7 +11,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 MAX_NAME = 1_000
-"""Characters of a user's name."""
+"""The maximum length of a user name, in characters."""
 
 
 class ConsoleAuthenticator:
@@ -23,7 +23,7 @@ class ConsoleAuthenticator:
     def __init__(
         self, guard: AccessGuard | None, sessions: LoginSessions, cookie: str, wall_ms: Callable[[], int]
     ) -> None:
-        """`cookie`: its name. Browsers send the cookies of a host to all of its ports, so each node needs its own."""
+        """`cookie` is the cookie's name. Browsers send cookies to all ports of a host, so each node needs its own."""
         self._guard = guard
         self.has_guard = guard is not None
         self._sessions = sessions
@@ -39,7 +39,7 @@ class ConsoleAuthenticator:
     async def identify(
         self, session_id: str, shown: CallerCredentials, call: str, *, admits_everybody: bool
     ) -> CallerIdentity:
-        """Return who calls. Raises UNAUTHENTICATED."""
+        """Identify the caller. Raises UNAUTHENTICATED."""
         if self._guard is None:
             return anonymous(shown.host)
         found = self._sessions.find(session_id, self._wall_ms()) if session_id else None
@@ -48,7 +48,7 @@ class ConsoleAuthenticator:
         return await self._guard.identify(shown, call, admits_everybody=admits_everybody)
 
     async def login(self, user: str, secret: str, host: str) -> tuple[CallerIdentity, str]:
-        """Begin a session. Return whose it is, and its id. Raises UNAUTHENTICATED."""
+        """Begin a session. Return the user's identity and the session id. Raises UNAUTHENTICATED."""
         if self._guard is None:
             raise PenstockError(Reason.INVALID_ARGUMENT, "this cluster has no access control: no login is needed")
         if not secret or len(user) > MAX_NAME or ":" in user:

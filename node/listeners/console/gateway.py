@@ -26,7 +26,7 @@ TIMEOUT_S = 20.0
 AT_ONCE_BYTES = 8 * 1024
 """Larger messages are converted in a thread, one at a time, so that the event loop serves others meanwhile."""
 CLIENT_ID = "penstock-console"
-"""For the limits of clients."""
+"""The client id under which quotas apply to the console."""
 
 Handler = Callable[[Any, Context], Awaitable[Message]]
 
@@ -47,11 +47,11 @@ class GatewayCallContext:
         self._ends_s = asyncio.get_running_loop().time() + TIMEOUT_S
 
     def time_remaining(self) -> float:
-        """Return the seconds until nobody waits for the answer."""
+        """Return the seconds until the call's deadline."""
         return max(0.001, self._ends_s - asyncio.get_running_loop().time())
 
     def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
-        """Return the program's name."""
+        """Return metadata with the console's client id as the user agent."""
         return (("user-agent", CLIENT_ID),)
 
     def set_trailing_metadata(self, metadata: object) -> None:
@@ -65,7 +65,7 @@ class GatewayCallContext:
 class JsonGrpcGateway:
     """A gateway from JSON to the node's gRPC handlers.
 
-    `methods`: by the last part of their address. Without a guard, everybody may do everything.
+    `methods` is keyed by the last part of the URL path. Without a guard, everybody may do everything.
     """
 
     def __init__(

@@ -38,7 +38,7 @@ from penstock.protocol.reasons import Code, Reason
 FOLDER = Path(__file__).parent / "static"
 INDEX = "index.html"
 MODULES = b"<!-- modules -->"
-"""In the page: where all scripts are named, so that browsers load them at once instead of one behind the other."""
+"""The placeholder in the page for a list of all scripts, which lets browsers load them in parallel."""
 _MEDIA_TYPES = {
     ".html": "text/html; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
@@ -53,11 +53,11 @@ class StaticFile(NamedTuple):
     body: bytes
     media_type: str
     etag: str
-    """Browsers ask with it whether the file has changed."""
+    """Browsers send it back to ask whether the file has changed."""
 
 
 def static_files(folder: Path = FOLDER) -> Mapping[str, StaticFile]:
-    """Return the files by their address. The console's page is at `/`."""
+    """Return the files by URL path. The console's page is at `/`."""
     files = {}
     for path in sorted(folder.rglob("*")):
         if path.suffix in _MEDIA_TYPES:
@@ -79,23 +79,23 @@ _log = logging.getLogger("penstock.node.listeners.console.connection")
 
 CALLS = "/api/"
 LARGE_CALLS = dict.fromkeys(("Publish", "ReadRecords", "MeasureTopics"), MAX_BODY_BYTES) | {"PurgeQueue": 4 << 20}
-"""Only these may have a large body, of so many bytes.
+"""The only calls that may have a large body, and its maximum size in bytes.
 
-It has a record, the spans of all partitions of a topic, the names of many topics, or an offset for each partition of a
-queue with the name of its topic.
+Such a body holds a record, the spans of all partitions of a topic, the names of many topics, or an offset and a topic
+name for each partition of a queue.
 """
 MAX_VALUES = 60_000
 MAX_SMALL_VALUES = 1_000
 MAX_OPEN_VALUES = 10
-"""Objects, lists, texts and numbers in the JSON of a large call, of another, and of one that needs no login."""
+"""The maximum number of JSON values in a large call, in any other call, and in one that needs no login."""
 READING_CALLS = frozenset({"ReadRecords", "GetRecord"})
 READING_BYTES = 16 << 20
-"""The room that such a call takes while it reads."""
+"""The memory that is reserved for a call while it reads records."""
 _POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types"
 )
-"""Nothing comes from another site, and no text becomes markup."""
+"""The Content Security Policy: nothing is loaded from another site, and no text becomes markup."""
 _HEADERS = (
     ("content-security-policy", _POLICY),
     ("x-content-type-options", "nosniff"),
@@ -255,7 +255,7 @@ def _refusal(status: int, reason: Reason, message: str) -> _ConsoleResponse:
 _listener_log = logging.getLogger("penstock.node.listeners.console.listener")
 
 MAX_CONNECTIONS = 200
-"""Of users. Above this number, the oldest one without a request makes room for a new one."""
+"""The maximum number of users' connections. Above it, the oldest idle one is closed to make room for a new one."""
 
 
 class ConsoleListener(HttpListener):

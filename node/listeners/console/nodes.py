@@ -1,6 +1,6 @@
 """The calls of the console that ask all nodes: for sizes, rates and a topic's groups, and about one node.
 
-What a node has not told is absent from the answers, and never 0.
+A value that a node has not reported is absent from the response, never 0.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -20,11 +20,11 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import OFFSETS_TOPIC, MetadataImage, PartitionInfo, TopicInfo
 
 MAX_MOVES = 100
-"""So many of a node's moves are shown."""
+"""How many of a node's partition moves are shown."""
 
 
 class LogSizes:
-    """The sizes in bytes that the nodes have told. None: unknown."""
+    """The log sizes in bytes that the nodes have reported. None means unknown."""
 
     def __init__(self, answers: Mapping[int, FiguresOrError]) -> None:
         self._logs = {
@@ -100,7 +100,7 @@ class ConsoleNodesService:
     async def ListTopicGroups(  # noqa: N802
         self, request: pb.ListTopicGroupsRequest, context: Context
     ) -> pb.ListTopicGroupsResponse:
-        """List the groups that have offsets in a topic, or members that are to read it."""
+        """List the groups that have offsets in a topic, or members that subscribe to it."""
         del context
         topic, image = self._parts.locator.topic_named(request.topic), self._parts.view.image
         answers = await self._figures.of_nodes(self._node_ids(), GetFiguresRequest(groups_of=topic.topic_id))

@@ -1,8 +1,8 @@
-"""Which requests come from the console's own pages. Pure.
+"""Decides whether a request comes from the console's own pages. Pure.
 
-A page of another site can make a browser send requests here. Two checks refuse them. The name in `Host` must be one of
-this node, or an attacker could give a name of its own this node's address (DNS rebinding); an address in it is no name,
-and over TLS the certificate proves the name. And browsers say in `Origin` whose page sends a request.
+A page of another site can make a browser send requests here. Two checks refuse them. First, `Host` must be a name of
+this node, or an attacker could point its own name at this node's address (DNS rebinding); IP addresses are exempt, and
+with TLS the certificate proves the name. Second, `Origin`, which names the sending page, must be the console.
 """
 
 from collections.abc import Mapping
@@ -14,7 +14,7 @@ from penstock.node.settings.config import Endpoint
 
 FOREIGN = "the request comes from the page of another site"
 MAX_HOST = 300
-"""Characters of a name with its port. `urlsplit` remembers what it has read."""
+"""The maximum length of a host name with its port. It is limited because `urlsplit` caches its input."""
 _PORTS = {"http": 80, "https": 443}
 
 
@@ -23,12 +23,12 @@ class OriginPolicy:
     """The names under which browsers find the console, against which `Host` and `Origin` are checked."""
 
     names: frozenset[str]
-    """Of this node. Addresses and localhost are always right."""
+    """This node's host names. IP addresses and localhost are always accepted."""
     advertised: Endpoint | None = None
-    """Where a proxy serves it."""
+    """The address at which a proxy serves the console."""
 
     def refuses(self, headers: Mapping[str, str], *, has_tls: bool) -> str:
-        """Return why a request gets no answer, or ""."""
+        """Return why a request is refused, or ""."""
         name = _name_of(headers.get("host", ""))
         if has_tls or _needs_no_dns(name) or name in self.names:
             return ""
@@ -37,7 +37,7 @@ class OriginPolicy:
         return f"this console is not known as {name[:200]!r}: set advertise.console, or use the node's address"
 
     def refuses_call(self, headers: Mapping[str, str]) -> str:
-        """Return why a request of a script gets no answer, or ""."""
+        """Return why an API call from a script is refused, or ""."""
         origin = headers.get("origin")
         if origin is not None and not self._is_own(origin, headers.get("host", "")):
             return FOREIGN

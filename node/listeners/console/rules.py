@@ -67,4 +67,4 @@ RULES: dict[str, MethodAccessRule] = {
     "GetRecord": MethodAccessRule(_topic(READ)),
     **{name.partition("/")[2]: PUBLIC_RULES[f"/penstock.v1.{name}"] for name in PUBLIC},
 }
-"""By the name of the call, which is the last part of its address."""
+"""The rule of each call, by its name, which is the last part of its URL path."""

@@ -18,7 +18,7 @@ SHOWN_VALUE_BYTES = 4096
 SHOWN_HEADERS = 20
 SHOWN_HEADER_BYTES = 256
 WHOLE = 1 << 62
-"""Instead of one of the limits: nothing is cut."""
+"""Used in place of a size limit, so that nothing is truncated."""
 
 
 class BatchSearchResult(NamedTuple):
@@ -27,7 +27,7 @@ class BatchSearchResult(NamedTuple):
     found: list[pb.ShownRecord]
     records: int
     size: int
-    """Bytes before compression."""
+    """The uncompressed bytes that were searched."""
 
 
 class RecordFilter(NamedTuple):
@@ -35,13 +35,13 @@ class RecordFilter(NamedTuple):
 
     start: int
     end: int
-    """Offsets, without `end`."""
+    """The end of the range of offsets, exclusive."""
     key: bytes | None = None
-    """None: any."""
+    """The key to match. None matches any key."""
     text: bytes = b""
-    """In key, value or headers, in small letters."""
+    """The text to find in the key, value or headers, in lower case."""
     is_whole: bool = False
-    """Whether they are shown whole."""
+    """Whether records are shown without truncation."""
 
     def matches(self, record: record_pb2.Record) -> bool:
         """Whether a record has the key and the text."""
@@ -64,7 +64,7 @@ def search(partition: int, batches: Sequence[data_pb2.StoredBatch], wanted: Reco
     records = size = 0
     for stored in batches:
         batch = read_message(record_pb2.RecordBatch, stored.batch, {})
-        if not batch.record_count:  # nothing that a consumer gets
+        if not batch.record_count:  # it has no records for consumers
             continue
         _check(stored, batch)
         size += batch.records_size
@@ -116,7 +116,7 @@ def _shown(
 # counts.
 
 MAX_PAGE_BYTES = 1024 * 1024
-"""Of keys, values and headers. A page has at least one record."""
+"""The maximum bytes of keys, values and headers on a page. A page has at least one record."""
 
 
 class RecordPage(NamedTuple):
@@ -124,11 +124,11 @@ class RecordPage(NamedTuple):
 
     records: list[pb.ShownRecord]
     left_out: dict[int, int]
-    """By partition: the offset of the first found record that is for the next page."""
+    """For each partition, the offset of the first match that is left for the next page."""
 
 
 def page(found: Mapping[int, Sequence[pb.ShownRecord]], limit: int, *, newest_first: bool) -> RecordPage:
-    """Return the first records. `found`: by partition, in the order in which they are shown."""
+    """Return the first page of records. `found` has the matches of each partition, in display order."""
     shown: list[pb.ShownRecord] = []
     left_out: dict[int, int] = {}
     size = 0
@@ -144,7 +144,7 @@ def page(found: Mapping[int, Sequence[pb.ShownRecord]], limit: int, *, newest_fi
 
 
 def _timed(records: Sequence[pb.ShownRecord], *, newest_first: bool) -> Iterator[tuple[int, pb.ShownRecord]]:
-    """Add to each record a number that does not fall from one to the next."""
+    """Pair each record with a sort key that never decreases from one record to the next."""
     sign = -1 if newest_first else 1
     times = accumulate((sign * record.timestamp_ms for record in records), max)
     return zip(times, records, strict=True)

@@ -38,16 +38,16 @@ from penstock.v1 import consumer_service_pb2 as consumer
 # Each call reads a limited number of records and bytes, in a limited time, and so does everything it keeps in memory.
 
 MAX_RECORDS = 50_000
-"""Read in one call, about."""
+"""About how many records one call reads at most."""
 MAX_BYTES = 16 * 1024 * 1024
-"""Read in one call before compression, about: the last batch may be larger."""
+"""About how many uncompressed bytes one call reads at most. The last batch may exceed this."""
 STEP_BYTES = 4 * 1024 * 1024
-"""Read from one partition before the next one has its turn, unless there is only one."""
+"""How much is read from one partition before the next has its turn, unless there is only one."""
 MAX_S = 1.0
 """After this time, a call answers with what it has."""
 READ_TIMEOUT_S = 3.0
 SEARCHED_AT_ONCE = 8
-"""Partitions that one call reads at the same time."""
+"""How many partitions one call reads concurrently."""
 DEFAULT_LIMIT = 50
 MAX_LIMIT = 500
 
@@ -65,7 +65,7 @@ class RecordSearch:
         self._unread: list[pb.UnreadPartition] = []
         self._records = 0
         self.size = 0
-        """Bytes that were read, before compression."""
+        """The uncompressed bytes that were read."""
 
     async def one(self, partition: int, wanted: RecordFilter) -> pb.ShownRecord | None:
         """Return the first record that is wanted."""
@@ -175,13 +175,13 @@ def _size(spans: Sequence[pb.RecordSpan]) -> int:
 
 LOOKUP_S = 2.0
 MAX_PATIENT = 100
-"""For more partitions, leaders that do not answer at once are not asked again: that would keep the node busy."""
+"""With more partitions than this, leaders that do not answer at once are not retried: that would keep the node busy."""
 QUERIES = 200
-"""Offsets that leaders are asked for at a time."""
+"""How many offsets are requested from the leaders at a time."""
 MAX_MEASURED = 2_000
-"""Partitions of several topics in one request."""
+"""The maximum number of partitions in a request that measures several topics."""
 AT_ONCE = 2
-"""Batches that are decompressed at the same time, for all users of this node's console."""
+"""How many batches are decompressed concurrently, across all users of this node's console."""
 _OPERATIONS = (
     access.OPERATION_READ,
     access.OPERATION_WRITE,
@@ -214,7 +214,7 @@ class ConsoleService:
         self._decoding = asyncio.Semaphore(AT_ONCE)
 
     async def GetConsole(self, request: pb.GetConsoleRequest, context: Context) -> pb.GetConsoleResponse:  # noqa: N802
-        """Say who calls, and where."""
+        """Return the caller's identity, and which node and cluster it has reached."""
         del request, context
         permissions = PERMISSIONS.get()
         return pb.GetConsoleResponse(
@@ -303,7 +303,7 @@ class ConsoleService:
     async def _spans(
         self, topic: TopicInfo, request: pb.ReadRecordsRequest
     ) -> tuple[list[pb.RecordSpan], list[pb.UnreadPartition]]:
-        """Return where to search at first, without empty spans."""
+        """Return the initial ranges of offsets to search, without empty ones."""
         chosen = sorted(set(request.partitions)) or range(len(topic.partitions))
         for number in chosen:
             partition_of_topic(topic, number)
@@ -345,7 +345,7 @@ class ConsoleService:
         return pb.GetRecordResponse(record=found)
 
     def _meter(self, context: Context) -> QuotaMeter:
-        """Return who pays for what is read. Raises THROTTLED if it has read too much before."""
+        """Return the meter to charge for reads. Raises THROTTLED if the caller is above its quota."""
         meter = meter_of(self._parts.quotas, context)
         pause_of(meter, (CONSUMED,))
         return meter

@@ -1,7 +1,7 @@
 """The sessions of people who have logged in to this node's console. Pure.
 
-A session ends when it was not used for IDLE_MS, when it is LONGEST_MS old, and with what its user has shown: a token
-that was revoked or has expired, or a password that was changed.
+A session ends when it was not used for IDLE_MS, when it is LONGEST_MS old, and with its user's credentials: when the
+token is revoked or expires, or the password is changed.
 """
 
 from collections.abc import Callable
@@ -12,7 +12,7 @@ from penstock.node.guard.access.identity import CallerIdentity
 IDLE_MS = 3_600_000
 LONGEST_MS = 12 * 3_600_000
 MAX_SESSIONS = 1_000
-"""Further ones end the one that was not used for the longest time."""
+"""The maximum number of sessions. A further one ends the least recently used."""
 MAX_USER_SESSIONS = 20
 
 
@@ -31,7 +31,7 @@ class LoginSessions:
     def __init__(self, is_revoked: Callable[[CallerIdentity], bool]) -> None:
         self._is_revoked = is_revoked
         self._sessions: dict[str, _LoginSession] = {}
-        """By id. Least recently used first."""
+        """The sessions by id, least recently used first."""
 
     def open(self, session_id: str, identity: CallerIdentity, now_ms: int) -> None:
         """Begin a session. Its id must be secret."""
@@ -46,7 +46,7 @@ class LoginSessions:
         self._sessions[session_id] = _LoginSession(identity, ends_ms, now_ms)
 
     def find(self, session_id: str, now_ms: int) -> CallerIdentity | None:
-        """Return whose session this is. None: there is no such session, or not any more."""
+        """Return the identity of the session's user, or None if the session does not exist or has ended."""
         session = self._sessions.pop(session_id, None)
         if session is None or now_ms >= min(session.ends_ms, session.used_ms + IDLE_MS):
             return None

@@ -94,16 +94,16 @@ class HandlerDependencies:
     controller_id: Callable[[], int | None]
     converted: BatchConversionCache
     room: Callable[[], DiskSpaceStats]
-    """Sizes of the store."""
+    """Returns the store's disk usage."""
     access: AccessControlSubsystem
     quotas: QuotaManager
     """Quotas of users and clients."""
     in_flight: InFlightLimit
-    """The records of all clients, gRPC's too, that the node has begun to write."""
+    """The limit on produced bytes in flight, shared with gRPC's clients."""
     first_served_s: Callable[[], float | None]
-    """When the node has served first since its start, by the event loop's clock."""
+    """Returns when the node began to serve after its start, by the event loop's clock."""
     state: HandlerState = field(default_factory=HandlerState)
-    """What handlers keep in this node."""
+    """The state that handlers keep for the whole node."""
 
     @property
     def image(self) -> MetadataImage:
@@ -120,39 +120,39 @@ class ConnectionState:
     host: str
     """The client's address."""
     certificate_subject: str | None = None
-    """Whose certificate the client has shown: `CN=alice,O=Acme`. None: it has shown none."""
+    """The subject of the client's certificate, such as `CN=alice,O=Acme`, or None if it presented none."""
     on_close: list[Callable[[], None]] = field(default_factory=list)
     """Called once when the connection has ended."""
     on_next: Callable[[], None] | None = None
     """Set by a handler that waits and could answer at once: called when another request waits behind it."""
     is_held: bool = False
-    """Set by a handler during which nothing else may begin, not even what runs side by side."""
+    """Set by a handler during which no other request may begin, not even one that runs side by side."""
     may_wait: bool = True
-    """Whether the long poll that runs has room to wait for as long as its client wishes."""
+    """Whether the current long poll has the memory to wait for as long as its client wishes."""
     rest_s: float = 0.0
-    """Set by a handler that answers early: for so long after its response, the connection is not read."""
+    """Set by a handler that answers early: how long the connection is not read after the response."""
     queued: int = 0
-    """Requests that have not begun."""
+    """The number of requests that have not begun."""
     state: HandlerState = field(default_factory=HandlerState)
-    """What handlers keep for the connection's next requests."""
+    """The state that handlers keep for the connection's next requests."""
     meter: QuotaMeter | None = None
-    """Of the user and client id that were charged last."""
+    """The meter of the user and client id that were charged last."""
     identity: CallerIdentity | None = None
-    """Who the client is. None: it has not logged in, and has asked for nothing that needs to know."""
+    """The client's identity. None until it logs in, or sends a request that needs an identity."""
     sends_bare_tokens: bool = False
-    """During a login that began with version 0 of SaslHandshake: frames have no header, only what SASL says."""
+    """True during a login that began with SaslHandshake v0, whose frames are bare SASL tokens without a header."""
     is_encrypted: bool = False
     client_id: str = ""
-    """How the client has called itself last."""
+    """The client id of the latest request."""
     opened_ms: int = field(default_factory=monotonic_ms)
     software: str = ""
     """The client's library, as it has named itself in ApiVersions (KIP-511)."""
     transactional_id: str = ""
-    """Of the last request that a coordinator of transactions has granted."""
+    """The transactional id of the last request that a transaction coordinator has accepted."""
     limits: SharedLimits = field(default_factory=SharedLimits)
-    """What it shares with the node's other connections."""
+    """The limits that this connection shares with the node's other connections."""
     listener: ListenerView = MAIN_LISTENER
-    """At which the client came in."""
+    """The listener to which the client has connected."""
 
 
 class RequestContext(NamedTuple):
@@ -167,7 +167,7 @@ class RequestContext(NamedTuple):
 
     @property
     def advertised(self) -> MetadataImage:
-        """The node's metadata, with the addresses of the client's listener. For every answer that names a node."""
+        """The node's metadata, with the addresses of the client's listener. Use it in responses that name a node."""
         return self.connection.listener.of(self.services.image)
 
 
@@ -175,7 +175,7 @@ Handler = Callable[[Any, RequestContext], Awaitable[Any]]
 
 
 class DisconnectError(Exception):
-    """A handler's order to end the connection, because of what the client sent or because it must look elsewhere."""
+    """Raised by a handler to end the connection, because of what the client sent or so that it tries another node."""
 
 
 class EncodedResponse(bytes):
@@ -204,15 +204,15 @@ class KafkaApi(NamedTuple):
 
 MAX_CONTROLLER_S = 30.0
 SHOWN_S = 5.0
-"""How long to wait until this node's metadata shows a change that is made."""
+"""How long to wait until this node's metadata shows a committed change."""
 
 
 def controller_timeout_s(timeout_ms: int) -> float:
-    """Return how long the controller may take, as the client asks for it."""
+    """Return how long the controller may take, given the client's timeout."""
     return max(0.1, min(MAX_CONTROLLER_S, timeout_ms / 1000))
 
 
 async def wait_for_metadata(context: RequestContext, version: int) -> None:
-    """Wait until this node shows a change, so that the client's next question is answered with it."""
+    """Wait until this node's metadata shows a change, so that the client's next request sees it."""
     with contextlib.suppress(TimeoutError):
         await context.services.view.wait_for(version, SHOWN_S)

@@ -34,7 +34,7 @@ Rule = Mapping[int, int]
 """v1.ResourceType -> v1.Operation."""
 
 FOR_EVERYBODY: Rule = {}
-"""Also for clients that have not said who they are."""
+"""The rule of APIs that unauthenticated clients may call too."""
 RULES: dict[str, Rule] = {
     "Produce": {TOPIC: WRITE, TRANSACTIONAL_ID: WRITE},
     "Fetch": {TOPIC: READ},
@@ -78,14 +78,14 @@ RULES: dict[str, Rule] = {
     "AlterClientQuotas": {CLUSTER: ALTER_CONFIGS},
     "DescribeUserScramCredentials": {CLUSTER: DESCRIBE},
     "AlterUserScramCredentials": {CLUSTER: ALTER},
-    "DescribeCluster": {CLUSTER: DESCRIBE},  # only to be told what one may do with it
+    "DescribeCluster": {CLUSTER: DESCRIBE},  # needed only for the authorized operations
     "DescribeProducers": {TOPIC: READ},
     "DescribeTransactions": {TRANSACTIONAL_ID: DESCRIBE, TOPIC: DESCRIBE},  # other topics are left out
     "ListTransactions": {TRANSACTIONAL_ID: DESCRIBE},  # others are left out
     "ConsumerGroupHeartbeat": {GROUP: READ, TOPIC: DESCRIBE},
     "ConsumerGroupDescribe": {GROUP: DESCRIBE, TOPIC: DESCRIBE},
     "DescribeTopicPartitions": {TOPIC: DESCRIBE},
-    "ShareGroupHeartbeat": {GROUP: READ, TOPIC: READ},  # it lets the queue begin in the topics
+    "ShareGroupHeartbeat": {GROUP: READ, TOPIC: READ},  # it starts the queue in the topics
     "ShareGroupDescribe": {GROUP: DESCRIBE, TOPIC: DESCRIBE},
     "ShareFetch": {GROUP: READ, TOPIC: READ},
     "ShareAcknowledge": {GROUP: READ, TOPIC: READ},
@@ -93,7 +93,7 @@ RULES: dict[str, Rule] = {
     "AlterShareGroupOffsets": {GROUP: DELETE, TOPIC: READ},  # as ResetQueue: it drops jobs
     "DeleteShareGroupOffsets": {GROUP: DELETE, TOPIC: READ},
 }
-"""By the API's name."""
+"""The rule of each API, by name."""
 
 
 OPERATIONS: dict[int, tuple[int, ...]] = {
@@ -117,7 +117,7 @@ class RequestPermissions:
 
     @property
     def asker(self) -> CallerIdentity | None:
-        """Who asks, if answers depend on it."""
+        """The caller, if responses depend on who it is."""
         return self.caller.identity if self.caller.is_enforced else None
 
     def check(self, resource_type: int, name: str) -> None:
@@ -127,11 +127,11 @@ class RequestPermissions:
             self.caller.check(operation, resource_type, name)
 
     def permits(self, resource_type: int, name: str) -> bool:
-        """Whether the caller may use the resource with this API. If not, it is written down."""
+        """Whether the caller may use the resource with this API. A denial is logged."""
         return self.caller.permits(self._rule[resource_type], resource_type, name)
 
     def may(self, resource_type: int, name: str) -> bool:
-        """Whether the caller may use it. For what is left out of answers."""
+        """Whether the caller may use the resource. Use it to filter responses: it logs no denial."""
         return self.caller.may(self._rule[resource_type], resource_type, name)
 
     def may_some(self, resource_type: int) -> bool:
@@ -162,7 +162,7 @@ class RequestPermissions:
     ) -> Iterator[None]:
         """Check a permission unless it `is_allowed` anyway, and write to the audit log how the change ends.
 
-        Raises ACCESS_DENIED, which is written down already.
+        Raises ACCESS_DENIED, which is logged already.
         """
         need = RequiredPermission(self._rule[resource_type], resource_type, name)
         with audited(self._audit, self.caller, (need,), is_dry_run=is_dry_run):
@@ -172,7 +172,7 @@ class RequestPermissions:
 
 
 def open_permissions(api: str) -> RequestPermissions:
-    """Return the permissions of everybody where access control is off and nothing is written down."""
+    """Return the permissions that all clients have if access control and the audit log are off."""
     return _OPEN[api]
 
 

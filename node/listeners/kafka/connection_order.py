@@ -1,4 +1,4 @@
-"""Tells a late request from a present one by the connection on which it has come. Pure."""
+"""Distinguishes late requests from current ones by the connection on which they arrive. Pure."""
 
 
 class StaleConnectionFence:
@@ -8,7 +8,7 @@ class StaleConnectionFence:
         self._present = 0
 
     def admits(self, connection_id: int) -> bool:
-        """Take a request. Return False if the member has a newer connection: then the request is void."""
+        """Note a request's connection. Return False if the member has a newer one, which makes the request void."""
         if connection_id < self._present:
             return False
         self._present = connection_id

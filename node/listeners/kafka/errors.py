@@ -1,7 +1,7 @@
-"""Kafka's error codes, and which one says what a Reason says. Complete: each Reason has a code.
+"""Kafka's error codes, and the code for each of Penstock's `Reason`s.
 
-A client of Kafka's repeats a request by itself after some codes and not after others, so a code must not only sound
-right, but have the same outcome. A code that depends on who asks is chosen by the handler, from the error's reason.
+Kafka's clients retry after some codes and not after others, so a code must not only sound right, but imply the same
+outcome. If the code depends on who asks, the handler chooses it from the error's reason.
 """
 
 from enum import IntEnum
@@ -146,7 +146,7 @@ CODES: dict[Reason, ErrorCode] = {
     Reason.QUEUE_IN_USE: _C.NON_EMPTY_GROUP,
     Reason.QUEUE_LIMIT: _C.INVALID_REQUEST,
     Reason.MIRROR_FENCED: _C.INVALID_REQUEST,
-    Reason.UNKNOWN_SUBJECT: _C.INVALID_REQUEST,  # Kafka's protocol has no schemas; these come from no request of it
+    Reason.UNKNOWN_SUBJECT: _C.INVALID_REQUEST,  # never sent: Kafka's protocol has no schemas
     Reason.UNKNOWN_SCHEMA: _C.INVALID_REQUEST,
     Reason.INVALID_SCHEMA: _C.INVALID_REQUEST,
     Reason.INCOMPATIBLE_SCHEMA: _C.INVALID_REQUEST,
@@ -186,11 +186,11 @@ _DENIED = {
     "CLUSTER": _C.CLUSTER_AUTHORIZATION_FAILED,
     "TRANSACTIONAL_ID": _C.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
 }
-"""By the kind of the resource that may not be used."""
+"""The code for a denial, by resource type."""
 
 
 def code_of(error: PenstockError) -> ErrorCode:
-    """Return the code that says what the error says."""
+    """Return Kafka's code for an error."""
     if error.reason is Reason.ACCESS_DENIED:
         return _DENIED.get(error.metadata.get("resource_type", ""), _C.TOPIC_AUTHORIZATION_FAILED)
     return CODES[error.reason]
@@ -198,10 +198,10 @@ def code_of(error: PenstockError) -> ErrorCode:
 
 # ---- the codes of groups
 #
-# They differ from `CODES` where the partition that does not serve is one of __offsets: its leader is the
+# The codes for groups differ from `CODES` when the unavailable partition belongs to __offsets: its leader is the
 # coordinator, which clients look for anew after COORDINATOR_NOT_AVAILABLE and NOT_COORDINATOR, and ask again after
-# COORDINATOR_LOAD_IN_PROGRESS. A member is told NOT_COORDINATOR by any node that does not serve its group, as by
-# Kafka: KafkaJS looks for another coordinator only then, and ends its consumer after the others.
+# COORDINATOR_LOAD_IN_PROGRESS. A member is told NOT_COORDINATOR by any node that does not serve its group, as by Kafka:
+# KafkaJS looks for another coordinator only then, and ends its consumer after the others.
 
 GROUP_SUBSCRIBED_TO_TOPIC = 86
 _OF_GROUPS = {
@@ -261,16 +261,16 @@ def member_code(error: PenstockError, *, is_classic: bool) -> ErrorCode:
 
 
 class ExpectedErrorCodes(NamedTuple):
-    """The error codes that clients handle for one API. Instead of any other, the first one of a column is sent."""
+    """The error codes that clients handle for one API. Any other is replaced by the first of `goes_on` or `ends`."""
 
     goes_on: tuple[ErrorCode, ...]
-    """After these the client goes on by itself: it repeats the request, looks for another node, or joins again."""
+    """Codes from which the client recovers by itself: it retries, looks for another node, or rejoins."""
     ends: tuple[ErrorCode, ...]
-    """What it tells its program."""
+    """Codes that the client reports to the application."""
 
     @property
     def codes(self) -> frozenset[ErrorCode]:
-        """All of them."""
+        """The codes of both kinds."""
         return frozenset((*self.goes_on, *self.ends))
 
 
@@ -316,7 +316,7 @@ EXPECTED_CODES: dict[str, ExpectedErrorCodes] = {
             _C.UNKNOWN_TOPIC_OR_PARTITION,
             _C.UNKNOWN_TOPIC_ID,
             _C.KAFKA_STORAGE_ERROR,
-            _C.FETCH_SESSION_ID_NOT_FOUND,  # these two are for the whole answer
+            _C.FETCH_SESSION_ID_NOT_FOUND,  # these two apply to the whole response
             _C.INVALID_FETCH_SESSION_EPOCH,
         ),
         (_C.UNKNOWN_SERVER_ERROR, _C.OFFSET_OUT_OF_RANGE, _C.TOPIC_AUTHORIZATION_FAILED),
@@ -420,11 +420,11 @@ EXPECTED_CODES: dict[str, ExpectedErrorCodes] = {
             _C.TOPIC_AUTHORIZATION_FAILED,
         ),
     ),
-    "ShareFetch": ExpectedErrorCodes(  # of a partition's fetch
+    "ShareFetch": ExpectedErrorCodes(  # for a partition's fetch
         (_C.NOT_LEADER_OR_FOLLOWER, _C.UNKNOWN_TOPIC_ID, _C.UNKNOWN_TOPIC_OR_PARTITION),
         (_C.TOPIC_AUTHORIZATION_FAILED,),
     ),
-    "ShareAcknowledge": ExpectedErrorCodes(  # of a partition's acknowledgements, also in ShareFetch
+    "ShareAcknowledge": ExpectedErrorCodes(  # for a partition's acknowledgements, also in ShareFetch
         (_C.NOT_LEADER_OR_FOLLOWER,),  # they are not sent again, as they would be after most other retriable codes
         (
             _C.INVALID_REQUEST,
@@ -503,14 +503,14 @@ EXPECTED_CODES: dict[str, ExpectedErrorCodes] = {
         (*_ENDS_TRANSACTIONS, _C.UNKNOWN_PRODUCER_ID, _C.PRODUCER_FENCED, _C.TRANSACTION_ABORTABLE),
     ),
 }
-"""By the API's name. Of those that producers and consumers use: tools show any code."""
+"""The expected codes by API name, only for the APIs of producers and consumers: admin tools show any code."""
 
 LIMITS = frozenset({Reason.GROUP_FULL})
-"""What may pass, but programs should hear of."""
+"""Reasons that may be temporary, but that the application should be told about."""
 
 
 def expected(api: str, error: PenstockError, code: ErrorCode) -> ErrorCode:
-    """Return `code`, which says what the error says, or what the API's clients take for the same."""
+    """Return `code` if the API's clients handle it as intended, or else a substitute that they do."""
     answers = EXPECTED_CODES[api]
     may_end = error.reason.outcome is Outcome.DEFINITE or error.reason in LIMITS
     if code in answers.goes_on or (may_end and code in answers.ends):

@@ -1,10 +1,10 @@
-"""Which requests to a coordinator may be late, by the connections on which they have come (rules 45, 46).
+"""Detects requests to a coordinator that may be late, by the connections on which they arrive (rules 45, 46).
 
 Many of Kafka's requests do not say what they follow: EndTxn ends whatever transaction is open, and JoinGroup gives up
-whatever it does not name. A client that gets no answer closes the connection and asks again on another one. What was
-stuck in the former one may still arrive. So a request is refused once if its client has been heard on a later
-connection, or perhaps where this coordinator does not know of it. It is taken when it comes again on the same
-connection. Nobody repeats what is late.
+whatever it does not name. A client that gets no answer closes the connection and retries on another one, but a request
+stuck in the old one may still arrive. So a request is refused once if its client has been heard on a later connection,
+or may have been without this coordinator's knowledge. It is accepted when it is retried on the same connection. A late
+request is never retried, since its client has closed that connection.
 
 Loop thread only.
 """
@@ -20,9 +20,9 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 REMEMBERED = 100_000
-"""Callers: those that were heard last. One that was forgotten is refused once more."""
+"""How many of the most recent callers are remembered. A forgotten one is refused once more."""
 REFUSED_CONNECTIONS = 8
-"""Of one caller. Several processes may ask for one name at a time."""
+"""For how many connections of one caller refusals are remembered. Several processes may use one name at a time."""
 
 Value = TypeVar("Value")
 
@@ -32,10 +32,10 @@ class CoordinatorCall(NamedTuple):
 
     caller: Hashable
     term: Hashable
-    """Changes whenever the caller may have gone on unheard, as with each leader epoch of the coordinator."""
+    """Changes whenever this coordinator may have missed requests of the caller, as with each new leader epoch."""
     connection: int
     is_new: bool = False
-    """The connection was opened in this term. So whatever the caller has said since this request, it has said here."""
+    """Whether the connection was opened in this term. If so, all later requests of the caller came here too."""
 
 
 def may_be_late() -> PenstockError:
@@ -61,14 +61,14 @@ class LateRequestFence:
         return self.knows(call) and call.connection < self._heard[call.caller].connection
 
     def hear(self, call: CoordinatorCall) -> None:
-        """Take a request without a check. From now on the caller is known in this term."""
+        """Accept a request without a check. From now on the caller is known in this term."""
         if not self.is_overtaken(call):
             _note(self._heard, call.caller, call)
 
     def check(self, call: CoordinatorCall, request: Hashable = None, *, may_begin: bool = False) -> None:
-        """Take a request, or raise `may_be_late()`. `request` tells a repetition from another request.
+        """Accept a request, or raise `may_be_late()`. `request` distinguishes a retry from a different request.
 
-        `may_begin`: there is nothing yet that it could be late for, so the caller need not be known.
+        `may_begin` is True if nothing exists yet that a late request could affect, so the caller need not be known.
         """
         is_in_turn = not self.is_overtaken(call) if self.knows(call) else may_begin or call.is_new
         refused = self._refused.pop(call.caller, {})
@@ -83,14 +83,14 @@ _FENCE = StateKey[LateRequestFence]()
 
 
 def late_request_fence(services: HandlerDependencies) -> LateRequestFence:
-    """Return what this node knows of the connections on which producers and members ask their coordinators."""
+    """Return this node's fence against late requests to its coordinators."""
     return services.state.get_or_create(_FENCE, LateRequestFence)
 
 
 def call_at(
     coordinator: GroupCoordinator | TransactionCoordinator, caller: Hashable, connection: ConnectionState
 ) -> CoordinatorCall:
-    """Return a request as it comes in a coordinator's term."""
+    """Describe a request by its caller, its connection and the coordinator's current term."""
     return CoordinatorCall(caller, coordinator.leader_epoch, connection.id, connection.opened_ms > coordinator.began_ms)
 
 

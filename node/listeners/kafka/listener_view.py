@@ -11,7 +11,7 @@ class ListenerView:
 
     def __init__(self, name: str = "") -> None:
         self.name = name
-        """Empty: the main listener."""
+        """The listener's name, which is empty for the main listener."""
         self._source: Mapping[int, NodeInfo] = {}
         self._nodes: Mapping[int, NodeInfo] = {}
 

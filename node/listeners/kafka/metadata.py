@@ -44,14 +44,14 @@ LEVEL_TIMEOUT_S = 10.0
 CACHED_RESPONSES = 64
 """How many encoded answers are kept. Clients ask again and again for the same topics."""
 MOST_TOPICS = 1_000
-"""An answer to a request that names more topics is not kept."""
+"""The response to a request that names more topics than this is not cached."""
 NOT_ASKED = -(2**31)
 NO_ID = bytes(16)
 NO_NODE = -1
 PARTITIONS_AT_ONCE = 4_000
-"""About so many are encoded for an answer with all topics before the event loop does other work."""
+"""For a response with all topics, about this many partitions are encoded before the event loop does other work."""
 MOST_PASSES = 3
-"""So often the topics are gone through in portions, since they may change meanwhile. The rest is encoded at once."""
+"""How many passes encode the topics in portions, since they may change meanwhile. The rest is then encoded at once."""
 _SINCE_NULL_IS_ALL = 1
 _SINCE_LISTENER_NOT_FOUND = 6
 _SINCE_OPERATIONS = 8
@@ -75,14 +75,14 @@ class MetadataResponseCache:
         self._found: dict[_MetadataCacheKey, EncodedResponse] = {}
 
     def find(self, image: MetadataImage, key: _MetadataCacheKey) -> EncodedResponse | None:
-        """Return an answer that was kept for this state."""
+        """Return the cached response for this image and key, if there is one."""
         known = self._image
         if image.nodes is not known.nodes or image.topics is not known.topics or image.access is not known.access:
             self._image, self._found = image, {}
         return self._found.get(key)
 
     def keep(self, key: _MetadataCacheKey, answer: EncodedResponse) -> EncodedResponse:
-        """Keep an answer. Above the limit, forget the oldest one."""
+        """Cache a response. Above the limit, evict the oldest one."""
         self._found[key] = answer
         if len(self._found) > CACHED_RESPONSES:
             del self._found[next(iter(self._found))]
@@ -90,7 +90,7 @@ class MetadataResponseCache:
 
 
 class TopicEncodingCache:
-    """A cache of each topic as it stands in responses, by version. It forgets only the topics that a change affects."""
+    """A cache of each topic's encoding in responses, by version. A change evicts only the topics that it affects."""
 
     def __init__(self) -> None:
         self._image = MetadataImage()
@@ -164,14 +164,14 @@ def _for_old_clients(partition: MetadataResponsePartition) -> MetadataResponsePa
 
 @cache
 def _around_topics(version: int) -> tuple[int, int]:
-    """Return how many bytes of an empty response stand before and after its topics. Their count is the last before."""
+    """Return how many bytes of an empty response precede and follow its topics. Their count comes right before them."""
     empty, other = (_written(MetadataResponse(topics=topics), version) for topics in ([], [MetadataResponseTopic()]))
     before = 1 + next(at for at, byte in enumerate(empty) if byte != other[at])
     return before, len(empty) - before
 
 
 def _with_topics(empty: bytes, topics: Collection[bytes], version: int) -> bytes:
-    """Return a response that was written without topics, with these."""
+    """Insert these encoded topics into a response that was written without any."""
     put = put_ccount if version >= METADATA_RESPONSE.flexible else put_count
     none, count = bytearray(), bytearray()
     put(none, 0)
@@ -181,7 +181,7 @@ def _with_topics(empty: bytes, topics: Collection[bytes], version: int) -> bytes
 
 
 def _with_operations(topic: bytes, operations: int, version: int) -> bytes:
-    """Return an encoded topic with what the client may do. That is its last field, before the empty tagged ones."""
+    """Set an encoded topic's authorized operations. That is its last field, before the empty tagged ones."""
     end = len(topic) - (version >= METADATA_RESPONSE.flexible)
     return topic[: end - 4] + operations.to_bytes(4, "big", signed=True) + topic[end:]
 
@@ -239,7 +239,7 @@ def _all_topics(
 
 
 async def _reach_level(services: HandlerDependencies) -> None:
-    """Let an upgraded cluster keep the addresses for Kafka's clients, which come here before they do anything else."""
+    """Raise an upgraded cluster's feature level so that it stores Kafka addresses. Clients send Metadata first."""
     if takes_kafka_batches(services.image):
         return
     changed = asyncio.Event()
@@ -309,7 +309,7 @@ def leader_error(image: MetadataImage, info: PartitionInfo) -> ErrorCode:
 
 
 def offline_of(image: MetadataImage, replicas: Sequence[int]) -> list[int]:
-    """Return the replicas that do not run."""
+    """Return the replicas that are offline."""
     return [node_id for node_id in replicas if node_id not in image.nodes or image.nodes[node_id].fenced]
 
 
@@ -318,7 +318,7 @@ def _named(image: MetadataImage, asked: MetadataRequestTopic, permissions: Reque
     topic_id = asked.topic_id if by_id else image.topic_ids.get(asked.name or "")
     topic = None if topic_id is None else image.topics.get(topic_id)
     name = asked.name or "" if topic is None else topic.name
-    if (topic is not None or not by_id) and not permissions.permits(TOPIC, name):  # whether there is one is not told
+    if (topic is not None or not by_id) and not permissions.permits(TOPIC, name):  # do not reveal whether it exists
         return MetadataResponseTopic(ErrorCode.TOPIC_AUTHORIZATION_FAILED, None if by_id else name, asked.topic_id)
     if topic is not None:
         return _topic(image, topic)

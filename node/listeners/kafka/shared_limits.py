@@ -1,6 +1,6 @@
 """The limits that all connections of Kafka's clients share, and that handlers ask too (ADR 45). Loop thread only.
 
-They count, and say who must wait. They never touch a connection.
+These classes count usage and decide which requests must wait. They never touch a connection.
 """
 
 import asyncio
@@ -11,37 +11,37 @@ from penstock.node.network.heavy_work import HeavyWork
 # ---- work
 
 ITEM_US = 20
-"""The estimate for reading and answering an item of a request, such as a partition."""
+"""The estimated time to parse and answer one item of a request, such as a partition."""
 LIGHT_ITEMS = 100
 """A request with more items is heavy."""
 
 # ---- memory
 
-LITTLE_RESPONSE_BYTES = 64 << 10
-"""A response may always have so many bytes of records."""
+SMALL_RESPONSE_BYTES = 64 << 10
+"""A response may always have this many bytes of records."""
 SHORT_RESPONSE_BYTES = 64 << 20
-"""Of all responses. Above this, a Fetch gets only a little, or a single batch."""
+"""When all responses together exceed this, a Fetch gets only SMALL_RESPONSE_BYTES, or a single batch."""
 FULL_RESPONSE_BYTES = 96 << 20
-"""Above this, it gets no larger batch either."""
+"""When all responses exceed this, a Fetch does not even get a single batch that is larger."""
 MAX_RESPONSES_BYTES = 160 << 20
-"""Above this, the clients that have taken nothing for the longest time lose their connections."""
+"""When all responses exceed this, the clients that have not read for the longest time are disconnected."""
 MAX_SESSION_PARTITIONS = 200_000
-"""In all fetch sessions. Further clients fetch without a session."""
+"""The maximum number of partitions in all fetch sessions together. Further clients fetch without a session."""
 MAX_POLLS_BYTES = 64 << 20
-"""Of all long polls. A Fetch that does not fit in is answered without waiting."""
+"""The memory for all long polls together. A Fetch that does not fit is answered without waiting."""
 LARGE_POLLS_BYTES = 48 << 20
-"""Large polls fill the sum only so far, so that small ones still have room."""
+"""Large polls may fill that memory only up to this size, so that small ones still have room."""
 
 
 class Holdings:
-    """How much each holder has of something, and the sum."""
+    """The amount of a resource that each holder has, and the total."""
 
     def __init__(self) -> None:
         self.used = 0
         self.held: dict[object, int] = {}
 
     def hold(self, holder: object, amount: int) -> None:
-        """The holder now has so much in all."""
+        """Set the total amount that the holder has."""
         self.used += amount - self.held.pop(holder, 0)
         if amount:
             self.held[holder] = amount

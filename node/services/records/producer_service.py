@@ -25,7 +25,7 @@ from penstock.node.guard.quotas.interceptor import connected
 from penstock.node.guard.quotas.meter import UNLIMITED, QuotaManager, QuotaMeter
 from penstock.node.guard.quotas.rules import PRODUCED
 from penstock.node.guard.quotas.throttling import paid, turn_to_write
-from penstock.node.network.in_flight_limit import LITTLE_BYTES, InFlightLimit
+from penstock.node.network.in_flight_limit import SMALL_BYTES, InFlightLimit
 from penstock.node.network.loop_grpc.budgeted_call import budgeted, set_aside
 from penstock.node.partitions import AppendRequest, AppendResult, Done
 from penstock.node.process.clock import monotonic_ms, wall_ms
@@ -210,7 +210,7 @@ class ProduceStreamHandler:
         self._refusals = 0  # among the results
         self._reserved = 0
         """Counted for the node: of the present request's batches, those that are not begun."""
-        self._is_little = False
+        self._is_small = False
         """How the present request is counted for the node."""
         self._queue_ms = 0  # which the client has yet to be told
         self._limits = limits
@@ -234,7 +234,7 @@ class ProduceStreamHandler:
             await writer
         finally:
             self._ended = True
-            self._of_node.release(self._reserved, is_little=self._is_little)
+            self._of_node.release(self._reserved, is_small=self._is_small)
             writer.cancel()
 
     async def _read(self) -> None:
@@ -261,12 +261,12 @@ class ProduceStreamHandler:
         size = sum([len(item.batch) for item in request.batches])
         if self._meter.is_noted:
             await turn_to_write(self._meter, size, self._tell)
-        is_little = size + self._unanswered_bytes <= LITTLE_BYTES
-        if not self._of_node.enter(size, is_little=is_little):
-            if not is_little and self._of_node.queue_time_s() >= ALIVE_S:
+        is_small = size + self._unanswered_bytes <= SMALL_BYTES
+        if not self._of_node.enter(size, is_small=is_small):
+            if not is_small and self._of_node.queue_time_s() >= ALIVE_S:
                 self._tell_queue_time()
-            await self._of_node.turn(size, is_little=is_little, every_s=ALIVE_S, waits_on=self._tell_queue_time)
-        self._reserved, self._is_little = size, is_little
+            await self._of_node.turn(size, is_small=is_small, every_s=ALIVE_S, waits_on=self._tell_queue_time)
+        self._reserved, self._is_small = size, is_small
 
     def _tell_queue_time(self) -> None:
         self._queue_ms = ceil(1000 * min(max(self._of_node.queue_time_s(), ALIVE_S), LONGEST_PAUSE_S))
@@ -298,7 +298,7 @@ class ProduceStreamHandler:
             self._in_flight += 1
             self._reserved -= size
             self._unanswered_bytes += size
-            done = partial(self._done, item.batch_number, size, self._is_little, is_answered)
+            done = partial(self._done, item.batch_number, size, self._is_small, is_answered)
             if isinstance(shared, PenstockError):
                 done(self._locator.explain(shared, item.topic_id, item.partition))
                 continue
@@ -312,10 +312,10 @@ class ProduceStreamHandler:
     async def _wait_for_client(self) -> None:
         """Wait until the client takes its refusals. Meanwhile others have the room of the batches that are left."""
         reserved, self._reserved = self._reserved, 0
-        self._of_node.release(reserved, is_little=self._is_little)
+        self._of_node.release(reserved, is_small=self._is_small)
         while self._refusals > MAX_REFUSALS:
             await self._has_room.wait()
-        self._of_node.add(reserved, is_little=self._is_little)
+        self._of_node.add(reserved, is_small=self._is_small)
         self._reserved = reserved
 
     async def _append_later(
@@ -365,13 +365,13 @@ class ProduceStreamHandler:
         partition.append_batch(new(AppendRequest, fields), done)
 
     def _done(
-        self, batch_number: int, size: int, is_little: bool, answered: bool, outcome: "AppendResult | PenstockError"
+        self, batch_number: int, size: int, is_small: bool, answered: bool, outcome: "AppendResult | PenstockError"
     ) -> None:
         self._in_flight -= 1
         if self._unanswered_bytes > self._limits.produce_stream_bytes:
             self._has_room.set()
         self._unanswered_bytes -= size
-        self._of_node.remove(size, is_little=is_little)
+        self._of_node.remove(size, is_small=is_small)
         if isinstance(outcome, PenstockError):
             self._locator.counters.errors[GRPC, "Produce", outcome.reason.name] += 1
             self._refusals += answered

@@ -13,7 +13,7 @@ import grpc
 
 from penstock.internal.v1 import forward_pb2, forward_pb2_grpc
 from penstock.node.cluster.forwarding import LEADER_MOVES, Effect, Forwarder, leader_of
-from penstock.node.network.in_flight_limit import LITTLE_BYTES, InFlightLimit
+from penstock.node.network.in_flight_limit import SMALL_BYTES, InFlightLimit
 from penstock.node.partitions import AppendRequest, AppendResult
 from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
 from penstock.node.requests.locator import PartitionLocator, partition_of_topic
@@ -180,8 +180,8 @@ class PublishHandler:
     async def publish(self, request: pb.PublishRequest, time_remaining_s: float | None) -> pb.PublishResponse:
         """Append the records of all partitions in parallel. All in-sync replicas must acknowledge them."""
         size, deadline = request.ByteSize(), _deadline(time_remaining_s)
-        is_little = size <= LITTLE_BYTES
-        if not self.unanswered.enter(size, is_little=is_little):
+        is_small = size <= SMALL_BYTES
+        if not self.unanswered.enter(size, is_small=is_small):
             await self.unanswered.hold(size)
         try:
             topic, records = self._locator.topic_named(request.topic), records_of(request)
@@ -199,7 +199,7 @@ class PublishHandler:
             own = PublishBatch(request, records, size, topic, deadline)
             return response_of(own, await self._share(own), pb.PublishResponse())
         finally:
-            self.unanswered.remove(size, is_little=is_little)
+            self.unanswered.remove(size, is_small=is_small)
 
     async def _publish_part(self, part: pb.PublishRequest, topic: TopicInfo, deadline: float) -> pb.PublishResponse:
         own = PublishBatch(part, part.records[:], part.ByteSize(), topic, deadline)
@@ -306,7 +306,7 @@ class PublishHandler:
             response_of(own, await self._led.publish(own), (response := forward_pb2.ForwardPublishResponse()).publish)
             return response
         finally:
-            self.passed_on.remove(size, is_little=size <= LITTLE_BYTES)
+            self.passed_on.remove(size, is_small=size <= SMALL_BYTES)
 
     async def _append(self, batch: PublishBatch) -> Published:
         """Check the records by the leader's settings and clock, and append them."""

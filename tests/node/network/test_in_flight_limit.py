@@ -9,7 +9,7 @@ import pytest
 
 from penstock.node.guard.quotas.meter import UNLIMITED
 from penstock.node.listeners.kafka.server.backpressure import ProduceAdmission
-from penstock.node.network.in_flight_limit import LEAST_BYTES, LITTLE_BYTES, InFlightLimit
+from penstock.node.network.in_flight_limit import LEAST_BYTES, SMALL_BYTES, InFlightLimit
 from penstock.node.partitions import AppendResult, Done
 from penstock.node.services.records import producer_service
 from penstock.node.services.records.producer_service import (
@@ -91,7 +91,7 @@ async def test_many_little_requests_of_one_stream_are_a_large_one(node: SimpleNa
     heavy, other, *_ = node.clients
     await heavy.send(LEAST_BYTES + 1)
     for _ in range(3):
-        await other.send(LITTLE_BYTES // 2)
+        await other.send(SMALL_BYTES // 2)
     assert appended(node) == [1, 2, 0, 0]
 
 

@@ -17,7 +17,7 @@ from penstock.raft.metadata.quotas import EACH, QuotaEntity, order_of
 KINDS = {"user": "user", "client-id": "client_id", "ip": "ip"}
 """Kafka's types of entities -> fields of QuotaEntity."""
 EXACT, DEFAULT, ANY = range(3)
-"""What a name of a filter means."""
+"""The match types of a filter's component."""
 TIMEOUT_S = 30.0
 
 
@@ -27,7 +27,7 @@ TIMEOUT_S = 30.0
 async def describe(
     request: describing.DescribeClientQuotasRequest, context: RequestContext
 ) -> describing.DescribeClientQuotasResponse:
-    """Return the quotas of those who fit the request."""
+    """Return the quotas of the entities that match the request."""
     try:
         context.permissions.check_cluster()
         fits = _filter(request)
@@ -84,7 +84,7 @@ class _QuotaChangeResult(NamedTuple):
 async def alter(
     request: altering.AlterClientQuotasRequest, context: RequestContext
 ) -> altering.AlterClientQuotasResponse:
-    """Set and remove quotas. One that cannot be does not affect the others."""
+    """Set and remove quotas. An invalid entry does not affect the others."""
     command, outcomes = metadata.AlterQuotas(), list[_QuotaChangeResult]()
     for entry in request.entries:
         try:

@@ -81,9 +81,9 @@ from penstock.v1 import topic_service_pb2 as pb
 # ---- descriptions of nodes, partitions, reassignments and log sizes
 
 BROKERS = 1
-"""The kind of endpoints that DescribeCluster can show."""
+"""The only endpoint type that DescribeCluster supports."""
 MOST_PARTITIONS = 2_000
-"""In an answer of DescribeTopicPartitions. A cursor says where to go on."""
+"""The maximum number of partitions in a DescribeTopicPartitions response. A cursor says where to continue."""
 
 
 async def describe_cluster(request: DescribeClusterRequest, context: RequestContext) -> DescribeClusterResponse:
@@ -171,7 +171,7 @@ async def list_reassignments(
 
 
 async def describe_log_dirs(request: DescribeLogDirsRequest, context: RequestContext) -> DescribeLogDirsResponse:
-    """Return the sizes of this node's logs. The data directory is the only place for them."""
+    """Return the sizes of this node's logs. The data directory is the only log directory."""
     if not context.permissions.permits(CLUSTER, CLUSTER_NAME):
         return DescribeLogDirsResponse(0, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
     wanted = None if request.topics is None else {topic.topic: frozenset(topic.partitions) for topic in request.topics}
@@ -201,7 +201,7 @@ def _sizes(context: RequestContext) -> Iterator[tuple[str, DescribeLogDirsPartit
 # The controller decides; this node answers when its own metadata shows the change.
 
 PREFERRED = 0
-"""The type of election that gives leaderships back. The other one lets replicas lead that are not in sync."""
+"""The election type for preferred leaders. The other type is an unclean election."""
 
 
 class _RequestedPartition(NamedTuple):
@@ -236,9 +236,9 @@ def _missing(place: _RequestedPartition) -> _PartitionChangeResult:
 
 
 async def elect_leaders(request: ElectLeadersRequest, context: RequestContext) -> ElectLeadersResponse:
-    """Make preferred leaders lead: of the named partitions, or of all that others lead.
+    """Elect the preferred leaders of the named partitions, or of all partitions that another replica leads.
 
-    No replica leads that is not in sync, whatever is asked.
+    An out-of-sync replica is never elected, whichever election type is requested.
     """
     image, named = context.services.image, request.topic_partitions
     if named is None:
@@ -306,7 +306,7 @@ def _results(outcomes: dict[_RequestedPartition, _PartitionChangeResult]) -> lis
 async def alter_reassignments(
     request: AlterPartitionReassignmentsRequest, context: RequestContext
 ) -> AlterPartitionReassignmentsResponse:
-    """Begin to move partitions to other nodes, or turn a move back."""
+    """Start reassignments of partitions, or cancel them."""
     image = context.services.image
     asked = {
         _RequestedPartition(topic.name, one.partition_index): one

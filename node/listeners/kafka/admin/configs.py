@@ -1,5 +1,5 @@
-"""DescribeConfigs, AlterConfigs and IncrementalAlterConfigs: settings of topics and share groups, and those of nodes to
-look at.
+"""DescribeConfigs, AlterConfigs and IncrementalAlterConfigs: settings of topics and share groups, and the read-only
+settings of nodes.
 """
 
 import contextlib
@@ -78,7 +78,7 @@ def shown(config: TopicConfig, replication_factor: int) -> list[ConfigEntry]:
 
 
 def shown_of_node(config: NodeConfig) -> list[ConfigEntry]:
-    """Return what programs for Kafka ask about a node, where Penstock has a counterpart."""
+    """Return the broker settings that Kafka's tools ask for, where Penstock has a counterpart."""
     limits = config.limits
     listen, protocol = config.kafka_listen, "PLAINTEXT" if config.tls is None else "SSL"
     listening = {protocol: listen} | config.named_addresses("kafka")
@@ -162,7 +162,7 @@ def _settings_of(asked: DescribeConfigsResource, context: RequestContext) -> lis
         return _shown_of_group(settings_of_group(context, asked.resource_name))
     context.permissions.check_cluster()
     if asked.resource_type == BROKER and not asked.resource_name:
-        return []  # what holds for all nodes unless they have their own: Penstock has no such settings
+        return []  # the cluster-wide broker defaults: Penstock has no such settings
     if asked.resource_type == BROKER and asked.resource_name == str(services.config.node_id):
         return shown_of_node(services.config)
     text = f"no settings of {asked.resource_name!r} (type {asked.resource_type}) can be shown here"
@@ -218,7 +218,7 @@ async def alter_some(
 
 async def _change(asked: incremental.AlterConfigsResource, context: RequestContext, *, validate_only: bool) -> None:
     if asked.resource_type == BROKER and all(step.config_operation == DELETE for step in asked.configs):
-        return  # nothing is set there: so kafka-reassign-partitions.sh ends the throttles that it may have set
+        return  # a no-op: kafka-reassign-partitions.sh removes throttles that it may have set
     if asked.resource_type == GROUP:
         await alter_share_group(context, asked.resource_name, _group_steps(asked.configs), validate_only=validate_only)
         return
@@ -234,7 +234,7 @@ async def _outcome(
     *,
     is_dry_run: bool,
 ) -> tuple[ErrorCode, str | None]:
-    """Do the work if the client may change these settings. Return code and message for how it ended."""
+    """Do the work if the client may change these settings. Return the error code and message."""
     kind = {TOPIC: RESOURCE_TOPIC, GROUP: RESOURCE_GROUP}.get(asked.resource_type)
     changed = (CLUSTER, CLUSTER_NAME) if kind is None else (kind, asked.resource_name)
     try:
@@ -284,7 +284,7 @@ def _group_steps(asked: Sequence[incremental.AlterableConfig]) -> list[tuple[str
 
 
 def _change_of(topic: TopicInfo, asked: Iterable[tuple[str, str | None]]) -> TopicConfigChange:
-    """What is kept without effect may always be written back: earlier versions did not check it."""
+    """Return the change. A stored setting without effect may always be written back: old versions did not check it."""
     kept = {(name, value) for name, value in topic.config.foreign.items() if name not in SETTINGS}
     return change((one for one in asked if one not in kept), factor_of(topic))
 

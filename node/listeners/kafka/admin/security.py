@@ -68,9 +68,9 @@ from penstock.v1 import access_service_pb2 as v1
 _log = logging.getLogger("penstock.node.listeners.kafka.acls")
 
 ANY = 1
-"""In filters: each resource type, pattern, operation or permission."""
+"""In a filter, this matches any resource type, pattern type, operation or permission."""
 MATCH, LITERAL, PREFIXED = 2, 3, 4
-"""Patterns of names. MATCH, in filters: whatever concerns the resource with this name."""
+"""Pattern types. In a filter, MATCH selects every ACL that applies to the resource with this name."""
 DENY, ALLOW = 2, 3
 TIMEOUT_S = 30.0
 MAX_FILTERS = 1_000
@@ -108,14 +108,14 @@ def _acl_of(asked: AclCreation) -> AclInfo | str:
         operation=asked.operation,
         denies=asked.permission_type == DENY,
     )
-    # Kafka takes any host. So does this, unless somebody would rely on a denial that never holds.
+    # Kafka accepts any host. So does Penstock, except in a DENY that could never match and would mislead.
     return problem_of(acl) or (acl.denies and problem_of_host(acl.host)) or acl
 
 
 async def _change_acls(
     add: Sequence[AclInfo], remove: Sequence[AclInfo], context: RequestContext
 ) -> tuple[ErrorCode, str | None]:
-    """Change ACLs in as many steps as it takes. Return code and message for how it ended."""
+    """Change ACLs in as many steps as it takes. Return the error code and message."""
     try:
         with context.permissions.changing(CLUSTER, CLUSTER_NAME):
             for start in range(0, max(len(add), len(remove)), MAX_ACL_CHANGES):
@@ -127,7 +127,7 @@ async def _change_acls(
 
 
 async def describe_acls(request: DescribeAclsRequest, context: RequestContext) -> DescribeAclsResponse:
-    """Show the ACLs that fit a filter, by resource."""
+    """Show the ACLs that match a filter, by resource."""
     try:
         context.permissions.check_cluster()
         found = _found(DeleteAclsFilter(*request), context)
@@ -141,7 +141,7 @@ async def describe_acls(request: DescribeAclsRequest, context: RequestContext) -
 
 
 async def delete_acls(request: DeleteAclsRequest, context: RequestContext) -> DeleteAclsResponse:
-    """Delete the ACLs that fit the filters. Each filter has its own result."""
+    """Delete the ACLs that match the filters. Each filter has its own result."""
     return DeleteAclsResponse(0, [await _delete(asked, context) for asked in request.filters[:MAX_FILTERS]])
 
 
@@ -170,7 +170,7 @@ def _deleted(acl: AclInfo) -> DeleteAclsMatchingAcl:
 
 
 def _found(asked: DeleteAclsFilter, context: RequestContext) -> list[AclInfo]:
-    """Return the ACLs that fit a filter of Kafka's, in order. Raises INVALID_ARGUMENT."""
+    """Return the ACLs that match a Kafka filter, sorted. Raises INVALID_ARGUMENT."""
     return [acl for acl in _matching(context.services.image.access.acls, asked) if acl.resource_type != SUBJECT]
 
 
@@ -193,7 +193,7 @@ def _matching(acls: Iterable[AclInfo], asked: DeleteAclsFilter) -> list[AclInfo]
 
 
 def _number(asked: int) -> int:
-    """Return the number in our filters, where 0 fits everything."""
+    """Convert a value of Kafka's filter to ours, in which 0 matches everything."""
     return 0 if asked == ANY else asked
 
 
@@ -202,19 +202,18 @@ def _permission(acl: AclInfo) -> int:
 
 
 # ---- SCRAM credentials, for `kafka-configs.sh --entity-type users`
-#
-# Clients salt a password before they send it. Here its keys are made, which are all that the cluster keeps.
+# Clients salt a password before they send it. The node derives its keys, which are all that the cluster stores.
 
 MAX_SALT = 256
 MAX_SALTED = 64
-"""Bytes of a salted password."""
+"""The maximum size of a salted password, in bytes."""
 Wanted = ScramCredentialDeletion | ScramCredentialUpsertion
 
 
 async def describe_credentials(
     request: DescribeUserScramCredentialsRequest, context: RequestContext
 ) -> DescribeUserScramCredentialsResponse:
-    """Say for which mechanisms users have passwords: those that are named, or all that have one."""
+    """List the SCRAM mechanisms of the named users, or of all users that have a password."""
     try:
         context.permissions.check_cluster()
     except PenstockError as error:

@@ -1,8 +1,8 @@
-"""The settings of topics by Kafka's names, in both directions. Pure.
+"""Converts topic settings to and from Kafka's names. Pure.
 
-Each value that Kafka takes is taken, and shown as it was set, because programs compare (docs/adr/0048). Settings about
-the files of Kafka's logs and about compression have no effect. Of a value beyond Penstock's limits, the nearest one
-within them is in effect.
+Every value that Kafka accepts is accepted, and reported as it was set, because tools compare the two (docs/adr/0048).
+Settings for Kafka's log files and for compression have no effect. If a value is beyond Penstock's limits, the nearest
+one within them is in effect.
 """
 
 import math
@@ -23,15 +23,14 @@ from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.v1 import topic_service_pb2 as pb
 
 # ---- validation
+# Kafka's topic settings, the values that it accepts for them, and how it reports those values.
 #
-# Which settings Kafka's topics have, which values it takes for them, and how it shows these.
-#
-# The rules are those of Kafka 4, with three settings that only Kafka 3 has. tests/kafka/rules compares them with its
-# answers, and lists where more is taken here.
+# The rules are those of Kafka 4, with three settings that only Kafka 3 has. tests/kafka/rules compares them with
+# Kafka's answers, and lists where Penstock accepts more.
 
 MAX_INT, MAX_LONG = 2**31 - 1, 2**63 - 1
 _BLANK = "".join(map(chr, range(33)))
-"""What Java trims."""
+"""The characters that Java's `trim` removes."""
 _WHOLE = re.compile(r"[+-]?\d{1,100}")
 _DECIMAL = re.compile(r"([+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)[fFdD]?|([+-]?NaN)")
 _REPLICA = re.compile(r"(?:[0-9]+:[0-9]+)?")
@@ -52,13 +51,13 @@ class ConfigType(IntEnum):
 
 
 class ConfigValidator(NamedTuple):
-    """The values that Kafka takes for one setting."""
+    """The values that Kafka accepts for one setting."""
 
     kind: ConfigType
     expected: str
-    """In words."""
+    """A description of the valid values, for error messages."""
     read: Callable[[str], str | None]
-    """Takes a trimmed value, and returns it as it is shown. None: it is refused."""
+    """Takes a trimmed value, and returns it as Kafka reports it, or None if it is invalid."""
 
 
 def items(text: str) -> list[str]:
@@ -135,11 +134,11 @@ _KAFKA_RULES = {
     "local.retention.bytes": _long(-2),
     "local.retention.ms": _long(-2),
     "max.compaction.lag.ms": _whole(ConfigType.LONG, -1, MAX_LONG, but=0),
-    "message.downconversion.enable": _FLAG,  # of Kafka 3
-    "message.format.version": ConfigValidator(  # of Kafka 3
+    "message.downconversion.enable": _FLAG,  # only in Kafka 3
+    "message.format.version": ConfigValidator(  # only in Kafka 3
         ConfigType.STRING, "a version such as 3.0-IV1", lambda text: text if _VERSION.fullmatch(text) else None
     ),
-    "message.timestamp.difference.max.ms": _long(0),  # of Kafka 3
+    "message.timestamp.difference.max.ms": _long(0),  # only in Kafka 3
     "preallocate": _FLAG,
     "remote.log.copy.disable": _FLAG,
     "remote.log.delete.on.disable": _FLAG,
@@ -148,7 +147,7 @@ _KAFKA_RULES = {
     "segment.jitter.ms": _long(0),
     "segment.ms": _long(1),
 }
-"""The settings without effect, and those for which Kafka takes other values than their type says."""
+"""The validators of settings without effect, and of those for which Kafka accepts other values than their type says."""
 
 
 def rule_of(name: str) -> ConfigValidator:
@@ -175,17 +174,17 @@ class KafkaConfigMapping(NamedTuple):
     """The conversion between Kafka's text for a setting and the value that is in effect."""
 
     field: str
-    """Of v1.TopicConfig."""
+    """The name of the field in v1.TopicConfig."""
     attribute: str
-    """Of TopicConfig."""
+    """The name of the attribute in TopicConfig."""
     validator: ConfigValidator
-    """What Kafka takes for a setting of this type."""
+    """The values that Kafka accepts for a setting of this type."""
     effect: Callable[[str], Any]
-    """Returns the value that is in effect for one that Kafka takes. None: no limit."""
+    """Converts a value that Kafka accepts to the one that is in effect. None means no limit."""
     text: Callable[[Any], str] = str
-    """The other way round."""
+    """Converts the value in effect back to Kafka's text."""
     counts_replicas: bool = False
-    """No more than the replication factor is in effect."""
+    """Whether the value in effect is capped at the replication factor."""
 
 
 def _mapping(setting: TopicSetting) -> KafkaConfigMapping:
@@ -215,7 +214,7 @@ def _mapping(setting: TopicSetting) -> KafkaConfigMapping:
             )
         case SettingType.TEXT:
             return mapping(ConfigValidator(ConfigType.STRING, "text", str), str)
-        case SettingType.RATIO:  # no share is above NaN
+        case SettingType.RATIO:  # no ratio is above NaN
             return mapping(_SHARE, lambda text: 1.0 if text == "NaN" else abs(float(text)), shown_share)
         case SettingType.BOOLEAN:
             return mapping(_FLAG, lambda text: text == "true", lambda value: str(value).lower())
@@ -228,22 +227,22 @@ SETTINGS: Mapping[str, KafkaConfigMapping] = {
 }
 """The settings that have an effect, by Kafka's names, in the order in which they are shown."""
 RULES = dict(sorted(({name: one.validator for name, one in SETTINGS.items()} | _KAFKA_RULES).items()))
-"""All settings that are taken."""
+"""All settings that are accepted."""
 _NAMES = {own: name for name, setting in SETTINGS.items() for own in (setting.field, setting.attribute)}
 _OWN_NAME = re.compile(rf"'[^']*'|\b(?:{'|'.join(_NAMES)})\b")
-"""Or what is quoted, such as the name of a topic."""
+"""Matches Penstock's name of a setting, or quoted text such as a topic name, which must be left alone."""
 
 
 class TopicConfigChange(NamedTuple):
-    """What a request wants of a topic's settings."""
+    """The changes that a request makes to a topic's settings."""
 
     config: pb.TopicConfig
     reset: list[str]
-    """Fields of v1.TopicConfig that get their defaults, and `name=` for kept values that go."""
+    """Fields of v1.TopicConfig to reset to their defaults, and `name=` for each stored Kafka value to remove."""
 
 
 def change(asked: Iterable[tuple[str, str | None]], replication_factor: int = MAX_INT) -> TopicConfigChange:
-    """Return what these settings say; of two with one name, the last. Without a value, a setting gets its default.
+    """Convert settings to a change. If a name is repeated, the last wins. A setting without a value is reset.
 
     Raises INVALID_CONFIG.
     """
@@ -262,7 +261,7 @@ def change(asked: Iterable[tuple[str, str | None]], replication_factor: int = MA
 def _put(
     found: TopicConfigChange, setting: KafkaConfigMapping, text: str | None, replication_factor: int
 ) -> str | None:
-    """Set a field or reset it. Return the text if it must be kept, because the field's value is shown otherwise."""
+    """Set or reset a field. Return the text if it must be stored too, because the field would be reported otherwise."""
     if text is None:
         found.reset.append(setting.field)
         return None
@@ -283,13 +282,13 @@ def _effect(setting: KafkaConfigMapping, text: str, replication_factor: int) -> 
 
 
 def value_of(name: str, config: TopicConfig, replication_factor: int) -> str:
-    """Return one of SETTINGS as it was set. If that does not lead to the value in effect any more, return this."""
+    """Return one of SETTINGS as it was set, or the value in effect if the two no longer agree."""
     setting, kept = SETTINGS[name], config.foreign.get(name)
     value = getattr(config, setting.attribute)
     try:
         if kept is not None and _effect(setting, checked(name, kept), replication_factor) == value:
             return kept
-    except PenstockError:  # a client of gRPC has written it
+    except PenstockError:  # a gRPC client has written it
         pass
     return setting.text(value)
 

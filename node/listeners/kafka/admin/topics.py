@@ -1,4 +1,4 @@
-"""Changes of topics: created, deleted, with more partitions, without their oldest records.
+"""CreateTopics, DeleteTopics, CreatePartitions, DeleteRecords, and automatic topic creation.
 
 The controller decides; this node answers when its own metadata shows the change.
 """
@@ -73,7 +73,7 @@ _TWICE = "the request names this topic more than once"
 
 
 async def create_topics(request: CreateTopicsRequest, context: RequestContext) -> CreateTopicsResponse:
-    """Create topics. Each has its own result. A name that comes twice is refused, as there could be two intentions."""
+    """Create topics. Each has its own result. A duplicate name is refused, because it is ambiguous."""
     names = Counter(topic.name for topic in request.topics)
     results = await context.connection.limits.heavy.gather(
         _create(topic, request, context) for topic in request.topics if names[topic.name] == 1
@@ -256,18 +256,18 @@ AUTO_CREATE_TIMEOUT_MS = 10_000
 MOST_AUTO_CREATED = 100
 """How many topics one request creates. Clients ask again for the others."""
 OF_KAFKA = frozenset({"__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata"})
-"""Kafka's internal topics. They do not appear: a tool that looks for one would wait for records that never come."""
+"""Kafka's internal topics. They are never auto-created: a tool would wait for records that never come."""
 
 
 async def metadata(request: MetadataRequest, context: RequestContext) -> EncodedResponse:
     """Answer from this node's metadata, and create the topics that are missing."""
     refused = frozenset[str]()
-    if request.topics:  # as by Kafka, a topic is described once however often it is named
+    if request.topics:  # as in Kafka, a topic is described once however often it is named
         once = {topic.name if topic.topic_id == NO_ID else topic.topic_id: topic for topic in request.topics}
         request = request._replace(topics=list(once.values()))
     if context.services.config.kafka_auto_create_topics and request.allow_auto_topic_creation:
         missing = _missing(request, context)[:MOST_AUTO_CREATED]
-        if missing:  # a failure is the client's UNKNOWN_TOPIC_OR_PARTITION, after which it asks again
+        if missing:  # on failure the client gets UNKNOWN_TOPIC_OR_PARTITION, and retries
             topics = [CreatableTopic(name, -1, -1) for name in missing]
             creating = context._replace(permissions=context.permissions.to("CreateTopics"))
             results = (await create_topics(CreateTopicsRequest(topics, AUTO_CREATE_TIMEOUT_MS), creating)).topics

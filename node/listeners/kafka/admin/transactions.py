@@ -20,11 +20,10 @@ from penstock.storage.producers import ProducerState
 from penstock.v1 import transaction_service_pb2 as pb
 
 # ---- the transactional ids that this node coordinates
-#
-# Tools ask each node for its own.
+# Tools ask each node for the transactions that it coordinates.
 
 AT_ONCE = 2_000
-"""Ids that are listed before others get their turn."""
+"""How many ids are listed before the handler yields to the event loop."""
 NOT_OPEN = -1
 _STATES = {
     "Empty": pb.TRANSACTION_STATE_EMPTY,
@@ -34,7 +33,7 @@ _STATES = {
 }
 _NAMES = {state: name for name, state in _STATES.items()}
 _UNUSED = frozenset({"CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"})
-"""States that Kafka has besides. No transaction is in one of them here."""
+"""Kafka's other transaction states, which never occur in Penstock."""
 _CODES = {
     Reason.UNKNOWN_TRANSACTIONAL_ID: ErrorCode.TRANSACTIONAL_ID_NOT_FOUND,
     Reason.LEADER_NOT_AVAILABLE: ErrorCode.COORDINATOR_NOT_AVAILABLE,
@@ -138,7 +137,7 @@ def _unfinished(answer: pb.DescribeTransactionResponse) -> Iterator[tuple[str, i
 # Flink finds the transactions that a former run has left open in this way, and tools find those that hang.
 
 MOST_PRODUCERS = 100_000
-"""Producers without an open transaction in one answer. Those with one are always told."""
+"""The most producers without an open transaction in one response. Those with one are always reported."""
 NOTHING = -1
 
 

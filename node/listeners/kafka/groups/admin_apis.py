@@ -1,6 +1,6 @@
-"""What administrators ask about groups: ListGroups, DescribeGroups, ConsumerGroupDescribe, DeleteGroups.
+"""The admin APIs for groups: ListGroups, DescribeGroups, ConsumerGroupDescribe, DeleteGroups.
 
-Both descriptions are given for every group of consumers, whatever its members speak: clients ask for one or the other.
+Both describe APIs work for every consumer group, whichever protocol its members use: clients call one or the other.
 """
 
 from collections.abc import Iterable
@@ -109,8 +109,8 @@ def _listed(group: ConsumerGroupMetadata, context: RequestContext) -> tuple[List
 
 
 def _has_newer_members(group: ConsumerGroupMetadata, context: RequestContext) -> bool:
-    """Return whether a member speaks KIP-848. Only then Kafka has a group of the newer type, which programs that show
-    the lag of all groups may leave out (franz-go's kadm)."""
+    """Return whether any member uses KIP-848. Only then is the group listed with the newer type, which tools that show
+    the lag of all groups may skip (franz-go's kadm)."""
     try:
         members = KafkaGroupMembers(
             context.services.groups.coordinators.find(group.group_id).membership, group.group_id
@@ -121,7 +121,7 @@ def _has_newer_members(group: ConsumerGroupMetadata, context: RequestContext) ->
 
 
 def _client_assigned_core(group_id: str, context: RequestContext) -> ClientAssignedGroupCore | None:
-    """Return the group if its members assign by themselves, or did so before they left."""
+    """Return the group if it uses client-side assignment, or did so before its members left."""
     try:
         return context.services.groups.coordinators.find(group_id).client_assigned.find(group_id)
     except PenstockError:  # the coordinator is about to move
@@ -269,7 +269,7 @@ def _describe_consumer(group_id: str, context: RequestContext) -> ConsumerGroup:
 
 
 def _shows_topics(group: ConsumerGroupMetadata, context: RequestContext) -> bool:
-    """Whether the client may know of all topics that the group's members read or name."""
+    """Whether the client may describe all topics that the group's members read or subscribe to."""
     topics, members = context.services.image.topics, group.members.values()
     ids = {partition.topic_id for member in members for partition in (*member.owned, *member.target)}
     names = {topics[topic_id].name for topic_id in ids if topic_id in topics}

@@ -70,12 +70,13 @@ from penstock.protocol.limits import MAX_GROUP_MEMBERS
 
 MEMBER_ID_REQUIRED_SINCE = 4
 NO_GENERATION = 0
-"""Tells a member that the coordinator has changed while it joined. The group may have it already, so it must keep its
-id, which some clients forget after an error (KafkaJS): then nobody would read its partitions for a session timeout. Its
-SyncGroup gets NOT_COORDINATOR or REBALANCE_IN_PROGRESS, so that it joins again. See also `_before_admission`."""
+"""The generation that tells a member that the coordinator has changed while it joined. The group may have it already,
+so it must keep its id, which some clients forget after an error (KafkaJS): then nobody would read its partitions for a
+session timeout. Its SyncGroup gets NOT_COORDINATOR or REBALANCE_IN_PROGRESS, so that it joins again. See also
+`_before_admission`."""
 _GIVEN, _UNASSIGNED = StateKey[str](), StateKey[str]()
-"""In a connection's state: the id of a process that names partitions without being a member, when it has been told
-that id, and when its SyncGroup is due."""
+"""Keys in a connection's state, for a non-member that still claims partitions. They hold its id once it has been told
+that id, and once its SyncGroup is due, respectively."""
 MEMBERS_SINCE = 3
 """From this version on, LeaveGroup names several members."""
 
@@ -85,7 +86,7 @@ def _code(api: str, error: PenstockError) -> ErrorCode:
 
 
 def _code_in(generation: int, api: str, error: PenstockError) -> ErrorCode:
-    """Who was told NO_GENERATION may be no member yet. It must join again, with the same id."""
+    """Return the error code. A client that was told NO_GENERATION may be no member yet, and must rejoin with its id."""
     code = _code(api, error)
     return (
         ErrorCode.REBALANCE_IN_PROGRESS if code == ErrorCode.UNKNOWN_MEMBER_ID and generation == NO_GENERATION else code
@@ -100,7 +101,7 @@ def _join_code(error: PenstockError) -> ErrorCode:
 
 
 async def join_group(request: JoinGroupRequest, context: RequestContext) -> JoinGroupResponse:
-    """Let a member join, or join again. Answered when the member's partitions are known, and soon are free."""
+    """Let a member join or rejoin. The response is sent when its partitions are known and about to be free."""
     code = _refusal(request, context)
     is_member = bool(request.member_id)
     if code == ErrorCode.NONE and not is_member:
@@ -140,10 +141,11 @@ def _before_admission(
     A new member is told its id first, so that a lost answer leaves no member behind (KIP-394). A static one needs that
     only if it has dropped its id and still names partitions.
 
-    Nobody is admitted with partitions: others may have read on, or have them now. After UNKNOWN_MEMBER_ID it would ask
-    the same for ever. Java's client and librdkafka drop them when they are told a new id. Whoever names them even then
-    (franz-go, kafka-python) gets a rebalance of its own, outside the group, that assigns it nothing (KIP-429). It joins
-    again when it has revoked them, or after its next heartbeat. Its commits are refused meanwhile.
+    No process is admitted while it claims partitions: others may have read on, or own them now. After UNKNOWN_MEMBER_ID
+    it would repeat the claim for ever. Java's client and librdkafka drop them when they are told a new id. A client
+    that still claims them (franz-go, kafka-python) gets a rebalance of its own, outside the group, that assigns it
+    nothing (KIP-429). It joins again when it has revoked them, or after its next heartbeat. Its commits are refused
+    meanwhile.
     """
     state, protocol = context.connection.state, _consumer_protocol(request)
     if is_member and state.pop(_GIVEN) != request.member_id:
@@ -159,15 +161,15 @@ def _before_admission(
 
 
 def _consumer_protocol(request: JoinGroupRequest) -> JoinGroupRequestProtocol | None:
-    """Return the protocol by which the server assigns; None: the members do."""
+    """Return the protocol for server-side assignment, or None if the members assign."""
     return known_protocol(request.protocols) if request.protocol_type == CONSUMER else None
 
 
 def _names_partitions(protocol: JoinGroupRequestProtocol) -> bool:
-    """Return whether a consumer names partitions as its own."""
+    """Return whether a consumer claims to own partitions."""
     try:
         return any(indexes for _, indexes in read_subscription(protocol.metadata).owned_partitions)
-    except KafkaDecodeError:  # the join will say it
+    except KafkaDecodeError:  # the join will report it
         return False
 
 
@@ -185,7 +187,7 @@ async def _dispatch(request: JoinGroupRequest, context: RequestContext, *, is_me
 def _check_in_turn(request: JoinGroupRequest, context: RequestContext) -> None:
     """Raise COORDINATOR_LOADING if the request may be late (rule 46).
 
-    It would give up what the member has got since. With another member id, it would take a static member's place.
+    A late join would give up the partitions assigned since. With another member id, it would replace a static member.
     """
     group_id, member_id, instance_id = request.group_id, request.member_id, request.group_instance_id
     coordinator, members = coordinator_at(context, group_id), members_at(context, group_id)
@@ -279,9 +281,9 @@ def _synced(request: SyncGroupRequest, told: Partitions) -> SyncGroupResponse:
 
 
 async def heartbeat(request: HeartbeatRequest, context: RequestContext) -> HeartbeatResponse:
-    """Keep a member's session. Its partitions alone decide whether it must join again.
+    """Keep a member's session alive. Only its partitions decide whether it must rejoin.
 
-    While the group is loaded, the answer is that all is well, as a Kafka broker's: some clients end when they hear it.
+    While the group is loading, the response is a success, as from a Kafka broker: some clients stop on that error.
     """
     return HeartbeatResponse(error_code=_heartbeat_code(request, context))
 
@@ -303,10 +305,10 @@ def _heartbeat_code(request: HeartbeatRequest, context: RequestContext) -> Error
 
 
 async def leave_group(request: LeaveGroupRequest, context: RequestContext) -> LeaveGroupResponse:
-    """Remove members: the one that asks, or those that an administrator names.
+    """Remove members: the sender, or those that an administrator names.
 
-    It counts by any connection: franz-go leaves by an older one than it joins by. No client goes on with an id with
-    which it has asked to leave, so a late request finds nobody who still reads.
+    The request is valid on any connection: franz-go leaves on an older one than it joins on. No client keeps using an
+    id with which it has asked to leave, so a late request cannot remove a member that still reads.
     """
     asked = request.members if context.version >= MEMBERS_SINCE else [MemberIdentity(request.member_id)]
     if len(asked) > MAX_GROUP_MEMBERS:
@@ -325,7 +327,7 @@ async def leave_group(request: LeaveGroupRequest, context: RequestContext) -> Le
 
 
 def _leave(group_id: str, identity: MemberIdentity, context: RequestContext) -> MemberResponse:
-    """Remove a member. Raises the error that concerns all of them: another node coordinates the group."""
+    """Remove a member. Raises only if another node coordinates the group, which concerns all members named."""
     member_id, instance_id = identity.member_id, identity.group_instance_id or ""
     if is_client_assigned(group_id, context):
         code = client_assigned.leave(group_id, member_id, instance_id, context)

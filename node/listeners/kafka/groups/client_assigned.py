@@ -1,6 +1,6 @@
 """Classic groups with client-side assignment, as those of Kafka Connect, Schema Registry and Kafka Streams.
 
-The groups are those of node/coordinators/group/client_assigned; here are their messages.
+The groups are implemented in node/coordinators/group/client_assigned; this module translates their messages.
 """
 
 from penstock.node.coordinators.group.client_assigned.core import (
@@ -87,7 +87,7 @@ _TOLD_OF_CLOSE = StateKey[set[ClientAssignedGroupManager]]()
 def _note_connection(
     groups: ClientAssignedGroupManager, member_id: str, group_id: str, context: RequestContext
 ) -> None:
-    """Tell the groups by which connection a member is heard, and when that one ends."""
+    """Tell the coordinator which connection a member uses, and when that connection ends."""
     connection = context.connection
     groups.heard(group_id, member_id, connection.id)
     told = connection.state.get_or_create(_TOLD_OF_CLOSE, set)
@@ -159,7 +159,7 @@ def leave(group_id: str, member_id: str, instance_id: str, context: RequestConte
 
 
 def read_topics(group_id: str, context: RequestContext) -> set[str] | None:
-    """Return the topics that the members of a client-assigned group subscribe to. None: not all of them say it."""
+    """Return the topics to which a client-assigned group's members subscribe, or None unless all of them say."""
     core = coordinator_at(context, group_id).client_assigned.find(group_id)
     if core is None or core.protocol_type != CONSUMER:
         return None
@@ -176,5 +176,5 @@ def instance_ids(group_id: str, context: RequestContext) -> dict[str, str]:
 
 
 def is_client_assigned(group_id: str, context: RequestContext) -> bool:
-    """Return whether members that assign by themselves have the group."""
+    """Return whether the group has members that use client-side assignment."""
     return coordinator_at(context, group_id).client_assigned.has_members(group_id)

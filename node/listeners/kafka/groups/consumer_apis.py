@@ -42,13 +42,13 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import GroupMemberInfo, GroupPartition
 
 JOINS, LEAVES, RETURNS = 0, -1, -2
-"""Member epochs with a meaning of their own. A static member that returns keeps its partitions for its successor."""
+"""Special member epochs. A static member that leaves with RETURNS keeps its partitions for its successor."""
 SESSION_TIMEOUT_MS = 45_000
-"""The request names none. Kafka's default."""
+"""Kafka's default, since the request has no session timeout."""
 REBALANCE_TIMEOUT_MS = 300_000
-"""Where a joining member names none."""
+"""The default for a joining member that gives no rebalance timeout."""
 _STALE = frozenset({Reason.STALE_GENERATION, Reason.PARTITION_NOT_OWNED})
-"""The member must join again."""
+"""The reasons after which the member must rejoin."""
 
 
 async def consumer_group_heartbeat(

@@ -1,4 +1,4 @@
-"""Translates between what consumers say of members, subscriptions and assignments and what groups keep. Pure."""
+"""Translates members, subscriptions and assignments between Kafka's consumer protocol and the coordinator. Pure."""
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -43,11 +43,11 @@ from penstock.v1 import group_service_pb2 as pb
 
 LATEST = 3
 ASSIGNMENT_VERSION = 0
-"""Every client reads it, and later versions say nothing more."""
+"""The version in which assignments are written. Every client reads it, and later versions add nothing."""
 SUBSCRIPTION_VERSION = 1
-"""The first one with the partitions that the member has."""
+"""The first version that includes the member's owned partitions."""
 MAX_ITEMS = 25_000
-"""Topics and partitions in a subscription: twice what a group may have."""
+"""The maximum number of topics and partitions in a subscription: twice what a group may have."""
 _VERSION = Struct(">h")
 
 Partitions = Mapping[str, Sequence[int]]
@@ -106,7 +106,7 @@ def _version(data: bytes) -> int:
 CONSUMER = "consumer"
 """The protocol type of consumers, whose partitions the server assigns."""
 MAX_METADATA_BYTES = 1 << 20
-"""What a member may say about itself in JoinGroup, for all its protocols."""
+"""The maximum size of a member's metadata in JoinGroup, for all its protocols together."""
 ASSIGNORS = {
     "range": pb.ASSIGNOR_RANGE,
     "roundrobin": pb.ASSIGNOR_ROUND_ROBIN,
@@ -141,7 +141,7 @@ def is_given(member_id: str) -> bool:
 
 
 def check_texts(member_id: str, instance_id: str | None) -> None:
-    """Raise INVALID_ARGUMENT if one is too long."""
+    """Raise INVALID_ARGUMENT if either id is too long."""
     texts = {"the member id": member_id, "group.instance.id": instance_id or ""}
     for what, text in texts.items():
         if len(text) > MAX_MEMBER_ID:
@@ -173,7 +173,7 @@ def kafka_subscription(
 ) -> MemberSubscription:
     """Return the subscription to these names and to what matches `regex`, an RE2 expression or "".
 
-    `present`: the member's subscription until now. It is returned if it says the same, since a change would start a
+    `present` is the member's current subscription. It is returned if it is equivalent, since a change would start a
     rebalance. Names that no topic can have are left out. Raises INVALID_SUBSCRIPTION.
     """
     wanted = {name for name in names if topic_name_problem(name) is None}
@@ -222,7 +222,7 @@ def indexes_by_topic(partitions: Iterable[GroupPartition]) -> dict[bytes, list[i
 
 
 def indexes_by_name(partitions: Iterable[GroupPartition], image: MetadataImage) -> dict[str, Sequence[int]]:
-    """Do the same by name. Topics that were deleted are left out."""
+    """Return the partition indexes by topic name, sorted. Deleted topics are left out."""
     topics = image.topics
     return {
         topics[topic_id].name: some for topic_id, some in indexes_by_topic(partitions).items() if topic_id in topics

@@ -1,8 +1,8 @@
-"""Keeps the members that speak Kafka's protocols between their requests: for their group, each is one more stream.
+"""Tracks Kafka's group members between their requests. To the group's coordinator, each looks like one more stream.
 
-Loop thread only. A static member makes room for its successor at once if its connection is closed, or if the successor
-uses the same one: then it is the same client, which has subscribed anew. Otherwise it keeps its place until it leaves
-or is silent.
+Loop thread only. A static member is replaced by its successor at once if its connection is closed, or if the successor
+uses the same one: then it is the same client, which has subscribed anew. Otherwise it stays a member until it leaves or
+is silent.
 """
 
 import asyncio
@@ -62,7 +62,7 @@ class KafkaGroupMember:
         self.speaks_classic = True
         self.order = StaleConnectionFence()
         self.connection_id = 0
-        """The connection of its latest request; 0: that one is closed."""
+        """The id of the connection of its latest request, or 0 if that is closed."""
         self.is_ended = False
         self.error: PenstockError | None = None
         self._neighbours: set[KafkaGroupMember] = set()
@@ -71,27 +71,27 @@ class KafkaGroupMember:
         self._changed = asyncio.Event()
 
     def send_joined(self, joined: SendJoinResponse) -> None:
-        """The member is in the group."""
+        """Note that the member has joined the group."""
         del joined
         self._changed.set()
 
     def send_assignment(self) -> None:
-        """Its assignment may have changed."""
+        """Wake the member's waiting request, because its assignment may have changed."""
         self._changed.set()
 
     def end(self, error: PenstockError | None) -> None:
-        """It is no longer a member, or this node no longer coordinates the group."""
+        """End the membership: the member was removed, or this node no longer coordinates the group."""
         if not self.is_ended:
             self.is_ended, self.error = True, error
             self._changed.set()
         self._ended(self)
 
     def forget_connection(self) -> None:
-        """Nobody asks for its connection any more."""
+        """Stop tracking the member's connection."""
         self._neighbours.discard(self)
 
     def note_connection(self, connection: ConnectionState) -> None:
-        """Its latest request came by this connection."""
+        """Note that the member's latest request came on this connection."""
         if self.connection_id != connection.id:
             self._neighbours.discard(self)
             self._neighbours = _members_of(connection)
@@ -99,7 +99,7 @@ class KafkaGroupMember:
             self.connection_id = connection.id
 
     async def changed(self, timeout_s: float) -> None:
-        """Wait for one of these calls, or until the time is over."""
+        """Wait until the member joins, its assignment changes or its membership ends, or until the timeout."""
         self._changed.clear()
         await wait_with_timeout(self._changed, timeout_s)
 
@@ -164,7 +164,7 @@ class KafkaGroupMembers:
         return member
 
     async def end_removal(self, member_id: str) -> None:
-        """A process joins with the id that it had: it reads nothing, so its removal need not wait for its session."""
+        """Finish the removal of a member that rejoins with its id: it reads nothing, so its session need not expire."""
         if self._is_being_removed(member_id):
             self._leave(member_id, "", returning=False)
             await self.until_gone({member_id})
@@ -215,7 +215,7 @@ class KafkaGroupMembers:
             await self._shell.wait_for_change(RETRY_S)
 
     def _end_former_selves(self, joining: MemberJoinRequest, connection: ConnectionState) -> None:
-        """The removal of a member need not wait for its session if its process joins anew."""
+        """Finish the removal of a process's former members when it joins anew, without waiting for their sessions."""
         wanted = joining.member
         holder = self.holder(wanted.instance_id) if wanted.instance_id else ""
         if holder != wanted.member_id and self._is_being_removed(holder):
@@ -242,9 +242,9 @@ class KafkaGroupMembers:
         return True
 
     def check_present(self, member_id: str, connection: ConnectionState) -> None:
-        """Take a request by which a member joins, leaves or says what it reads.
+        """Check a request by which a member joins, leaves or reports its partitions.
 
-        Raises DisconnectError if it is late: the member has a newer connection. Nobody waits for the answer.
+        Raises DisconnectError if it is late: the member has a newer connection, so the client awaits no answer.
         """
         core = self.core
         for stream in (core.stream_of(member_id), core.joining_stream_of(member_id)):
@@ -255,7 +255,7 @@ class KafkaGroupMembers:
     # ---- members that have joined
 
     def heard(self, member_id: str, connection: ConnectionState) -> KafkaGroupMember:
-        """Take a sign of life. Raises UNKNOWN_MEMBER, INSTANCE_FENCED."""
+        """Note that a member is alive. Raises UNKNOWN_MEMBER, INSTANCE_FENCED."""
         member = self._known(member_id)
         if member is None:  # it joined at a former coordinator, or not at all
             return self._act(
@@ -274,7 +274,7 @@ class KafkaGroupMembers:
         return view
 
     def release(self, member: KafkaGroupMember, partitions: Sequence[GroupPartition]) -> None:
-        """A member has given up revoked partitions."""
+        """Release the revoked partitions that a member has given up."""
 
         def give_up(core: ConsumerGroupCore, now_ms: int) -> Outputs:
             del now_ms
@@ -285,14 +285,14 @@ class KafkaGroupMembers:
             self._shell.act(self._group_id, give_up)
 
     def leave(self, member_id: str, reason: str, *, returning: bool = False) -> None:
-        """A member leaves. Raises UNKNOWN_MEMBER."""
+        """Remove a member that leaves. Raises UNKNOWN_MEMBER."""
         self.check(member_id)
         self._leave(member_id, reason, returning=returning)
 
     async def until_gone(self, member_ids: Collection[str]) -> None:
         """Return when the group is without these members, or after a moment: they have left in any case.
 
-        So who hears that they have left can delete the group, or change its offsets.
+        So a client that is told that they have left can delete the group, or change its offsets.
         """
         deadline = loop_s() + GONE_S
         with contextlib.suppress(PenstockError):  # another node coordinates the group now
@@ -317,8 +317,8 @@ class KafkaGroupMembers:
     def held_back(self, member_id: str) -> frozenset[GroupPartition]:
         """Return the partitions whose commits by this member would mean a deleted topic of the same name.
 
-        Those of other members count too: Java's consumer repeats a commit that is refused as stale until its rebalance
-        timeout, and gives nothing up meanwhile.
+        The partitions of other members count too: Java's consumer repeats a commit that is refused as stale until its
+        rebalance timeout, and gives nothing up meanwhile.
         """
         member = self._known(member_id)
         if member is None:
@@ -330,7 +330,7 @@ class KafkaGroupMembers:
         return held_back | (targets - member.consumer.named)
 
     def holder(self, instance_id: str) -> str:
-        """Return the member of an instance_id, or ""."""
+        """Return the id of the member with this instance_id, or ""."""
         members = self.core.group.members.values()
         return next((one.member_id for one in members if instance_id and one.instance_id == instance_id), "")
 
@@ -405,9 +405,9 @@ def check_instance(
     """Raise INSTANCE_FENCED if another process has taken the place of a static member, and the errors of
     `coordinator_at`.
 
-    `generation`: as the member names it. Without one it may have joined a moment ago, while the coordinator moved. Then
-    the group does not know it yet. Without a member id, it has given up its membership and is about to join again:
-    librdkafka does so when it has not reached the coordinator for its session timeout, and heartbeats meanwhile.
+    `generation` is the one that the member sent. Without one it may have joined a moment ago, while the coordinator
+    moved. Then the group does not know it yet. Without a member id, it has given up its membership and is about to join
+    again: librdkafka does so when it has not reached the coordinator for its session timeout, and heartbeats meanwhile.
     """
     if not instance_id or not member_id or generation <= 0:
         return

@@ -95,15 +95,15 @@ async def offset_commit(request: OffsetCommitRequest, context: RequestContext) -
 
 
 def _held_back(request: OffsetCommitRequest, context: RequestContext) -> frozenset[GroupPartition]:
-    """Return what the member has, but does not know yet."""
+    """Return the partitions that the member owns but has not been told about yet."""
     try:
         return members_at(context, request.group_id).held_back(request.member_id)
-    except PenstockError:  # the commit will say it
+    except PenstockError:  # the commit will report it
         return frozenset()
 
 
 def _refusal(topic: TopicInfo | None, partition: OffsetCommitRequestPartition, *, by_id: bool) -> int:
-    """Return the code of an offset that no coordinator needs to see, or NONE."""
+    """Return the error code of an offset that can be refused without the coordinator, or NONE."""
     if topic is None:
         return ErrorCode.UNKNOWN_TOPIC_ID if by_id else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     if not 0 <= partition.partition_index < len(topic.partitions):
@@ -142,7 +142,7 @@ async def _commit(
             offsets=commits,
         )
         coordinator = coordinator_at(context, request.group_id)
-        # Without a member, somebody sets the offsets by hand. From a member, such an offset is one of a deleted topic.
+        # Without a member id, an administrator sets the offsets. From a member, such an offset is for a deleted topic.
         is_by_hand = not request.member_id
         answer = await coordinator.commit_outside_stream(commit, may_be_beyond_end=is_by_hand, may_delete=True)
     except PenstockError as error:
@@ -156,7 +156,7 @@ async def _commit(
 def _check_in_turn(request: OffsetCommitRequest, commits: Sequence[pb.OffsetCommit], context: RequestContext) -> None:
     """Raise COORDINATOR_LOADING if a member's commit may be late, and would take back one of its later ones (rule 46).
 
-    All others are taken by any connection: some clients have several, and many do not repeat a commit.
+    Other commits are accepted on any connection: some clients have several, and many do not retry a commit.
     """
     coordinator, known = coordinator_at(context, request.group_id), late_request_fence(context.services)
     caller = "OffsetCommit", request.group_id, request.member_id[:MAX_MEMBER_ID]
@@ -246,11 +246,11 @@ GROUPS_SINCE = 8
 """From this version on, a request names several groups."""
 FETCH_IDS_SINCE = 10
 ERRORS_SINCE = 2
-"""Before, only partitions have errors."""
+"""From this version on, the response has a top-level error code."""
 SETTLED_S = 1.0
 """How long to wait for the end of a transaction, or of a commit. Then the client asks again."""
 NOTHING = -1
-"""Instead of an offset."""
+"""The offset that is reported if none was committed."""
 
 Offsets = Mapping[GroupPartition, pb.CommittedOffset]
 
@@ -291,7 +291,7 @@ def _topics_once(topics: Iterable[OffsetFetchRequestTopics]) -> list[OffsetFetch
 def _as_one(
     group: OffsetFetchResponseGroup, asked: Sequence[OffsetFetchRequestTopics], version: int
 ) -> OffsetFetchResponse:
-    """Return the answer for one group, as the older versions have it."""
+    """Return the response for a single group, in the form of the older versions."""
     found = group.topics
     if group.error_code and version < ERRORS_SINCE:
         found = [_nothing(topic, group.error_code) for topic in asked]
@@ -303,7 +303,7 @@ def _as_one(
 
 
 async def _fetch(group: OffsetFetchRequestGroup, context: RequestContext, *, stable: bool) -> OffsetFetchResponseGroup:
-    """Answer for one group. One that does not exist has no offsets."""
+    """Return one group's offsets. A group that does not exist has none."""
     asked = None if group.topics is None else [_with_id(topic, context) for topic in group.topics]
     try:
         offsets = await _offsets(group, asked, context, stable=stable)

@@ -34,19 +34,19 @@ class MemberAssignmentView(NamedTuple):
 
     generation: int
     partitions: Mapping[GroupPartition, int]
-    """To be read, each with the generation in which it was granted."""
+    """The partitions that the member should read, each with the generation in which it was granted."""
     revoked: frozenset[GroupPartition]
-    """To be given up."""
+    """The partitions that the member must give up."""
     is_whole: bool
-    """The member has its whole target, and nothing else. The metadata says so too, since a release can be lost."""
+    """Whether the member has exactly its target. The metadata must say so too, since a release can be lost."""
     revoked_grants: Mapping[GroupPartition, int] = MappingProxyType({})
-    """When those that are to be given up were granted."""
+    """The generation in which each revoked partition was granted."""
     kept_number: int = 0
-    """Positive: the member keeps this number for now."""
+    """If positive, the member is told this number for now, instead of the current one."""
 
     @property
     def number(self) -> int:
-        """The generation as Kafka's members get it."""
+        """The generation id or member epoch that Kafka's members are told."""
         return self.kept_number if self.kept_number > 0 else 2 * self.generation + self.is_whole
 
 
@@ -81,8 +81,8 @@ def was_told(number: int, view: MemberAssignmentView) -> bool:
 # may still arrive later. Kafka's protocol does not say which of two requests is the later one, but their connections
 # do.
 #
-# Only requests count by which a member joins, leaves or says what it reads. Each client sends all of these by the
-# same connection, while heartbeats of the classic protocol may come by another one (franz-go).
+# Only the requests by which a member joins, leaves or reports its partitions are ordered in this way. Each client sends
+# all of these by the same connection, while heartbeats of the classic protocol may come by another one (franz-go).
 
 # ---- the classic protocol: JoinGroup, SyncGroup, Heartbeat
 #
@@ -122,11 +122,11 @@ class ClassicMember:
         self._promised: MemberAssignmentView | None = None
         self._told: Mapping[GroupPartition, int] | None = None
         self._heard_of: frozenset[GroupPartition] | None = None
-        """Those of its partitions that it was told here at some time; None: it was told nothing yet."""
+        """The member's partitions that this coordinator has ever told it. None if it has told it nothing yet."""
         self._came_with = 0
-        """The number that it had from a former coordinator; not positive: none is known."""
+        """The number that the member got from a former coordinator. Not positive if unknown."""
         self.held_back: frozenset[GroupPartition] = frozenset()
-        """Partitions that it has, and takes for those of a deleted topic, and those that were granted after them."""
+        """The member's partitions that it mistakes for those of a deleted topic, and all that were granted later."""
         self._held_generation = 0
         self._held_until_ms = 0
 
@@ -139,10 +139,10 @@ class ClassicMember:
         return max(0, self._held_until_ms - now_ms)
 
     def on_joined(self, view: MemberAssignmentView, reads: Container[GroupPartition] = (), named: int = 0) -> int:
-        """A JoinGroup is answered. Return the number that it tells the member.
+        """Note that a JoinGroup is answered. Return the number to tell the member.
 
-        `reads`: the partitions that it named, as those of the topics that have these names now. `named`: the number
-        with which it got them, if it says so.
+        `reads` are the partitions that it claimed, resolved by the current topic names. `named` is the number with
+        which it got them, if it sent one.
         """
         self._note(named)
         untold = self._untold(view)
@@ -158,7 +158,7 @@ class ClassicMember:
             self._came_with = number
 
     def _untold(self, view: MemberAssignmentView) -> dict[GroupPartition, int]:
-        """Return its partitions that it has never heard of, revoked ones too, with their grants."""
+        """Return the member's partitions that it was never told about, revoked ones too, with their grants."""
         if self._heard_of is None and self._came_with <= 0:
             return {}
         heard_of, latest = self._heard_of or frozenset(), generation_of(self._came_with)
@@ -216,23 +216,23 @@ Partitions = frozenset[GroupPartition]
 
 IDLE_INTERVAL_MS = 3_000
 BUSY_INTERVAL_MS = 250
-"""While partitions move, since members learn of them by heartbeats only."""
+"""The heartbeat interval while partitions move. It is short, since members learn of moves only by heartbeats."""
 PATIENCE = 40
-"""Heartbeats for which new partitions wait behind pending ones. A client never names a topic that it cannot find."""
+"""For how many heartbeats new partitions wait behind pending ones. A client never names a topic that it cannot find."""
 TURN = 4
-"""Heartbeats for which WITHDRAWING tells each of its two assignments."""
+"""For how many heartbeats WITHDRAWING sends each of its two assignments."""
 
 
 class MemberHeartbeat(NamedTuple):
     """The part of a ConsumerGroupHeartbeat that is about the member's partitions."""
 
     connection: int
-    """A client that misses an answer closes its connection. So it has got all former answers of this one."""
+    """The connection's id. A client that misses a response disconnects, so it has all earlier responses on this one."""
     epoch: int
     named: Partitions | None = None
     is_full: bool = False
     resubscribes: bool = False
-    """It has changed the member's subscription."""
+    """Whether the heartbeat changes the member's subscription."""
 
 
 class HeartbeatResult(NamedTuple):
@@ -242,15 +242,15 @@ class HeartbeatResult(NamedTuple):
     epoch: int
     interval_ms: int
     assignment: Partitions | None = None
-    """None: as before."""
+    """The assignment to send, or None if it is unchanged."""
     revokes: Partitions = frozenset()
-    """What the member is told to give up from now on. Its rebalance timeout for these begins."""
+    """The partitions that the member is newly told to give up. Its rebalance timeout for them starts now."""
     asks_for_all: bool = False
-    """Answer with a retriable error instead."""
+    """Whether to answer with a retriable error instead, which makes the client send a full request."""
 
 
 class ConsumerSubscription:
-    """A member's subscription, of which heartbeats say only what has changed."""
+    """A member's subscription. Heartbeats carry only the fields that have changed."""
 
     def __init__(self) -> None:
         self.names: tuple[str, ...] = ()
@@ -258,7 +258,7 @@ class ConsumerSubscription:
         self.readable = AuthorizedPatternResolver()
 
     def update(self, names: Sequence[str] | None, regex: str | None) -> bool:
-        """Take what a heartbeat says. Return whether it says anything."""
+        """Apply a heartbeat's subscription fields. Return whether it has any."""
         if names is not None:
             self.names = tuple(names)
         if regex is not None:
@@ -275,16 +275,17 @@ class ConsumerMember:
     named: Partitions = frozenset()
     told: Partitions = frozenset()
     connection: int | None = None
-    """That of the latest heartbeat that was not UNKNOWN."""
+    """The connection of the latest heartbeat that was not in the state UNKNOWN."""
     waited: int = 0
-    """Heartbeats since the member has last named something else or got more, while there was something to wait for."""
+    """How many heartbeats were spent waiting since the member last named other partitions or was given more."""
     held_back: Partitions = frozenset()
-    """Those granted after the epoch that it keeps: a commit may mean a deleted topic of the same name."""
+    """Partitions granted after the epoch that the member keeps. A commit may mean a deleted topic of that name."""
 
     def is_unknown(self, beat: MemberHeartbeat) -> bool:
         """Return whether requests or answers may have been lost since the member last said everything.
 
-        One that has named all that it was told has missed nothing. It is not asked: franz-go 1.20 would start afresh.
+        A member that has named all that it was told has missed nothing. It is not asked: franz-go 1.20 would start
+        afresh.
         """
         is_settled = self.connection is not None and self.named == self.told == self.may_read
         return not beat.is_full and not is_settled and beat.connection != self.connection
@@ -292,7 +293,7 @@ class ConsumerMember:
     def on_heartbeat(
         self, beat: MemberHeartbeat, view: MemberAssignmentView, topics: Container[bytes]
     ) -> HeartbeatResult:
-        """Take a heartbeat. `topics`: the ids of those that exist."""
+        """Process a heartbeat. `topics` are the ids of the topics that exist."""
         owned = frozenset(one for one in (*view.partitions, *view.revoked) if one.topic_id in topics)
         wanted = owned - view.revoked
         may_read = owned if self.may_read is None else self.may_read
@@ -305,7 +306,7 @@ class ConsumerMember:
             may_read = self._narrowed(may_read, beat, beat.named, owned)
         self.connection = beat.connection
         told = self._assignment(may_read - self.named, wanted, owned)
-        if self.named - owned:  # of a deleted topic
+        if self.named - owned:  # it names partitions of a deleted topic
             told &= self.named
         has_changed = told != self.told or beat.is_full
         is_busy = told != wanted or not view.is_whole
@@ -326,7 +327,7 @@ class ConsumerMember:
     def _narrowed(
         self, may_read: Partitions, beat: MemberHeartbeat, named: Partitions, owned: Partitions
     ) -> Partitions:
-        """Take a naming, and return what the member may read after it.
+        """Process a heartbeat that names partitions, and return what the member may read after it.
 
         It is an acknowledgement if the member has finished an assignment since the last answer, and has got that
         answer. Then it can have begun no other assignment than the one that it was told last.
@@ -345,7 +346,7 @@ class ConsumerMember:
         return named | self.told | (may_read - deleted)
 
     def _assignment(self, pending: Partitions, wanted: Partitions, owned: Partitions) -> Partitions:
-        """Return what the module's table tells."""
+        """Return the assignment to send, according to the table above."""
         named, told = self.named, self.told
         if named - told:  # REVOKING
             return told
@@ -369,9 +370,9 @@ class MemberJoinRequest(NamedTuple):
 
     member: GroupMemberInfo
     reads: Collection[GroupPartition] = ()
-    """The partitions that it still reads."""
+    """The partitions that the member still reads."""
     number: int = 0
-    """The number with which it got them; not positive: it does not say."""
+    """The number with which the member got them. Not positive if it did not send one."""
 
 
 def begin_join(core: ConsumerGroupCore, stream: int, joining: MemberJoinRequest, now_ms: int) -> Outputs:
@@ -423,7 +424,7 @@ def attach(core: ConsumerGroupCore, stream: int, member_id: str, now_ms: int) ->
 def release(
     core: ConsumerGroupCore, member_id: str, view: MemberAssignmentView, partitions: Sequence[GroupPartition]
 ) -> None:
-    """The member has given up these partitions, which were revoked by `view`."""
+    """Release partitions that `view` has revoked and the member has given up."""
     if partitions:
         core.on_release(member_id, view.generation, partitions)
 

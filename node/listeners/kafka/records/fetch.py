@@ -40,9 +40,9 @@ from penstock.node.listeners.kafka.shared_limits import (
     FULL_RESPONSE_BYTES,
     ITEM_US,
     LIGHT_ITEMS,
-    LITTLE_RESPONSE_BYTES,
     MAX_SESSION_PARTITIONS,
     SHORT_RESPONSE_BYTES,
+    SMALL_RESPONSE_BYTES,
 )
 from penstock.node.listeners.kafka.throttling import charge_fetched, fetch_bytes
 from penstock.node.listeners.kafka.topic_lookup import LeaderHint, code_for, endpoints, leader_after, topic_of
@@ -58,16 +58,16 @@ from penstock.v1 import common_pb2 as common
 IDS_SINCE = 13
 DIVERGENCE_SINCE = 12
 MAX_RESPONSE_BYTES = 8 << 20
-"""Whatever a client asks for: so much may wait for a client that does not read. A single batch may be larger."""
+"""The cap on a response, since it may wait for a client that does not read. A single batch may be larger."""
 MAX_READ_BYTES = 1 << 20
-"""Read from one partition at a time, as in a Consume stream."""
+"""How much is read from one partition at a time, as in a Consume stream."""
 MAX_WAIT_MS = 60_000
 LOOK_S = 1.0
-"""How often a request that waits with records looks whether others need their memory."""
+"""How often a request that waits while it holds records checks whether others need that memory."""
 REST_S = 0.5
 PARTITION_REST_S = 0.005
 MAX_REST_S = 5.0
-"""After a request without room to wait, the connection rests: longer for each partition, since each costs time."""
+"""The longest pause of a connection after a fetch that had no memory to wait. It grows with the partitions fetched."""
 ISOLATIONS = {0: common.ISOLATION_READ_UNCOMMITTED, 1: common.ISOLATION_READ_COMMITTED}
 _SESSION = StateKey[FetchSession]()
 _REDIRECTS = StateKey[RecentRedirects]()
@@ -85,7 +85,7 @@ class _DelayedFetch:
         context: RequestContext,
         room: int | None,
     ) -> None:
-        """`room`: for records, in bytes. None: the client is above its limit, and gets none."""
+        """`room` is the limit on records in bytes, or None if the client is above its quota and gets none."""
         self._request = request
         self._wanted = wanted
         self._context = context
@@ -101,7 +101,7 @@ class _DelayedFetch:
         self._changed = asyncio.Event()
         self._ready: dict[FetchPartitionKey, None] = {}
         self._sent: dict[FetchPartitionKey, tuple[TopicTrafficCounters, int, int]] = {}
-        """Records and bytes of what was found."""
+        """For each partition with results: its traffic counters, and the number and bytes of the records."""
         self.found: dict[FetchPartitionKey, PartitionData] = {}
         self.leaders: set[LeaderHint] = set()
         self.has_sent_back = False
@@ -153,7 +153,7 @@ class _DelayedFetch:
             task.add_done_callback(lambda _: self._responses.hold(self, 0))
 
     def _watch(self) -> list[Any]:
-        """Learn when a partition has something new. Returns the functions that end this."""
+        """Subscribe to new records in the partitions. Return the functions that unsubscribe."""
         ends = []
         for place in self._wanted:
             with contextlib.suppress(PenstockError):
@@ -247,12 +247,12 @@ class _DelayedFetch:
         size = records = 0
         while size < request.max_bytes:
             had, most = self._bytes + size, min(MAX_READ_BYTES, request.max_bytes - size)
-            if self._responses.used > SHORT_RESPONSE_BYTES and (most := min(most, LITTLE_RESPONSE_BYTES - had)) <= 0:
+            if self._responses.used > SHORT_RESPONSE_BYTES and (most := min(most, SMALL_RESPONSE_BYTES - had)) <= 0:
                 break
             self._responses.hold(self, had + most)
             try:
                 batches = await leading.read(request._replace(max_bytes=most))
-            except PenstockError as error:  # the records before a damaged one are given first
+            except PenstockError as error:  # the records before a damaged one are returned first
                 if buffers and error.reason in {Reason.RECORDS_LOST, Reason.LEADER_NOT_AVAILABLE}:
                     break
                 raise

@@ -8,13 +8,13 @@ from penstock.raft.metadata.image import MetadataImage
 from penstock.storage import PartitionKey
 
 SHORTEST_PAUSE_S, LONGEST_PAUSE_S = 2.0, 60.0
-"""A consumer that has got nothing from a follower stays at the leader for so long."""
+"""The bounds on how long a consumer stays at the leader after it has got nothing from a follower."""
 PAUSE_PER_LOST_S = 10
-"""Within these limits, it stays at least so many times as long as it was away."""
+"""Within those bounds, the consumer stays at least this many times as long as it was away."""
 LONGEST_PAUSE_AFTER_STALL_S = 3600.0
-"""The upper limit for that time if records were waiting. Some clients try an unreachable follower for five minutes."""
+"""The upper bound on that stay if records were waiting. Some clients try an unreachable follower for five minutes."""
 MAX_REDIRECTS = 50_000
-"""A node remembers so many redirects, and forgets the oldest."""
+"""How many redirects a node remembers. It forgets the oldest first."""
 
 
 class _Redirect(NamedTuple):
@@ -23,9 +23,9 @@ class _Redirect(NamedTuple):
     at_s: float
     offset: int
     pause_s: float
-    """The consumer's last pause. 0: it has advanced at a follower since."""
+    """The length of the consumer's last pause, or 0 if it has advanced at a follower since."""
     paused_until_s: float | None = None
-    """None: the consumer has not come back yet."""
+    """When the pause ends. None if the consumer has not come back to the leader yet."""
 
 
 class RecentRedirects:
@@ -39,7 +39,7 @@ class RecentRedirects:
     ) -> bool:
         """Return whether a consumer may be redirected now, and remember it if so (rule 91).
 
-        One that has advanced at the follower may go there again at once. Java's client, for one, asks the leader
+        A consumer that has advanced at the follower may go there again at once. Java's client, for one, asks the leader
         whenever its metadata expires. `is_behind`: the partition has records that the consumer has not read.
         """
         key, pause_s = (connection_id, partition), 0.0

@@ -11,12 +11,12 @@ from penstock.node.listeners.kafka.errors import ErrorCode
 from penstock.node.listeners.kafka.messages.fetch import FetchPartition, FetchRequest, PartitionData
 
 MAX_PARTITIONS = 10_000
-"""A request with more gets no session."""
+"""A request with more partitions than this gets no session."""
 NO_SESSION = 0
 FINAL_EPOCH = -1
-"""Of a request without a session. It ends the present one."""
+"""The epoch of a request that wants no session. It ends the current one."""
 INITIAL_EPOCH = 0
-"""Of a request that wants a new session."""
+"""The epoch of a request that wants a new session."""
 _MAX_EPOCH = 2**31 - 1
 
 
@@ -42,7 +42,7 @@ class FetchSession:
         self.session_id = session_id
         self._by_id = by_id
         self.epoch = 1
-        """Of the next request."""
+        """The epoch that the next request must have."""
         self.wanted: dict[FetchPartitionKey, FetchPartition] = {}
         self._shown: dict[FetchPartitionKey, _ReportedOffsets] = {}
 
@@ -57,7 +57,7 @@ class FetchSession:
         return None if request.session_epoch == self.epoch else ErrorCode.INVALID_FETCH_SESSION_EPOCH
 
     def update(self, changed: dict[FetchPartitionKey, FetchPartition], forgotten: Iterable[FetchPartitionKey]) -> None:
-        """Take over what a request has changed."""
+        """Apply a request's changes to the session's partitions."""
         for place in forgotten:
             self.wanted.pop(place, None)
             self._shown.pop(place, None)
@@ -78,7 +78,7 @@ class FetchSession:
             if data.records or data.error_code or must_act or self._shown.get(place) != shown:
                 changes[place] = data
             if data.error_code:
-                self._shown.pop(place, None)  # the end of the error is a change again
+                self._shown.pop(place, None)  # report the partition again after the error
             else:
                 self._shown[place] = shown
         return changes

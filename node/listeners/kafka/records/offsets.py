@@ -31,7 +31,7 @@ from penstock.v1 import consumer_service_pb2 as pb
 LATEST, EARLIEST, LARGEST_TIME, EARLIEST_LOCAL, LAST_TIERED, EARLIEST_PENDING_UPLOAD = range(-1, -7, -1)
 """What a negative timestamp of a request asks for."""
 TIERED = (LAST_TIERED, EARLIEST_PENDING_UPLOAD)
-"""Nothing is there: all records are on the nodes' own disks."""
+"""These find no offset, because all records are on the nodes' own disks."""
 LOOKUP_TIMEOUT_S = 5.0
 ISOLATIONS = {0: common.ISOLATION_READ_UNCOMMITTED, 1: common.ISOLATION_READ_COMMITTED}
 NOTHING = -1
@@ -90,7 +90,7 @@ async def _find(
 
 
 def _answer(index: int, partition: Partition, found: TimestampAndOffset) -> ListOffsetsPartitionResponse:
-    """Clients may commit the epoch with the offset, as if they had read its records. The leader's may have none."""
+    """Build one partition's result. Clients may commit its epoch, but the leader's own epoch may have no records."""
     time_ms = NOTHING if found.timestamp_ms is None else found.timestamp_ms
     epoch = partition.epoch_for_position(found.offset, found.leader_epoch)
     return ListOffsetsPartitionResponse(index, ErrorCode.NONE, time_ms, found.offset, epoch)
@@ -139,7 +139,7 @@ def _epoch_end(name: str, asked: OffsetForLeaderPartition, context: RequestConte
     found = partition.shell.leading().log.epochs.end_for_consumer(asked.leader_epoch)
     if found is None:
         return EpochEndOffset(ErrorCode.NONE, asked.partition)
-    end_offset = max(found.end_offset, partition.log_start_offset)  # as Kafka: clients go on there
+    end_offset = max(found.end_offset, partition.log_start_offset)  # as in Kafka: clients resume there
     return EpochEndOffset(ErrorCode.NONE, asked.partition, found.leader_epoch, end_offset)
 
 

@@ -1,9 +1,9 @@
-"""Produce: batches of Kafka's producers go to their partitions as they came.
+"""Produce: appends the batches of Kafka's producers to their partitions unchanged.
 
-A request's batches are appended before `handle` returns, so that those of the next request follow them. Three kinds
-take longer, and then the connection's next request waits: a batch for a compacted topic is read in a thread if it is
-large or the loop has no time, for producers that keep their epoch the coordinator is asked (see sequences), and with
-access control it is asked once for each producer, whose it is (see coordinators/transaction).
+A request's batches are appended before `handle` returns, so that those of the next request follow them. Three cases
+take longer, and then the connection's next request waits. A batch for a compacted topic is read in a thread if it is
+large or the loop is busy. For producers that keep their epoch, the coordinator is asked (see sequences.py). With access
+control, it is also asked once for each producer who owns it (see coordinators/transaction).
 """
 
 import asyncio
@@ -65,10 +65,10 @@ Answer = asyncio.Future[ProduceResponse | None]
 
 
 class _Place(NamedTuple):
-    """The place in the response for the result of one partition."""
+    """The slot in the response for the result of one partition."""
 
     results: list[PartitionProduceResponse]
-    """Of its topic."""
+    """The results of the slot's topic."""
     position: int
     partition: int
 
@@ -80,7 +80,7 @@ class _ProducedPartitionBatch(NamedTuple):
     topic: TopicInfo
     records: memoryview
     arrival: BatchArrival | None
-    """None: it has no producer."""
+    """None if the batch has no producer id."""
 
 
 def _check_request(acks: int, image: MetadataImage) -> None:
@@ -102,7 +102,7 @@ class _DelayedProduce:
         self._locator = context.services.locator
         self._topics: list[TopicProduceResponse] = []
         self._left = 1
-        """Batches without a result, and one more until all are found."""
+        """The number of batches without a result, plus one until all batches have been found."""
         self._leaders: set[LeaderHint] = set()
         self._arrivals = refused_batches(context.services)
         self._keeps_epoch = bool(request.transactional_id) and context.version < EPOCHS_RISE_SINCE
@@ -184,7 +184,7 @@ class _DelayedProduce:
             _check_request(self._request.acks, self._services.image)
             return topic_of(self._context, name)
         except PenstockError as error:
-            return error.with_traceback(None)  # else it and the frames that hold it would keep each other
+            return error.with_traceback(None)  # avoids a reference cycle with the frames that hold the error
 
     async def _append_each(self, batches: list[_ProducedPartitionBatch]) -> None:
         """Check each batch in a thread."""
@@ -239,7 +239,7 @@ class _DelayedProduce:
         *,
         continues: bool = False,
     ) -> None:
-        """`leading`: as found in this step of the loop. `continues`: see `AppendRequest.continues_sequence`."""
+        """`leading` must be looked up in this step of the loop. `continues`: see `AppendRequest.continues_sequence`."""
         permissions = self._context.permissions
         if header.transactional:
             permissions.check(TRANSACTIONAL_ID, self._request.transactional_id or "")
@@ -289,13 +289,11 @@ class _DelayedProduce:
             )
         if error.reason is Reason.TRANSACTION_OVER:  # newer clients abort and go on
             code = ErrorCode.TRANSACTION_ABORTABLE
-            if (
-                self._keeps_epoch
-            ):  # perhaps a replaced coordinator has named it; when the batch comes again, it is asked
+            if self._keeps_epoch:  # a replaced coordinator may have named it; the retry asks again
                 code = ErrorCode.NOT_ENOUGH_REPLICAS
-        if error.reason is Reason.TRANSACTION_ABORTED:  # as by Kafka; after UNKNOWN_PRODUCER_ID the batch comes again
+        if error.reason is Reason.TRANSACTION_ABORTED:  # as Kafka; after UNKNOWN_PRODUCER_ID clients would resend
             code = ErrorCode.INVALID_TXN_STATE
-        if error.reason is Reason.UNKNOWN_PRODUCER:  # taken when it comes again: see arrivals
+        if error.reason is Reason.UNKNOWN_PRODUCER:  # accepted on its retry: see sequences.py
             code = ErrorCode.NOT_ENOUGH_REPLICAS
         if error.reason.outcome is Outcome.UNKNOWN:  # the batch may be in the log: the client sends the same one again
             code = ErrorCode.REQUEST_TIMED_OUT

@@ -1,6 +1,6 @@
-"""Which batch of a Kafka producer is the next in sequence, where the log alone cannot tell (rule 45).
+"""Decides which batch of a Kafka producer is next in sequence, where the log alone cannot tell (rule 45).
 
-A batch that may be late is refused once, and taken when its client sends it again.
+A batch that may be late is refused once, and accepted when its client retries it.
 """
 
 import struct
@@ -20,17 +20,17 @@ from penstock.protocol.tuples import new
 # ---- refused batches
 #
 # The log usually says which batch comes next. Sometimes it cannot: it has forgotten a producer that was idle, or a
-# batch may be one that was stuck in a connection since long ago. Kafka's clients send a batch again when all before
-# it are answered, and in order. What is late has nobody to repeat it: its client has given up the connection. So what
-# comes again on the same connection, with none before it since then, is next.
+# batch may be one that was stuck in a connection since long ago. Kafka's clients send a batch again when all before it
+# are answered, and in order. A late batch is never retried, as its client has closed the connection. So a batch that is
+# retried on the same connection, with no earlier batch since then, is next.
 #
 # Loop thread only. Invariant: each batch that is refused before it is appended is noted here, whatever the reason.
 # Else the one behind it could be taken in its place.
 
 REMEMBERED = 100_000
-"""Producers in partitions that have refused batches. The oldest are forgotten first, and are refused once more."""
+"""For how many producer-partition pairs refusals are remembered. The oldest are forgotten, and refused once more."""
 REFUSED_BATCHES = 100
-"""Of one producer in one partition. Clients have 5 in flight."""
+"""How many refused batches are remembered for one producer in one partition. Clients have 5 in flight."""
 _STAMP = struct.Struct(">qhi")
 _STAMP_AT = 43
 """Where a Kafka batch has its producer's id and epoch, and its first sequence number."""
@@ -64,7 +64,7 @@ def arrival_of(topic: str | bytes, partition: int, batch: "bytes | memoryview", 
 
 
 def is_behind(sequence: int, other: int) -> bool:
-    """Whether a sequence number comes before another one. After 2^31-1 they begin anew."""
+    """Whether a sequence number comes before another one. They wrap around after 2^31-1."""
     return 0 < (other - sequence) & MAX_SEQUENCE <= MAX_SEQUENCE // 2
 
 
@@ -74,11 +74,11 @@ def come_again(why: str) -> PenstockError:
 
 
 class RefusedBatchTracker:
-    """A record of refused batches, which tells a retry from a late batch. Whoever refuses one calls `refuse`."""
+    """A record of refused batches, which tells a retry from a late batch. Every refusal must call `refuse`."""
 
     def __init__(self) -> None:
         self._refused: dict[ProducerPartition, dict[int, int]] = {}
-        """By sequence number: the connection. Those that were refused last are the last ones."""
+        """For each producer: the sequence number and connection of its refused batches. Most recently refused last."""
 
     def is_next(self, arrival: BatchArrival) -> bool:
         """Whether the batch was refused on this connection, and none before it has come since then."""
@@ -90,7 +90,7 @@ class RefusedBatchTracker:
         return not any(is_behind(other, arrival.base_sequence) for other in since)
 
     def refuse(self, arrival: BatchArrival) -> None:
-        """The batch was refused."""
+        """Record that the batch was refused."""
         refused = self._refused.pop(arrival.place, {})
         refused.pop(arrival.base_sequence, None)
         refused[arrival.base_sequence] = arrival.connection
@@ -122,22 +122,22 @@ _REFUSED = StateKey[RefusedBatchTracker]()
 
 
 def refused_batches(services: HandlerDependencies) -> RefusedBatchTracker:
-    """Return what this node knows of batches that it has refused."""
+    """Return this node's tracker of refused batches."""
     return services.state.get_or_create(_REFUSED, RefusedBatchTracker)
 
 
 # ---- producers without KIP-890
 #
-# They keep one epoch and one sequence for all their transactions.
+# Producers without KIP-890 keep one epoch and one sequence for all their transactions.
 #
-# In Penstock each transaction has an epoch of its own (rule 32), and its sequences begin with 0. So the leader asks
-# the coordinator for the producer's present transaction before it appends the first batch of one, and stamps the
-# batch with that. Whether this batch is really the next one, and not a late one of a former transaction, the log
-# says: it knows how the last transaction has ended, and with which sequence. Late batches of aborted transactions may
-# be missing in the log, so what may be one must come again (rule 45).
+# In Penstock each transaction has an epoch of its own (rule 32), and its sequences begin with 0. So the leader asks the
+# coordinator for the producer's present transaction before it appends the first batch of one, and stamps the batch with
+# that. The log says whether this batch is really the next one, and not a late one of a former transaction: it knows how
+# the last transaction has ended, and with which sequence. Late batches of aborted transactions may be missing in the
+# log, so a batch that may be one must be retried (rule 45).
 
 REMEMBERED_PRODUCERS = 100_000
-"""Producers: those that were used last."""
+"""How many of the most recently used producers are remembered."""
 
 Key = TypeVar("Key")
 Value = TypeVar("Value")
@@ -174,9 +174,9 @@ class TransactionEpochStamper:
         self._refused_batches = refused
         self._present: OrderedDict[tuple[str, TransactionKey], CurrentTransaction] = OrderedDict()
         self._taken: OrderedDict[_ProducerConnection, TransactionKey] = OrderedDict()
-        """In which transaction a batch has come last."""
+        """For each producer and connection, the transaction of its last batch."""
         self._refused: OrderedDict[_ProducerConnection, tuple[TransactionKey, frozenset[BatchArrival]]] = OrderedDict()
-        """What must come again in this transaction."""
+        """For each producer and connection, the refused batch that must be retried, with its transaction."""
 
     async def stamp(
         self, transactional_id: str, partition: Partition, header: BatchHeader, payload: bytes, arrival: BatchArrival
@@ -201,9 +201,10 @@ class TransactionEpochStamper:
         return EpochStampedBatch(stamped, with_stamp(payload, *present))
 
     def _check_connection(self, sender: _ProducerConnection, known: CurrentTransaction, arrival: BatchArrival) -> None:
-        """Refuse what may have been stuck in a connection since before an abort.
+        """Refuse a batch that may have been stuck in a connection since before an abort.
 
-        A connection keeps the order. Once a batch of a later transaction has come on it, nothing is left of that one.
+        A connection keeps the order. Once a batch of a later transaction has come on it, no batch of the aborted one
+        can follow.
         """
         present, latest = known.transaction, self._taken.get(sender, sender.producer)
         if latest.producer_id != present.producer_id or latest.producer_epoch < known.committed_since:
@@ -236,7 +237,7 @@ _STAMPER = StateKey[TransactionEpochStamper]()
 
 
 def epoch_stamper(services: HandlerDependencies) -> TransactionEpochStamper:
-    """Return what this node knows of producers that keep one epoch for all their transactions."""
+    """Return this node's stamper for producers that keep one epoch for all their transactions."""
     return services.state.get_or_create(
         _STAMPER, lambda: TransactionEpochStamper(services.transactions.find_present, refused_batches(services))
     )

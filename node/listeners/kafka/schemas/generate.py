@@ -52,11 +52,11 @@ class FieldSpec:
     default: str
 
     def is_plain(self, version: int) -> bool:
-        """Whether it has its place among the fields without a tag."""
+        """Whether this version has the field as an untagged one."""
         return version in self.versions and version not in self.tagged
 
     def is_tagged(self, version: int) -> bool:
-        """Whether it is among the tagged fields."""
+        """Whether this version has the field as a tagged one."""
         return version in self.versions and version in self.tagged
 
 
@@ -83,7 +83,7 @@ def load(path: Path) -> MessageSpec:
 
 
 def apart(message: MessageSpec, other: MessageSpec) -> MessageSpec:
-    """Return the message with longer names for its structs that are others than those of the same name in `other`."""
+    """Return the message with longer names for those structs that differ from their namesakes in `other`."""
     clashing = [name for name, fields in message.structs.items() if other.structs.get(name, fields) != fields]
     names = {name: message.name + name for name in clashing}
     structs = {
@@ -94,7 +94,7 @@ def apart(message: MessageSpec, other: MessageSpec) -> MessageSpec:
 
 
 def snake(name: str) -> str:
-    """Return a name of Kafka's in Python's manner: ThrottleTimeMs is throttle_time_ms."""
+    """Convert a Kafka name to snake case: ThrottleTimeMs becomes throttle_time_ms."""
     found = re.sub(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])", "_", name).lower()
     return found + "_" if found in {"count", "index"} else found  # methods of tuples
 
@@ -184,7 +184,7 @@ class CodecGenerator:
         return f"_{method}_{letters.replace('?', 'o')}"
 
     def _runs(self, struct: str, version: int) -> Iterator[tuple[bool, list[FieldSpec]]]:
-        """Fields without a tag: those of fixed size that follow each other, and each other one alone."""
+        """Group the untagged fields into runs: consecutive fixed-size fields together, and every other field alone."""
         plain = [field for field in self.message.structs[struct] if field.is_plain(version)]
         for fixed, run in groupby(plain, lambda field: field.item in FIXED and not field.is_array):
             if fixed:

@@ -1,4 +1,4 @@
-"""Who the client of a connection is: by its certificate or by a SASL login, and whether it must say so first."""
+"""Authenticates the client of a connection by its certificate or a SASL login, and decides whether it must log in."""
 
 import asyncio
 import hmac
@@ -44,7 +44,7 @@ from penstock.protocol.scram import ITERATIONS
 from penstock.raft.metadata.access import ScramCredential
 
 _OPENING = frozenset({"ApiVersions", "SaslHandshake", "SaslAuthenticate", "Metadata"})
-"""Their handlers deny nothing on a node that does not serve. Without ACLs, neither do those of Produce and Fetch."""
+"""APIs whose handlers deny nothing on a node that does not serve. Without ACLs, neither do Produce and Fetch."""
 
 
 class ConnectionAuthenticator:
@@ -77,7 +77,7 @@ class ConnectionAuthenticator:
     def permissions(self, connection: ConnectionState, api: str) -> RequestPermissions:
         """Return what the client may do with an API.
 
-        Raises DisconnectError if it may not call it: it has not said who it is, or too long ago.
+        Raises DisconnectError if the client may not call it: it has not logged in, or its login has expired.
         """
         may_deny = api not in _OPENING and (api not in {"Produce", "Fetch"} or self._access.authorizer.enforces)
         if may_deny and not self._access.authorizer.is_current():
@@ -121,22 +121,22 @@ class ConnectionAuthenticator:
 
 # ---- SaslHandshake, SaslAuthenticate
 #
-# A client says who it is, and says it again before its login expires (KIP-368).
+# A client logs in, and re-authenticates before its login expires (KIP-368).
 #
 # A login that fails is answered late, so that guessing passwords takes long. After that the connection is where it
 # was: without a login it may ask for nothing else.
 #
 # After version 0 of SaslHandshake, which aiokafka up to 0.12 sends, the mechanism's messages come without a request
-# around them. They have no place for an error, so a login that fails ends the connection.
+# around them. They have no field for an error, so a login that fails ends the connection.
 
 READABLE = frozenset({"PLAIN", "OAUTHBEARER"})
-"""Mechanisms that send a secret as it is. Without TLS they are offered to clients on the same machine only."""
+"""Mechanisms that send a secret in the clear. Without TLS they are offered only to clients on the same machine."""
 FAILED_S = 0.1
-"""How late a failed login is answered: as by Kafka."""
+"""The delay before a failed login is answered, as in Kafka."""
 MAX_FAILED = 1_000
-"""Failed logins that wait for their answer. Further connections are closed at once."""
+"""How many failed logins may wait for their response. Further connections are closed at once."""
 BARE_TOKENS = 0
-"""The version of SaslHandshake after which a client sends what is no request."""
+"""The version of SaslHandshake after which a client sends bare tokens instead of requests."""
 _SECRET = secrets.token_bytes(32)
 
 
@@ -145,7 +145,7 @@ class _SaslStepResult(NamedTuple):
 
     answer: bytes
     identity: CallerIdentity | None
-    """Who it is. None: its next message will tell."""
+    """The client's identity, or None if the login needs another message."""
 
 
 class _SaslLogin:
@@ -172,7 +172,7 @@ class _SaslLogin:
         )
 
     def _credential(self, user: str) -> ScramCredential:
-        """Return what is kept of a password, or what looks like it: nobody shall learn which users exist."""
+        """Return the user's stored credential, or a dummy, so that clients cannot learn which users exist."""
         known, mechanism = self._services.image.access.users.get(user), MECHANISMS[self.mechanism]
         found = None if known is None else known.scram.get(mechanism)
         salt = hmac.digest(_SECRET, user.encode(), "sha256")[:16]
@@ -190,7 +190,7 @@ _FAILURES = StateKey[_FailedLoginCount]()
 
 
 async def handshake(request: SaslHandshakeRequest, context: RequestContext) -> SaslHandshakeResponse:
-    """Say which mechanisms there are, and begin with one of them."""
+    """List the enabled mechanisms, and begin a login with the requested one."""
     connection, offered = context.connection, _offered(context)
     connection.state.pop(_LOGIN)
     if request.mechanism not in offered:
@@ -208,7 +208,7 @@ def _offered(context: RequestContext) -> tuple[str, ...]:
 
 
 async def authenticate(request: SaslAuthenticateRequest, context: RequestContext) -> SaslAuthenticateResponse:
-    """Take a message of the mechanism."""
+    """Process the client's next SASL message."""
     connection = context.connection
     login = connection.state.get(_LOGIN)
     if login is None:

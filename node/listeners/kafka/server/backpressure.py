@@ -11,22 +11,21 @@ from collections import deque
 from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
 
-from penstock.node.network.in_flight_limit import LITTLE_BYTES, QUEUE_S, InFlightLimit
+from penstock.node.network.in_flight_limit import QUEUE_S, SMALL_BYTES, InFlightLimit
 from penstock.node.process.clock import loop_s
 
 # ---- the memory for the requests of all clients (ADR 45)
-#
-# A full node reads nothing more from connections that wait for an answer. But half a request frees nothing, so the
-# others may finish theirs, from a reserve as large as the limit. Each takes at once all that its request still needs;
-# one that needs more than the reserve goes alone. Those that wait go on in the order in which they came, one in each
-# turn of the loop: each has read by the time that the next one is considered. Only who needs nothing passes them.
-# When the line stands still, slow requests make way for others, but not for each other. Nobody gets a part of the
-# reserve while whole requests alone take more than the limit: else those that wait for long would have no bound.
+# When the pool is full, the node stops reading connections that wait for a response. But a half-received request never
+# frees memory, so the other connections may finish theirs from a reserve as large as the limit. Each reserves all that
+# its request still needs at once; one that needs more than the reserve runs alone. Waiting connections resume in FIFO
+# order, one per turn of the loop, so that each has read before the next is considered. A request that needs no memory
+# skips the queue. When the queue stands still, slow requests make way for others, but not for each other. Nothing is
+# reserved while complete requests alone exceed the limit, or long-waiting ones would have no bound.
 
 STALLED_S = 10.0
 """How long a connection that is silent or slow may keep others waiting in a full node."""
 LEAST_WHOLE_BYTES = 16 << 20
-"""Whole requests may take so much, however low the limit is."""
+"""Complete requests may always take this much memory, however low the limit is."""
 
 
 class PausableConnection(Protocol):
@@ -34,16 +33,16 @@ class PausableConnection(Protocol):
 
     @property
     def needed_bytes(self) -> int:
-        """The memory that the request which is arriving has yet to take."""
+        """The memory that the arriving request still needs."""
         ...
 
     @property
     def is_slow(self) -> bool:
-        """Whether that request takes longer to arrive than others should wait."""
+        """Whether the arriving request takes longer than other connections should have to wait."""
         ...
 
     def check_room(self) -> None:
-        """Ask again whether to read."""
+        """Check again whether the connection may read."""
         ...
 
 
@@ -57,19 +56,19 @@ class RequestMemoryPool(Generic[R]):
         self.limit = limit
         self.used = 0
         self.arriving = 0
-        """The part of `used` that is not read as requests yet. The connections keep it up to date."""
+        """The part of `used` that is not parsed into requests yet. The connections keep it up to date."""
         self._most_whole = max(limit, LEAST_WHOLE_BYTES)
         self._now_s = now_s
         self._finishing: dict[R, int] = {}
-        """Who may go on with its request although the node is full, and with how much. Empty while it is not."""
+        """The reservation of each connection that may finish its request in a full pool. Empty unless it is full."""
         self._reserved = 0
         """The sum of these reservations."""
         self._moved_s = now_s()
-        """When somebody last got a part of the reserve."""
+        """When a connection last got a reservation."""
         self._line: dict[R, None] = {}
-        """Who waits for room."""
+        """The connections that wait for memory, oldest first."""
         self._stuck: dict[R, float] = {}
-        """Those of them that wait for no answer, which would free some of their memory, and since when."""
+        """The waiting connections that have no pending response which would free memory, and since when they wait."""
         self._is_due = False
 
     @property
@@ -78,11 +77,11 @@ class RequestMemoryPool(Generic[R]):
         return self.used > self.limit
 
     def is_clogged(self) -> bool:
-        """Return whether whole requests take more than the limit and the reserve, as only their items can."""
+        """Return whether complete requests exceed limit plus reserve, which only their parsed items can cause."""
         return self.used - self.arriving > 2 * self._most_whole
 
     def count(self, size: int) -> None:
-        """So much more is used; less, if negative."""
+        """Add `size` bytes to the usage. A negative size frees memory."""
         self.used += size
         if self._finishing and not self.is_full:
             self._finishing.clear()
@@ -91,7 +90,7 @@ class RequestMemoryPool(Generic[R]):
             self._look_soon()
 
     def may_read(self, reader: R, *, has_unanswered: bool) -> bool:
-        """Return whether a connection that holds memory may take more. If not, it is told when to ask again."""
+        """Return whether a connection that holds memory may take more. If not, its `check_room` is called later."""
         if self.is_full and (has_unanswered or not self._reserve(reader)):
             self._line[reader] = None
             if not has_unanswered:
@@ -102,27 +101,27 @@ class RequestMemoryPool(Generic[R]):
         return True
 
     def step_out(self, reader: R) -> None:
-        """The connection does not wait for memory."""
+        """Remove the connection from the queue for memory."""
         if reader in self._line:
             del self._line[reader]
             self._stuck.pop(reader, None)
             self._look_soon()
 
     def arrived(self, reader: R) -> None:
-        """The connection holds no part of a request any more."""
+        """Release the connection's reservation, because it no longer holds a partial request."""
         if reader in self._finishing:
             self._reserved -= self._finishing.pop(reader)
             self._look_soon()
 
     def leave(self, reader: R) -> None:
-        """The connection has ended."""
+        """Forget a connection that has ended."""
         self.step_out(reader)
         self.arrived(reader)
 
     def overdue(self, now_s: float) -> list[R]:
-        """Let one that is not slow go first if the line has stood still for STALLED_S. Return who must end for it.
+        """If the queue has stalled for STALLED_S, put a connection that is not slow first. Return those to close.
 
-        These are as few slow ones as leave it enough of the reserve; none, if all of them would not.
+        They are the fewest slow connections that free enough of the reserve for it; none, if all of them would not.
         """
         waiter = next((reader for reader in self._stuck if not reader.is_slow), None)
         if waiter is None or now_s - max(self._stuck[waiter], self._moved_s) <= STALLED_S:
@@ -142,7 +141,7 @@ class RequestMemoryPool(Generic[R]):
         return not reserved or reserved + size <= self.limit
 
     def _reserve(self, reader: R) -> bool:
-        """Return whether the connection has all that its request needs. That grows once, when its size is known."""
+        """Try to reserve all that the connection's request needs. The need grows once, when its size is known."""
         size = reader.needed_bytes
         if reader in self._finishing and size <= self._finishing[reader]:
             return True
@@ -176,7 +175,7 @@ class RequestMemoryPool(Generic[R]):
 
 
 class ProduceAdmission:
-    """One connection's place in the node's admission queue. Its requests ask one after the other. Loop thread only."""
+    """One connection's entry in the node's admission queue. Its requests ask one at a time. Loop thread only."""
 
     def __init__(self, of_node: InFlightLimit, on_turn: Callable[[], None]) -> None:
         """`on_turn` is called when a request that had to wait may begin."""
@@ -184,67 +183,66 @@ class ProduceAdmission:
         self._on_turn = on_turn
         self._running = 0
         """Bytes of requests that have begun and are not answered."""
-        self._running_little = 0
-        """Of these."""
+        self._running_small = 0
+        """The part of `_running` that belongs to small requests."""
         self._granted = 0
-        """Bytes of the next request, once the node has counted it."""
-        self._is_little = False
-        """How the next request is counted."""
+        """The size of the next request, once the node has admitted it."""
+        self._is_small = False
+        """Whether the next request counts as small."""
         self._waiting: asyncio.Task[None] | None = None
 
     def may_begin(self, size: int) -> bool:
-        """Return whether it is the turn of the next request. If not, it is in line. May be asked again."""
+        """Return whether the next request is admitted. If not, it is queued. May be called repeatedly."""
         if not self._granted and self._waiting is None:
-            is_little = self._is_little = size + self._running <= LITTLE_BYTES
-            if self._of_node.enter(size, is_little=is_little):
+            is_small = self._is_small = size + self._running <= SMALL_BYTES
+            if self._of_node.enter(size, is_small=is_small):
                 self._granted = size
             else:
-                self._waiting = asyncio.create_task(self._wait(size, is_little=is_little))
+                self._waiting = asyncio.create_task(self._wait(size, is_small=is_small))
         return bool(self._granted)
 
     def begin(self) -> bool:
-        """The request whose turn it is has begun. Return whether it counts as little."""
+        """Note that the admitted request has begun. Return whether it counts as small."""
         self._running += self._granted
-        if self._is_little:
-            self._running_little += self._granted
+        if self._is_small:
+            self._running_small += self._granted
         self._granted = 0
-        return self._is_little
+        return self._is_small
 
-    def answered(self, size: int, *, is_little: bool) -> None:
-        """A request that had begun is answered. `is_little`: what `begin` has returned for it."""
+    def answered(self, size: int, *, is_small: bool) -> None:
+        """Note that a request is answered. `is_small` is what `begin` returned for it."""
         self._running -= size
-        if is_little:
-            self._running_little -= size
-        self._of_node.remove(size, is_little=is_little)
+        if is_small:
+            self._running_small -= size
+        self._of_node.remove(size, is_small=is_small)
 
     def close(self) -> None:
-        """The connection has ended: leave the line, and give back all room."""
+        """Leave the queue and release all admitted bytes, because the connection has ended."""
         if self._waiting is not None:
             self._waiting.cancel()
         self.begin()
-        size, little, self._running, self._running_little = self._running, self._running_little, 0, 0
-        self._of_node.release(little, is_little=True)
-        self._of_node.release(size - little)
+        size, small, self._running, self._running_small = self._running, self._running_small, 0, 0
+        self._of_node.release(small, is_small=True)
+        self._of_node.release(size - small)
 
-    async def _wait(self, size: int, *, is_little: bool) -> None:
-        if not self._of_node.enter(size, is_little=is_little):  # room may have come before this task began
-            await self._of_node.turn(size, is_little=is_little, every_s=2 * QUEUE_S, waits_on=lambda: None)
+    async def _wait(self, size: int, *, is_small: bool) -> None:
+        if not self._of_node.enter(size, is_small=is_small):  # room may have come before this task began
+            await self._of_node.turn(size, is_small=is_small, every_s=2 * QUEUE_S, waits_on=lambda: None)
         self._waiting, self._granted = None, size
         self._on_turn()
 
 
 # ---- the time that requests have waited, unread, in the operating systems' buffers
-#
-# A client's timeout runs from when it has handed a request to its socket. While the node reads, that is about when
-# the request arrives. After a stop it may be as early as the stop began, until the node has caught up, or has read
-# more than those buffers hold.
+# A client's timeout starts when it hands a request to its socket. While the node reads, that is about when the request
+# arrives. After a pause in reading, it may be as early as the start of the pause, until the node has caught up, or has
+# read more than those buffers hold.
 
 BUFFERED_BYTES = 16 << 20
-"""What the sockets at both ends hold together, with Linux's defaults, and a request that the client is writing."""
+"""What the socket buffers at both ends hold with Linux's defaults, plus a request that the client is writing."""
 CAUGHT_UP_S = 1.0
-"""A node that has read for so long without a stop has emptied the sockets."""
+"""A node that has read for this long without a pause has emptied the sockets."""
 MAX_STOPS = 256
-"""That are remembered. Leaving one out makes requests seem older than they are, never younger."""
+"""How many pauses are remembered. Leaving one out makes requests seem older than they are, never younger."""
 
 
 class SendTimeEstimator:
@@ -255,16 +253,16 @@ class SendTimeEstimator:
     def __init__(self) -> None:
         self._read_bytes = 0
         self._stops: deque[tuple[float, int]] = deque()
-        """When reading has stopped, and how much was read by then."""
+        """For each pause in reading: when it began, and how much had been read by then."""
 
     def stopped(self, now_s: float) -> None:
-        """Reading has stopped."""
+        """Note that reading has paused."""
         stops = self._stops
         if not stops or self._read_bytes - stops[-1][1] >= BUFFERED_BYTES // MAX_STOPS:
             stops.append((now_s, self._read_bytes))
 
     def received(self, size: int, reading_s: float) -> None:
-        """So many bytes were read, `reading_s` after the end of the last stop."""
+        """Note that `size` bytes were read, `reading_s` after the end of the last pause."""
         stops = self._stops
         if not stops:
             return
@@ -283,13 +281,13 @@ class SendTimeEstimator:
 #
 # The operating system gathers a long request, so that the event loop wakes up for large pieces only.
 #
-# Clients send with TLS in small pieces: without this, a node would be woken six times as often for the same bytes.
-# Never asks for more than the client is about to send: the rest of a request that has begun.
+# Clients send with TLS in small pieces: without this, a node would be woken six times as often for the same bytes. The
+# node never waits for more than the client is about to send: the rest of a request that has begun.
 
 PIECE_BYTES = 64 << 10
-"""The loop wakes up when so much has arrived. More would look like silence if the client is slow."""
+"""The loop wakes up when this much has arrived. With a higher value, a slow client would look silent."""
 TLS_RECORD_BYTES = (16 << 10) + 300
-"""The largest record of TLS. So much may have arrived, and yet count as missing, because it cannot be decrypted."""
+"""The largest TLS record. This much may have arrived and still count as missing, since it cannot be decrypted yet."""
 
 
 class ReceiveLowWatermark:
@@ -301,7 +299,7 @@ class ReceiveLowWatermark:
         self._least = 1
 
     def expect(self, missing: int) -> None:
-        """So many bytes are missing of a request that has begun; 0: none has."""
+        """Set the watermark for a partial request that lacks `missing` bytes. 0 means that there is none."""
         least = max(1, min(missing - self._hidden, PIECE_BYTES))
         if least == self._least or self._socket is None:
             return

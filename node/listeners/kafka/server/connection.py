@@ -2,9 +2,9 @@
 
 Requests are begun in order and answered in order. Produce and OffsetCommit run side by side, so that a client with
 several of them in flight does not wait for each commit; anything else begins when all before it is answered. Produce
-also waits for its turn in a busy node (backpressure.py), and any request for its quotas (throttling.py). Reading
-stops while too much is unanswered, here or in the whole node, or while the client does not take its responses. What is
-no request of Kafka's ends the connection, and a gRPC connection is passed on.
+also waits for its turn in a busy node (backpressure.py), and any request for its quotas (throttling.py). Reading stops
+while too much is unanswered, here or in the whole node, or while the client does not take its responses. Anything but a
+Kafka request ends the connection, and a gRPC connection is passed on.
 
 A request is parsed only when the loop has time for it (ADR 45). A client that must log in first, a *stranger*, has one
 request at a time. Reading never stops for it, because TLS would read ahead unseen: it loses its connection instead.
@@ -62,42 +62,42 @@ from penstock.protocol.tuples import new
 _log = logging.getLogger("penstock.node.listeners.kafka.connection")
 
 MAX_WAITING = 100
-"""Requests of a connection that have not begun. Above this number, reading stops."""
+"""Reading stops when this many requests of a connection have not begun."""
 MAX_UNSENT_BYTES = 1 << 20
-"""Of responses. Above this size they are sent at once. No request begins while the socket has no room for them."""
+"""Unsent responses above this size are sent at once. No request begins while the socket has no room for them."""
 PIECE_BYTES = 256 << 10
 COPIED_BYTES = 16 << 10
 """Up to this size, copying a request costs less than finding out whether it must wait."""
 THROTTLED_BYTES = 256 << 10
-"""Of requests. Above this size, reading stops while the next one waits for its client's quotas."""
-LITTLE_SHARE = 1 / 64
-"""Of the node's memory for requests. A client that holds no more may be slow to take responses, as consumers are."""
+"""While the next request waits for its quotas, reading stops once the connection's requests exceed this size."""
+SMALL_SHARE = 1 / 64
+"""A client that holds at most this share of the request pool may be slow to read responses, as consumers are."""
 SLOW_S = 60.0
 """A request is slow if it takes longer than this to arrive, at the pace that it has had for at least STALLED_S."""
 CLOSE_S = 10.0
 """How long a connection that is closed waits until the client has taken its responses."""
 ARRIVAL_S = 60.0
 SLOWEST_BYTES_S = 1024
-"""A request must arrive at this pace, and has ARRIVAL_S more. Nor may it stand still for that long."""
+"""A request must arrive at this rate, with ARRIVAL_S of grace. Nor may it stand still for ARRIVAL_S."""
 FULL_ROOM_BYTES = 32 << 10
-"""What is received at once while the node's memory for requests is full."""
+"""How much is received at once while the node's memory for requests is full."""
 BASE_ITEMS = 50_000
-"""A request may have so many items (see wire.py), and one more for each topic and partition of the cluster."""
+"""A request may have this many items (see wire.py), plus one for each topic and partition of the cluster."""
 ITEM_BYTES = 512
-"""The estimate for the objects of an item, or of a request itself, until it is answered."""
+"""The estimated memory of the objects for one item, or for the request itself, until it is answered."""
 FREE_ITEMS = REQUEST_US // ITEM_US
-"""The estimate for a request covers so many."""
+"""How many items the time estimate for a request already covers."""
 STRANGER_REQUESTS = 20
 STRANGER_BYTES = 2 * frames.MAX_LOGIN_BYTES
 """All that a client may send until it has logged in. This also bounds its responses."""
 STRANGER_COPIES = 4
-"""SCRAM keeps so many copies of what it is sent."""
+"""SCRAM keeps this many copies of the bytes that it receives."""
 FETCHES = frozenset({1, 78})
 """Fetch and ShareFetch, which can be answered early."""
 LONG_POLLS = FETCHES | {11, 14}
-"""These, JoinGroup and SyncGroup wait for as long as their clients wish."""
+"""The fetches, JoinGroup and SyncGroup, which wait for as long as their clients wish."""
 LONG_POLL_BYTES = 128 << 10
-"""Above this size, one is large. A connection that waits may not keep so much of a full node's pool for long."""
+"""A long poll above this size is large. A waiting connection may not keep this much of a full pool for long."""
 
 
 class KafkaListenerState:
@@ -114,7 +114,7 @@ class KafkaListenerState:
         self.authenticator = ConnectionAuthenticator(services.access, machine_ms)
         self.counts = KafkaRequestCounter(services.locator.counters)
         self.pass_on = pass_on
-        """Takes over a gRPC connection, of which these bytes were read."""
+        """Takes over a gRPC connection, with the bytes that were already read from it."""
         self.room = memoryview(bytearray(frames.ROOM_BYTES))
         self.connections: dict[int, KafkaConnection] = {}
         self.opened = 0
@@ -122,7 +122,7 @@ class KafkaListenerState:
         self.limits = SharedLimits(self.memory.is_clogged)
         self.most_items = BASE_ITEMS
         self.blocked: dict[KafkaConnection, None] = {}
-        """Whose responses count in `limits`, in the order in which their clients last took something."""
+        """The connections whose responses count in `limits`, in the order in which their clients last read some."""
         self.stopping = False
         self._complaints = RateLimitedLogger(_log)
 
@@ -137,25 +137,25 @@ class QueuedRequest(NamedTuple):
     api: KafkaApi
     version: int
     correlation: int | None
-    """None: it came as a bare token of SASL, and is answered so."""
+    """The correlation id. None if the request came as a bare SASL token, and is answered as one."""
     message: Any
     client_id: str
     size: int
     sent_s: float = 0.0
     """The earliest time at which the client may have sent it, by the loop's clock."""
     weight: int = ITEM_BYTES
-    """The memory that it counts for in the pool: its size and its objects. 0: it counts among the long polls."""
+    """The memory that it takes in the pool: its size and its objects. 0 if it counts among the long polls instead."""
 
 
 class _PendingResponse:
     """The response to a request that has begun. It is sent when all before it are."""
 
-    __slots__ = ("buffers", "future", "is_little", "request")
+    __slots__ = ("buffers", "future", "is_small", "request")
 
-    def __init__(self, request: QueuedRequest, *, is_little: bool) -> None:
+    def __init__(self, request: QueuedRequest, *, is_small: bool) -> None:
         self.request = request
-        self.is_little = is_little
-        """How a Produce counts in the node (see `ProduceAdmission`)."""
+        self.is_small = is_small
+        """Whether a Produce was admitted as small (see `ProduceAdmission`)."""
         self.future: asyncio.Future[Any] | None = None
         self.buffers: Sequence[Buffer] | None = None
 
@@ -182,10 +182,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._throttle = throttling.QuotaThrottle(shared.services.quotas, self, self._proceed)
         self._send_times = SendTimeEstimator()
         self._unsent: list[Buffer] = []
-        self._pieces: deque[list[Buffer]] = deque()  # that wait to be encrypted
+        self._pieces: deque[list[Buffer]] = deque()  # pieces of responses that wait to be encrypted
         self._has_probed = False  # the first byte of the next response is sent
-        self._bytes = 0  # of unanswered requests, and of what has arrived of the next ones
-        self._held = 0  # the second part of it
+        self._bytes = 0  # the bytes of unanswered requests, plus `_held`
+        self._held = 0  # the bytes held for requests that are not parsed yet
         self._may_write = True
         self._may_read = True
         self._is_open = False
@@ -197,7 +197,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Whether the client must log in before it may do anything else. Then it counts in the budget, not the pool."""
         self._stranger_bytes = self._stranger_requests = 0
         self._account: ConnectionAccount
-        self._pause: asyncio.TimerHandle | None = None  # its address has opened too many connections, or it rests
+        self._pause: asyncio.TimerHandle | None = None  # for its address's connection quota, or `info.rest_s`
         self._transport: asyncio.Transport
         self._low_watermark: ReceiveLowWatermark
         self.info: ConnectionState
@@ -250,7 +250,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self.check_room()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Return where to receive."""
+        """Return the buffer to receive into."""
         del sizehint
         memory = self._shared.memory
         if memory.used > memory.limit and not self._held:
@@ -258,7 +258,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return self._frames.room()
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Something was received."""
+        """Process the bytes that were received."""
         now_s = self._loop.time()
         self._arriving_s = self._arriving_s + self._silent_s(now_s) if self._held else 0.0
         self.used_s = now_s
@@ -273,16 +273,16 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 self._account.hold(max(self._held, STRANGER_COPIES * self._stranger_bytes))
 
     def eof_received(self) -> bool:
-        """The client sends nothing more. Kafka's clients never close half a connection."""
+        """Close the connection at the client's EOF. Kafka's clients never half-close."""
         return False
 
     def pause_writing(self) -> None:
-        """The client does not take its responses."""
+        """Note that the client is not reading its responses."""
         self._may_write = False
         self._blocked_s = self._loop.time()
 
     def resume_writing(self) -> None:
-        """The client has taken them."""
+        """Continue, now that the client has read its responses."""
         self._may_write = True
         self._loop.call_soon(self._write_on)  # TLS must not be entered again from here
 
@@ -293,7 +293,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._proceed()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End what runs for this client. Batches that were appended stay so, and those that count as sent go on."""
+        """Cancel this client's work. Appended batches stay, and Produce requests with acks=0 are still processed."""
         del exc
         may_go_on = self._is_open and not self._is_aborted and not self.is_stranger
         self._pieces.clear()
@@ -400,7 +400,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return True
 
     def _parse_heavy(self, api: KafkaApi, version: int, frame: memoryview, at: int) -> tuple[Any, int] | None:
-        """Return a request with many items, and their number. None: as False of `_take`."""
+        """Parse a request with many items; return it and their number. None if it must wait, as in `_take`."""
         heavy, most = self.info.limits.heavy, self._shared.most_items
         self._account.spend(REQUEST_US)
         if self.is_stranger:
@@ -440,20 +440,20 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _may_begin(self, api: KafkaApi, size: int, request: QueuedRequest | None = None) -> bool:
         """Whether the next request may begin now. If only quotas or the node's room hold it back, it gets in line.
 
-        `request`: None if it is not read yet, and no limit can hold it back.
+        `request` is None if it is not parsed yet and no quota can hold it back.
         """
         if not self._may_write or self._pieces or self.info.is_held or self._pause is not None:
             return False
         if self._running and not (api.side_by_side and self._running[-1].request.api.side_by_side):
             return False
         if self.info.identity is None and self.info.certificate_subject is not None:
-            self._shared.authenticator.identify(self.info, api.name)  # whose quotas hold
+            self._shared.authenticator.identify(self.info, api.name)  # to know whose quotas apply
         if request is not None and not self.is_stranger and not self._throttle.may_begin(request):
             return False
         return api.key != throttling.PRODUCE or self._admission.may_begin(size)
 
     def _proceed(self) -> None:
-        """What the connection has waited for has happened."""
+        """Continue after something that the connection waited for has happened."""
         self._begin_next()
         self._go_on()
         if self._is_lost and not self._running and not self._waiting and not self._is_in_line:
@@ -483,7 +483,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _begin(self, request: QueuedRequest) -> None:
         if request.api.key in LONG_POLLS:
             request = self._as_long_poll(request)
-        pending = _PendingResponse(request, is_little=self._admission.begin())
+        pending = _PendingResponse(request, is_small=self._admission.begin())
         is_noted = self._throttle.begin()
         self._running.append(pending)
         shared, info, api = self._shared, self.info, request.api
@@ -509,7 +509,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             return
         request = pending.request
         if request.api.key == throttling.PRODUCE:
-            self._admission.answered(request.size, is_little=pending.is_little)
+            self._admission.answered(request.size, is_small=pending.is_small)
         try:
             response = future.result()
             if self.is_stranger:
@@ -552,7 +552,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 self._count(-done.request.weight)
             else:
                 self.info.limits.polls.hold(self, 0)
-        # The next request must begin only if the client takes a large response.
+        # Send a large response now, so that the next request begins only if the client reads it.
         if not self._bytes or sum(map(len, self._unsent)) > MAX_UNSENT_BYTES:
             self._send()
         elif self._unsent and not is_due:
@@ -624,14 +624,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._shared.memory.count(size)
 
     def _go_on(self) -> None:
-        """Take what has arrived already, then read on if there is room."""
+        """Parse the requests that have already arrived, then resume reading if there is room."""
         if self._is_open and self._frames.is_behind and not self._is_aborted and self._may_take():
             self._take_all()
         else:
             self.check_room()
 
     def check_room(self) -> None:
-        """Stop reading, or go on with it."""
+        """Pause or resume reading, as the limits require."""
         if not self._is_open or self._is_lost or self.is_stranger:
             return
         has_room = self._may_go_on()
@@ -652,17 +652,17 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     @property
     def needed_bytes(self) -> int:
-        """The memory that the request which is arriving has yet to take."""
+        """The memory that the arriving request still needs."""
         return self._frames.needed_bytes
 
     @property
     def is_slow(self) -> bool:
-        """Whether that request will take more than SLOW_S to arrive. The time in which it was not read is left out."""
+        """Whether the arriving request will take more than SLOW_S, not counting the time when reading was paused."""
         return self._arriving_s > max(STALLED_S, SLOW_S * self._frames.arrived_share)
 
     @property
     def is_overdue(self) -> bool:
-        """Whether that request takes too long even for a node that has room."""
+        """Whether the arriving request takes too long even for a node that has room."""
         if not self._frames.arrived_bytes or not self._may_read:
             return False
         silent_s = self._silent_s(self._loop.time())
@@ -670,7 +670,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def stalled_s(self, now_s: float) -> float:
         """Return for how long the client has held memory and done nothing that would free it."""
-        if not self._may_write and self._bytes > LITTLE_SHARE * self._shared.memory.limit:
+        if not self._may_write and self._bytes > SMALL_SHARE * self._shared.memory.limit:
             return now_s - self._blocked_s
         first = self._running[0].request if self._running else None
         if first is not None and first.api.key in LONG_POLLS:
@@ -696,7 +696,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     @property
     def _waits_unacknowledged(self) -> bool:
-        """Whether the request that waits for its quotas counts as sent: its client may close the connection."""
+        """Whether the throttled request has acks=0, so that its client counts it as sent and may disconnect."""
         return self._throttle.is_waiting and bool(self._waiting) and _is_unacknowledged(self._waiting[0])
 
     @property
@@ -711,9 +711,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return shared.memory.used > most and sum(one.throttled_bytes for one in shared.connections.values()) > most
 
     def shed(self) -> bool:
-        """Forget the requests that wait, if the node is crowded with such.
+        """Drop the waiting requests if the node `is_crowded`, and return whether it was.
 
-        Return whether that was so. Nothing more is read then, and the connection must end.
+        If so, nothing more is read, and the connection must end.
         """
         if not self.is_crowded:
             return False
@@ -729,7 +729,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return not self._running and not self._unsent and not self._unread_bytes()
 
     def probe(self) -> None:
-        """Find out whether the client has closed the connection, of which the news would wait behind unread requests.
+        """Find out whether the client has closed the connection, although its EOF would wait behind unread requests.
 
         A closed socket answers any byte with a reset. The response to the Produce that waits is shorter than 16 MiB,
         so its first byte is known.
@@ -778,7 +778,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     @property
     def caller(self) -> MeteredCaller:
-        """Whose connection it is."""
+        """The client to which the connection belongs."""
         return throttling.caller_at(self.info, self.info.client_id)
 
     @property

@@ -18,7 +18,7 @@ class KafkaRequestCounter:
         self._counters = counters
 
     def begin(self, api: str) -> None:
-        """A request begins."""
+        """Count a request that begins."""
         self._counters.requests[KAFKA, api] += 1
 
     def look(self, api: str, response: Any) -> None:
@@ -29,7 +29,7 @@ class KafkaRequestCounter:
 
 def errors_of(response: Any) -> Iterable[int]:
     """Return the error codes of a response: of each topic, partition and so on that has one."""
-    if isinstance(response, ProduceResponse):  # these two are many, so this must be quick
+    if isinstance(response, ProduceResponse):  # these two are frequent, so they have a fast path
         return [one.error_code for topic in response.responses for one in topic.partition_responses if one.error_code]
     if isinstance(response, FetchResponse) and not response.error_code:
         return [one.error_code for topic in response.responses for one in topic.partitions if one.error_code]

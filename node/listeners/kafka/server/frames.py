@@ -1,7 +1,7 @@
 """Requests and responses as frames: a size of four bytes, a header, a message. Pure.
 
-A request's header says which API and version its message has, and a number that the response repeats. From a version
-of each API's own on, headers have tagged fields; the client id in them stays an old string.
+A request's header has the API key, the version, and a correlation id that the response repeats. In an API's flexible
+versions, headers have tagged fields, but the client id stays a non-compact string.
 """
 
 from struct import Struct, error
@@ -12,21 +12,21 @@ from penstock.protocol.bearer import MAX_TOKEN
 from penstock.protocol.tuples import new
 
 MAX_FRAME_BYTES = 64 << 20
-"""The largest request. It is refused before anything is allocated."""
+"""The largest request. A larger one is refused before anything is allocated."""
 MAX_OTHER_BYTES = 4 << 20
-"""The largest request but for Produce. It may list all partitions of a node, or the assignments of a group."""
+"""The largest request other than Produce. It may list all partitions of a node, or the assignments of a group."""
 MAX_STRANGER_BYTES = 8 << 10
 """The largest request of a client that must log in first, until it has chosen a mechanism."""
 MAX_PASSWORD_BYTES = 16 << 10
-"""Then, for a password. PLAIN has the name twice; each of the three has up to 1,000 characters of four bytes."""
+"""The largest request of a password login. PLAIN has the name twice and the password: 1,000 4-byte characters each."""
 MAX_LOGIN_BYTES = MAX_TOKEN + MAX_STRANGER_BYTES
-"""Then, for OAUTHBEARER."""
+"""The largest request of a login by OAUTHBEARER."""
 ROOM_BYTES = 256 << 10
-"""What is received at once, from any connection."""
+"""The size of the receive buffer that all connections share."""
 MAX_HEADER_TAGS = 16
-"""Kafka has defined none."""
+"""The maximum number of tagged fields in a header. Kafka has defined none."""
 FIRST_PIECE_BYTES = 16 << 10
-"""Memory for a request that is arriving. It doubles with what has arrived, so that a stated size alone takes none."""
+"""The initial memory for an arriving request. It doubles as data arrives, so a declared size alone takes none."""
 GRPC_PREFACE = b"PRI "
 """How a gRPC connection begins."""
 
@@ -40,7 +40,7 @@ _NOTHING = memoryview(b"")
 
 
 class GrpcPrefaceError(Exception):
-    """The finding that a connection speaks gRPC, and not Kafka's protocol."""
+    """Raised when a connection turns out to speak gRPC instead of Kafka's protocol."""
 
 
 class RequestHeader(NamedTuple):
@@ -59,18 +59,18 @@ class FrameReader:
     """
 
     def __init__(self, shared: memoryview) -> None:
-        """`shared`: memory for what arrives, which all connections of a loop may use."""
+        """`shared` is the receive buffer, which all connections of a loop may use."""
         self._shared = shared
         self.untaken = shared[:0]
-        """What was received and is not taken yet. Others only read this."""
-        self._part: bytearray | None = None  # of a request that is longer than what has arrived
+        """The bytes that were received and not taken yet. Read-only for other classes."""
+        self._part: bytearray | None = None  # the beginning of a request that has not fully arrived
         self._filled = 0
         self._size = 0
         self._first = _NOTHING  # a request that was put back
         self.limit = MAX_FRAME_BYTES
         """The largest request."""
         self.has_headers = True
-        """False: a frame may be shorter than a request's header."""
+        """If False, a frame may be shorter than a request's header."""
 
     @property
     def held_bytes(self) -> int:
@@ -80,22 +80,22 @@ class FrameReader:
 
     @property
     def missing_bytes(self) -> int:
-        """What has yet to arrive of a request whose size is known."""
+        """How many bytes have yet to arrive of a request whose size is known."""
         return 0 if self._part is None or self._size == 4 else self._size - self._filled
 
     @property
     def needed_bytes(self) -> int:
-        """Memory that the request which is arriving has yet to take, as far as its size is known."""
+        """The memory that the arriving request still needs, as far as its size is known."""
         return 0 if self._part is None else self._size - len(self._part)
 
     @property
     def arrived_bytes(self) -> int:
-        """What has arrived of a request that is not whole yet."""
+        """How many bytes of an incomplete request have arrived."""
         return 0 if self._part is None else self._filled
 
     @property
     def arrived_share(self) -> float:
-        """How much has arrived of a request whose size is known, from 0 to 1. Else 1."""
+        """The fraction that has arrived of a request whose size is known, or else 1."""
         return self._filled / self._size if self.missing_bytes else 1.0
 
     @property
@@ -104,13 +104,13 @@ class FrameReader:
         return self._part is None and bool(self.untaken or self._first)
 
     def room(self) -> memoryview:
-        """Return where the next bytes belong."""
+        """Return the buffer for the next bytes."""
         if self._part is None:
             return self._shared
         return memoryview(self._part)[self._filled : self._size]
 
     def received(self, count: int) -> None:
-        """So many bytes were written into `room()`."""
+        """Note that `count` bytes were written into `room()`."""
         if self._part is not None:
             self._filled += count
         elif self.untaken:
@@ -143,7 +143,7 @@ class FrameReader:
         self._first = self.lasting(frame)
 
     def lasting(self, frame: memoryview) -> memoryview:
-        """Return a request in memory that is its own. One that has arrived in pieces has that already."""
+        """Copy a request out of the shared buffer. One that has arrived in pieces has its own memory already."""
         is_own = frame.obj is not self._shared.obj and len(frame) + 4 >= len(cast("bytes", frame.obj))
         return frame if is_own else memoryview(bytes(frame))
 
@@ -174,7 +174,7 @@ class FrameReader:
         if self._filled == self._size > 4:
             self._part = None
             return memoryview(part)[4:]
-        if self._size == 4:  # it was not known yet
+        if self._size == 4:  # the request's size was not known yet
             self._size += self._size_of(part)
         self._check_size(part)
         self._part = bytearray(min(self._size, max(FIRST_PIECE_BYTES, 2 * len(part))))

@@ -110,7 +110,7 @@ class KafkaListener:
 
 
 def close_idle(shared: KafkaListenerState) -> None:
-    """Close the connections that nobody uses, or whose request does not come to an end."""
+    """Close the connections that are idle, or whose request takes too long to arrive."""
     for connection in list(shared.connections.values()):
         if connection.idle_s() > IDLE_S:
             connection.close()
@@ -138,5 +138,5 @@ def close_stalled(shared: KafkaListenerState, now_s: float) -> None:
     if not shared.memory.is_full:
         return
     stalled = [one for one in shared.connections.values() if one.stalled_s(now_s) > STALLED_S]
-    for connection in stalled or shared.memory.overdue(now_s):  # the end of the first may be enough
+    for connection in stalled or shared.memory.overdue(now_s):  # closing the first may be enough
         connection.refuse(f"the memory for requests is full, and this client has held up others for {STALLED_S:g} s")

@@ -77,4 +77,4 @@ _MODULES: tuple[tuple[KafkaApi, ...], ...] = (
     security.APIS,
 )
 APIS: dict[int, KafkaApi] = dict(sorted((api.key, api) for module in _MODULES for api in module))
-"""By API key."""
+"""All APIs that are served, by API key."""

@@ -1,4 +1,4 @@
-"""Kafka's acknowledgements as the settlements of a queue, and the results of those as Kafka's codes. Pure."""
+"""Converts Kafka's acknowledgements to a queue's settlements, and their results to Kafka's error codes. Pure."""
 
 from collections.abc import Sequence
 from typing import NamedTuple, TypeAlias
@@ -26,7 +26,7 @@ ACTIONS = {GAP: UNTOUCHED, ACCEPT: DONE, RELEASE: AGAIN, REJECT: GIVE_UP, RENEW:
 """Only offsets with records are acquired, so a gap is a record that the client has not handed to its program."""
 
 AcknowledgedRange: TypeAlias = tuple[int, int, Sequence[int]]
-"""First offset, last offset, and one type for all or one for each."""
+"""The first offset, the last offset, and the acknowledge types: one for the whole range, or one for each offset."""
 
 
 class Refusal(NamedTuple):
@@ -64,7 +64,7 @@ def _invalid(text: str) -> PenstockError:
 
 
 def refusals_of(settlements: Sequence[Settlement], response: WorkerResponse) -> dict[TopicPartition, Refusal]:
-    """Return the first failure of each partition that has one. Its other settlements are made all the same."""
+    """Return the first failure of each partition that has one. Its other settlements still take effect."""
     refusals: dict[TopicPartition, Refusal] = {}
     for settlement, result in zip(settlements, response.results, strict=False):  # releases of a close may follow
         if result != OK and settlement[:2] not in refusals:

@@ -1,4 +1,4 @@
-"""What administrators ask about share groups only: ShareGroupDescribe, and the three requests about their offsets."""
+"""The admin APIs that only share groups have: ShareGroupDescribe, and the three requests for their offsets."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -35,12 +35,12 @@ from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import queue_service_pb2 as v1
 
 ASSIGNOR = "simple"
-"""The name of Kafka's only one."""
+"""The name of Kafka's only assignor for share groups."""
 UNKNOWN = -1
-"""As an offset, an epoch or a lag."""
+"""The value of an offset, an epoch or a lag that is unknown."""
 NO_TOPIC = bytes(16)
 MAX_GROUPS = 1_000
-"""In one request."""
+"""The maximum number of groups in one request."""
 
 _DescribedTopic = describing.DescribeShareGroupOffsetsResponseTopic
 _DescribedPartition = describing.DescribeShareGroupOffsetsResponsePartition
@@ -147,7 +147,7 @@ def _offset(index: int, partition: v1.QueuePartition | None, image: MetadataImag
 async def alter_offsets(
     request: altering.AlterShareGroupOffsetsRequest, context: RequestContext
 ) -> altering.AlterShareGroupOffsetsResponse:
-    """Let a share group without members begin anew at other offsets. It is created if need be."""
+    """Reset the offsets of a share group without members. The group is created if necessary."""
     name, reset, queues = request.group_id, v1.ResetQueueRequest(queue=request.group_id), context.services.queues
     try:
         with context.permissions.changing(GROUP, name):
@@ -183,7 +183,7 @@ def _altered(
 async def delete_offsets(
     request: deleting.DeleteShareGroupOffsetsRequest, context: RequestContext
 ) -> deleting.DeleteShareGroupOffsetsResponse:
-    """Let a share group without members forget topics."""
+    """Delete the offsets that a share group without members has in some topics."""
     name, reset = request.group_id, v1.ResetQueueRequest(queue=request.group_id, forget=True)
     try:
         with context.permissions.changing(GROUP, name):
@@ -191,7 +191,7 @@ async def delete_offsets(
             met = set((await context.services.queues.router.describe(name, CHANGE_TIMEOUT_S)).summary.topics)
             topics = [_deleted(topic.topic_name, met, context) for topic in request.topics]
             reset.topics.extend({topic.topic_name for topic in topics if not topic.error_code})
-            if reset.topics:  # none would stand for all
+            if reset.topics:  # an empty list would mean all topics
                 await _reset(reset, context)
     except PenstockError as error:
         return deleting.DeleteShareGroupOffsetsResponse(0, _change_code(error), error.message)
@@ -210,7 +210,7 @@ def _deleted(name: str, met: set[str], context: RequestContext) -> deleting.Dele
 
 
 async def _reset(reset: v1.ResetQueueRequest, context: RequestContext) -> None:
-    """In a topic that is new to the queue, the partitions without an offset begin as its settings say."""
+    """Reset the queue. In a topic that is new to it, partitions without an offset start as its settings say."""
     router = context.services.queues.router
     if topic_ids := {one.topic_id for one in reset.offsets}:
         check = v1.ResetQueueRequest(queue=reset.queue, offsets=reset.offsets, validate_only=True)

@@ -1,6 +1,6 @@
-"""What the requests for all kinds of groups do with share groups: list, delete, and change settings.
+"""The share groups' part of the general group APIs: listing, deleting, and changing settings.
 
-The caller's rights on a group are checked before. Loop thread only.
+The caller's permissions on the group must be checked beforehand. Loop thread only.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 SHARE = "share"
-"""The type of the groups, and of their protocol."""
+"""The group type and protocol type of share groups."""
 EMPTY, STABLE = "Empty", "Stable"
 UNUSED_S = IDLE_MS / 1000 + 2
 """How long a request waits until queues have forgotten workers that have stopped."""
@@ -34,7 +34,7 @@ def listed_here(context: RequestContext) -> Iterator[str]:
 
 
 def state_of(context: RequestContext, name: str) -> str:
-    """Return the state of a share group that this node lists. Workers by gRPC are no members."""
+    """Return the state of a share group that this node lists. gRPC workers do not count as members."""
     try:
         return EMPTY if members_of(context, name) is None else STABLE
     except PenstockError:  # no group has had a coordinator yet, or it is about to move

@@ -1,6 +1,6 @@
-"""The jobs of one partition as a ShareFetch response has them: uncompressed batches with gaps, and ranges. Pure.
+"""Encodes one partition's jobs for a ShareFetch response: uncompressed batches with gaps, and acquired ranges. Pure.
 
-Both ascend, because clients take anything else for a gap. A member gets only the records that are leased to it.
+Both are in ascending order, or clients would see gaps. A member gets only the records that are leased to it.
 """
 
 from collections.abc import Iterator, Sequence
@@ -13,11 +13,11 @@ from penstock.protocol.kafka_records import KafkaRecords, encode_kafka_headers, 
 from penstock.v1.record_pb2 import COMPRESSION_NONE
 
 MAX_DELTA = 2**31 - 1
-"""Of offsets in a batch, and of timestamps: some clients read no more than 32 bits of these either."""
+"""The largest offset delta in a batch, and also timestamp delta, of which some clients read only 32 bits."""
 
 
 def acquired_ranges(jobs: Sequence[Job]) -> list[AcquiredRecords]:
-    """Return the runs of offsets with the same number of deliveries. `jobs` ascend."""
+    """Return the runs of offsets with the same delivery count. `jobs` must be sorted by offset."""
     ranges, first = [], 0
     for at, job in enumerate(jobs, 1):
         if at == len(jobs) or jobs[at].offset != job.offset + 1 or jobs[at].deliveries != job.deliveries:
@@ -27,7 +27,7 @@ def acquired_ranges(jobs: Sequence[Job]) -> list[AcquiredRecords]:
 
 
 def record_batches(jobs: Sequence[Job], *, append_time: bool) -> list[bytes]:
-    """Return a prefix and a payload for each batch. `jobs` ascend. `append_time`: their times are the log's."""
+    """Return a prefix and a payload for each batch of the sorted `jobs`. `append_time` selects LogAppendTime."""
     buffers: list[bytes] = []
     for run in _runs(jobs, 0 if append_time else MAX_DELTA):
         payload = _payload(run, append_time=append_time)

@@ -6,7 +6,7 @@ Invariants:
   this node no longer leads their partition.
 - A client above its quota pauses before it gets leases, never after.
 - Jobs that cannot be sent are put back, and that delivery does not count.
-- No error of the queue's coordinator is told as that of a partition's fetch: Java's `poll` would throw it.
+- No error of the queue's coordinator is reported as a partition's fetch error: Java's `poll` would throw it.
 """
 
 import asyncio
@@ -48,11 +48,11 @@ from penstock.protocol.limits import MAX_SETTLEMENTS
 from penstock.protocol.reasons import Reason
 
 SETTLE_TIMEOUT_S = 11.0
-"""So acknowledgements are repeated for 10 s while the queue's coordinator moves."""
+"""Long enough to retry acknowledgements for 10 s while the queue's coordinator moves."""
 TAKE_TIMEOUT_S = 4.0
-"""Besides the wait. franz-go gives up a fetch 5 s after its wait."""
+"""The time allowed for taking jobs, on top of the fetch's wait. franz-go gives up a fetch 5 s after its wait."""
 PAUSE_S = 0.1
-"""The least time that a fetch takes if it fails, or is above a quota: clients ask again at once."""
+"""The minimum duration of a fetch that fails or is throttled, because clients retry at once."""
 
 Result = TypeVar("Result")
 _SESSIONS = StateKey[ShareSessions]()
@@ -61,7 +61,7 @@ _HAS_FETCHED = StateKey[bool]()
 
 
 class ShareRequest(NamedTuple):
-    """What both requests say."""
+    """The fields that ShareFetch and ShareAcknowledge have in common."""
 
     queue: str
     member_id: str
@@ -72,7 +72,7 @@ class ShareRequest(NamedTuple):
 
 
 class Demand(NamedTuple):
-    """Which jobs a fetch takes."""
+    """How many jobs a fetch wants, and how long it waits for them."""
 
     max_jobs: int = 0
     max_bytes: int = ANSWER_BYTES
@@ -98,7 +98,7 @@ class ShareExchange:
         self._enter()
 
     def _enter(self) -> None:
-        """A refusal that is not about the session advances its epoch, as it does in Java's client."""
+        """Enter the session. A refusal that is not about the session still advances its epoch, as in Java's client."""
         request, connection = self._request, self._context.connection
         is_checked_first = request.epoch == OPENS or not self._sessions.has(self._key)
         if is_checked_first:
@@ -163,7 +163,7 @@ class ShareExchange:
         return [one for one in releases if one.topic_id in topics and may(TOPIC, topics[one.topic_id].name)]
 
     async def _settle(self, take: WorkerRequest, settlements: list[Settlement], releases: list[Settlement]) -> None:
-        """Jobs that are at hand come with the same commit."""
+        """Send the settlements, and take jobs that are ready in the same commit."""
         work = self._unawaited(self._work(take._replace(settlements=settlements + releases)))
         try:
             response = await asyncio.shield(work)
@@ -205,14 +205,14 @@ class ShareExchange:
         return tuple(led)
 
     def _allowance(self, max_bytes: int) -> tuple[float, int]:
-        """Return for how many seconds the client's quotas let it take nothing, and how many bytes then."""
+        """Return how many seconds the client must pause for its quotas, and how many bytes it may take then."""
         if not self._services.quotas.table():
             return 0.0, max_bytes
         meter = meter_of(self._services.quotas, self._context.connection, self._context.client_id)
         return max(meter.pause_s(CONSUMED), meter.pause_s(REQUESTS)), max(1, meter.at_once(CONSUMED, max_bytes))
 
     async def _wait_for_jobs(self, take: WorkerRequest, pause_s: float, deadline_s: float) -> None:
-        """A pause is no longer than the client's own wait, because its next acknowledgements wait behind it."""
+        """Wait for jobs. A quota's pause ends with the client's own wait, or it would hold up acknowledgements."""
         end_s = max(deadline_s, self._began_s + PAUSE_S)
         if take.max_jobs and self._began_s + pause_s <= end_s:
             if pause_s:
@@ -224,7 +224,7 @@ class ShareExchange:
             await asyncio.sleep(end_s - loop_s())
 
     async def _take(self, take: WorkerRequest, wait_s: float) -> WorkerResponse:
-        """Raises TimeoutError if the session is closed or opened anew meanwhile."""
+        """Take jobs, waiting up to `wait_s`. Raises TimeoutError if the session is closed or reopened meanwhile."""
         if not self._is_awaited:
             raise TimeoutError
         session, call = self._session, take._replace(wait_ms=int(1000 * wait_s))
@@ -255,13 +255,13 @@ class ShareExchange:
             await self._put_back(await work)
 
     async def _put_back(self, response: WorkerResponse) -> None:
-        """If this fails, the leases run out."""
+        """Return jobs that cannot be sent to the queue. If this fails, their leases expire."""
         if back := [Settlement(*job[:3], response.lease, UNTOUCHED) for job in response.jobs]:
             with contextlib.suppress(PenstockError):
                 await self._work(self._call._replace(settlements=back))
 
     def _unawaited(self, work: Coroutine[Any, Any, Result]) -> "asyncio.Task[Result]":
-        """Start what goes on when the connection ends. The loop keeps only weak references to tasks."""
+        """Start a task that outlives the connection, and keep a reference to it: the loop's own is weak."""
         tasks, task = self._services.state.get_or_create(_UNAWAITED, set), asyncio.create_task(work)
         tasks.add(task)
         task.add_done_callback(tasks.discard)

@@ -1,4 +1,4 @@
-"""ShareFetch and ShareAcknowledge: their messages. What they do is in exchange.py."""
+"""ShareFetch and ShareAcknowledge: translates their messages. The logic is in exchange.py."""
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
@@ -21,13 +21,13 @@ from penstock.raft.metadata.image import MetadataImage
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND
 
 RECORD_LIMIT = 1
-"""The acquire mode of KIP-1206. In the other one, too, nobody gets more records than asked for."""
+"""The acquire mode of KIP-1206. In the other mode, too, a client never gets more records than it asked for."""
 YIELD_MS = 10
-"""For a client that asks one node at a time: it waits no longer here while other nodes have jobs."""
+"""The longest that a client which asks one node at a time waits here while other nodes have jobs."""
 _ASKS_IN_TURN = ("librdkafka", "confluent-kafka")
-"""How the names of the libraries begin that do so in any mode."""
+"""The name prefixes of the client libraries that ask one node at a time in every acquire mode."""
 _OPENS_ANEW = frozenset({ErrorCode.SHARE_SESSION_NOT_FOUND, ErrorCode.INVALID_SHARE_SESSION_EPOCH})
-"""After any other refusal, a client that asks again at once would get the same."""
+"""Errors that make a client open a new session. After any other, an immediate retry would fail in the same way."""
 _NO_LEADER = LeaderHint(-1, -1)
 
 Data = TypeVar("Data")

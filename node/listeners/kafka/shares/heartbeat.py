@@ -27,9 +27,9 @@ from penstock.protocol.limits import MAX_MEMBER_HOST, MAX_MEMBER_ID
 from penstock.protocol.reasons import Outcome, Reason
 
 INTERVAL_MS = 5_000
-"""Kafka's default."""
+"""The heartbeat interval, which is Kafka's default."""
 AWAITING_INTERVAL_MS = 500
-"""While one of a member's topics does not exist. A queue that begins at the end misses what comes before it is told."""
+"""The interval while a subscribed topic does not exist. A queue that starts at the end misses records until then."""
 _CODES = {
     Reason.STALE_GENERATION: ErrorCode.FENCED_MEMBER_EPOCH,
     Reason.INVALID_QUEUE_NAME: ErrorCode.GROUP_ID_NOT_FOUND,
@@ -91,7 +91,7 @@ async def _serve(name: str, beat: ShareHeartbeat, context: RequestContext) -> Sh
 
 
 async def _begin(name: str, queue_id: int, member: ShareMember, context: RequestContext) -> ShareAssignment:
-    """Return the partitions of a member's topics, once the queue has begun in them: `latest` means now."""
+    """Start the queue in a member's topics, and return their partitions. So `latest` means the time of this call."""
     image = context.services.image
     for topic in member.topics:
         context.permissions.check(TOPIC, topic)

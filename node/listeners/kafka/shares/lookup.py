@@ -1,4 +1,4 @@
-"""Which share group and member a request names, and what this node knows of them. Loop thread only."""
+"""Looks up the share group and member that a request names. Loop thread only."""
 
 from penstock.node.listeners.kafka.api import RequestContext, StateKey
 from penstock.node.listeners.kafka.shares.membership import ShareGroup, ShareGroups
@@ -28,7 +28,7 @@ def members_of(context: RequestContext, name: str) -> ShareGroup | None:
 
 
 def check_ids(name: str, member_id: str) -> None:
-    """Raise INVALID_ARGUMENT if no member of a share group can have these."""
+    """Raise INVALID_ARGUMENT if the share group's name or the member id is invalid."""
     if problem := name_problem(name):
         raise PenstockError(Reason.INVALID_ARGUMENT, problem)
     if not 0 < len(member_id) <= MAX_MEMBER_ID:

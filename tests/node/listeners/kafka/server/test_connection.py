@@ -19,7 +19,7 @@ from penstock.node.listeners.kafka.server.backpressure import STALLED_S
 from penstock.node.listeners.kafka.server.connection import MAX_WAITING, KafkaConnection, KafkaListenerState
 from penstock.node.listeners.kafka.server.frames import FIRST_PIECE_BYTES
 from penstock.node.listeners.kafka.server.versions import APIS
-from penstock.node.network.in_flight_limit import LEAST_BYTES, LITTLE_BYTES, InFlightLimit
+from penstock.node.network.in_flight_limit import LEAST_BYTES, SMALL_BYTES, InFlightLimit
 from penstock.node.process.counters import NodeCounters
 from penstock.node.settings.config import NodeLimits
 from penstock.raft.metadata.quotas import QuotaEntity
@@ -151,7 +151,7 @@ async def test_reading_stops_while_much_is_unanswered(server):
 
 def large(name: str, number: int = 0) -> bytes:
     """A request that counts as Produce, and that is not little behind two others of its kind."""
-    return request(0, name.ljust(LITTLE_BYTES // 2 - 100, "."), number)
+    return request(0, name.ljust(SMALL_BYTES // 2 - 100, "."), number)
 
 
 async def test_large_produce_requests_wait_for_their_turn_in_a_busy_node_and_little_ones_pass(server):
@@ -371,7 +371,7 @@ class Crowd:
 
         monkeypatch.setattr(loop, "call_later", call_early)
         services = server.shared.services
-        services.config.limits = NodeLimits(produce_node_bytes=LITTLE_BYTES // 4)
+        services.config.limits = NodeLimits(produce_node_bytes=SMALL_BYTES // 4)
         server.shared = KafkaListenerState(services, server.shared.pass_on)
         self.server = server
         self.writers: dict[str, asyncio.StreamWriter] = {}
