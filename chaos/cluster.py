@@ -37,7 +37,7 @@ class Action(StrEnum):
 
 
 class Cluster(Protocol):
-    """The nodes."""
+    """The nodes of a cluster under test, and the actions on them."""
 
     @property
     def node_ids(self) -> tuple[int, ...]:

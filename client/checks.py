@@ -62,5 +62,5 @@ def is_text(value: object) -> bool:
     """Return whether a value is a string that UTF-8 can encode."""
     try:
         return isinstance(value, str) and bool(value.encode() or not value)
-    except UnicodeEncodeError:  # half of a character
+    except UnicodeEncodeError:  # a lone surrogate
         return False

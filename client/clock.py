@@ -29,7 +29,7 @@ class Clock(Protocol):
 
 
 _COUNTS_SLEEP: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
-"""A clock that counts the time that the machine sleeps. None: use time.monotonic, which may not count it."""
+"""The id of a clock that runs while the machine sleeps. If it is None, time.monotonic is used, which may not."""
 
 
 class SystemClock:
@@ -50,13 +50,13 @@ class SystemClock:
 
 
 def real_monotonic_s() -> float:
-    """Return what time.monotonic does where freezegun has not stopped it."""
+    """Return the real time.monotonic(), even if freezegun has stopped it."""
     return time.clock_gettime(time.CLOCK_MONOTONIC) if hasattr(time, "CLOCK_MONOTONIC") else time.monotonic()
 
 
 def keep_running(loop: asyncio.AbstractEventLoop) -> None:
     """Give an event loop a clock that goes on from its present time, whatever replaces time.monotonic."""
-    if getattr(loop.time, "__func__", None) is asyncio.BaseEventLoop.time:  # others have a clock of their own
+    if getattr(loop.time, "__func__", None) is asyncio.BaseEventLoop.time:  # other loops have their own clock
         ahead_s = loop.time() - real_monotonic_s()
         loop.time = lambda: real_monotonic_s() + ahead_s  # type: ignore[method-assign]  # there is no setting
 

@@ -93,7 +93,7 @@ class QueueInUseError(PenstockError):
 
 
 class MirrorFencedError(PenstockError):
-    """Only the topic's present mirror may do this: the caller is none, or was replaced, or the topic was promoted."""
+    """Only the topic's current mirror may do this. The caller is not that mirror, or the topic was promoted."""
 
 
 class QueueLimitError(PenstockError):
@@ -109,7 +109,7 @@ class UnknownSchemaError(PenstockError):
 
 
 class InvalidSchemaError(InvalidRequestError):
-    """The text is no schema of its type. The message names the place."""
+    """The text is not a valid schema of its type. The message says where the error is."""
 
 
 class IncompatibleSchemaError(PenstockError):
@@ -251,14 +251,14 @@ def error_of(status: status_pb2.Status) -> PenstockError:
 
 
 def access_denied(user: str, operation: str, name: str, resource_type: str = "TOPIC") -> AccessDeniedError:
-    """Make the error for a user that may not do something, as nodes do. `operation`: as "WRITE"."""
+    """Make the error for a denied operation, as nodes do. `operation` is a name like "WRITE"."""
     metadata = {"user": user, "operation": operation, "resource_type": resource_type, "resource": name}
     text = f"user {user!r} may not {operation} {resource_type.lower().replace('_', ' ')} {name!r}"
     return AccessDeniedError(Reason.ACCESS_DENIED, text, metadata)
 
 
 def naming(operation: str, error: PenstockError) -> PenstockError:
-    """Name this operation where DESCRIBE was refused, which it includes. So one new right is enough."""
+    """If DESCRIBE was denied, name this operation instead. It includes DESCRIBE, so one new ACL is enough."""
     refused = error.metadata
     if not isinstance(error, AccessDeniedError) or refused.get("operation") != "DESCRIBE":
         return error
@@ -266,7 +266,7 @@ def naming(operation: str, error: PenstockError) -> PenstockError:
 
 
 def with_name(error: PenstockError, topic_id: bytes, topic: str) -> PenstockError:
-    """Name the topic where a node refused its id. Nodes tell no names to users who may not see them."""
+    """Put the topic's name into an error that has only its id. Nodes hide names from users who may not see them."""
     refused = error.metadata
     if not isinstance(error, AccessDeniedError) or refused.get("resource") != topic_id.hex():
         return error
@@ -274,7 +274,7 @@ def with_name(error: PenstockError, topic_id: bytes, topic: str) -> PenstockErro
 
 
 def denied_topic(error: PenstockError | None) -> str | None:
-    """Return the topic whose use was refused. None: the error has another cause."""
+    """Return the topic to which access was denied, or None if the error has another cause."""
     if not isinstance(error, AccessDeniedError) or error.metadata.get("resource_type") != "TOPIC":
         return None
     return error.metadata.get("resource")

@@ -35,11 +35,11 @@ from penstock.client.network import forks
 EXIT_S = 30.0
 """How long the end of a process, or of an event loop, waits for the records of all its producers."""
 TERMINATED_S = 5.0
-"""The same in a process that multiprocessing terminates: its parent waits."""
+"""Replaces EXIT_S in a process that multiprocessing terminates, because its parent is waiting."""
 UVICORN_S = 20.0
-"""The same under uvicorn. gunicorn and Kubernetes kill it after 30 s, and the warning must come before that."""
+"""Replaces EXIT_S under uvicorn. gunicorn and Kubernetes kill it after 30 s, and the warning must come before that."""
 CLOSING_S = 5.0
-"""How much longer it waits for producers to close. One whose event loop is stuck never does."""
+"""How much longer the exit waits for producers to close. A producer whose event loop is stuck never does."""
 EXITING = "the program ended"
 
 
@@ -60,7 +60,7 @@ class ProducerExitHooks:
     give_up: Callable[[str], None]
     """Warns of all records without a result, for this reason. Needs no event loop."""
     disown: Callable[[], None]
-    """In a forked process: makes sure that it sends nothing."""
+    """Called in a forked child, to make sure that the producer sends nothing there."""
     has_own_loop: bool = False
     """The loop is that of the blocking clients: it runs, or is about to."""
     closed: concurrent.futures.Future[None] = field(default_factory=concurrent.futures.Future)
@@ -69,7 +69,7 @@ class ProducerExitHooks:
 _raise_signal = signal.raise_signal
 _open: dict[ProducerExitHooks, None] = {}
 _watched: set[str] = set()
-"""The hosts whose ends this process watches already."""
+"""The host frameworks, such as uvicorn, whose shutdown this process watches already."""
 
 
 def opened(producer: ProducerExitHooks) -> None:
@@ -82,7 +82,7 @@ def opened(producer: ProducerExitHooks) -> None:
 
 
 def closed(producer: ProducerExitHooks) -> None:
-    """Note that each of its records has a result, and that its warning was given."""
+    """Note that each of the producer's records has a result, and that its warning was given."""
     _open.pop(producer, None)
     with suppress(concurrent.futures.InvalidStateError):
         producer.closed.set_result(None)
@@ -100,7 +100,7 @@ def flush_all() -> None:
 
 
 def close_all(timeout_s: float | None = None) -> None:
-    """Close all producers. Wait for their records for so long; None: EXIT_S."""
+    """Close all producers. Wait for their records for `timeout_s`, by default EXIT_S."""
     _close(_running(), EXIT_S if timeout_s is None else timeout_s, EXITING)
 
 
@@ -124,7 +124,7 @@ def _submit(producer: ProducerExitHooks, work: Coroutine[Any, Any, None]) -> con
 
 
 def _running() -> list[ProducerExitHooks]:
-    """Return the producers whose event loops run. Finish with the others."""
+    """Return the producers whose event loops are running, and finish the others."""
     forks.notice()
     for one in list(_open):
         if not (one.has_own_loop or one.loop.is_running()):
@@ -166,7 +166,8 @@ def _watch_hosts() -> None:
     if multiprocessing is None:
         return
     if getattr(multiprocessing.current_process(), "_inheriting", False):
-        # A child imports the program's modules before it knows what it is. A forkserver's then forgets its finalizers.
+        # A child imports the program's modules before it knows that it is a child. A forkserver's child then forgets
+        # its finalizers.
         _watch_termination()
         importlib.import_module("multiprocessing.util").register_after_fork(_watch_hosts, lambda again: again())
     if multiprocessing.parent_process() is None:
@@ -200,7 +201,7 @@ def _watch_skipping(finalizer: Any) -> None:
 
 
 def _close_before_signal(number: int, /) -> None:
-    """Close the producers if uvicorn raises a signal that ends the process. None ends the first one of a container."""
+    """Close the producers if uvicorn raises a signal that ends the process. No signal ends a container's PID 1."""
     is_uvicorn = sys._getframe(1).f_globals.get("__name__") == "uvicorn.server"  # noqa: SLF001 - it is documented
     ends = signal.getsignal(number) is signal.SIG_DFL
     if is_uvicorn and os.getpid() > 1 and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
@@ -231,7 +232,7 @@ class _LastTask(asyncio.Task[None]):
 
 
 def _child_returns() -> None:
-    """The child's function has returned. Wait for its non-daemon threads here, since they may still send.
+    """Called when the child's function has returned. Wait for its non-daemon threads, since they may still send.
 
     multiprocessing would do it next. But if a signal handler raises in that wait, as at Ctrl-C, it calls os._exit.
     """
@@ -243,7 +244,7 @@ def _child_returns() -> None:
 
 
 def _child_ends() -> None:
-    """The child's function has returned, and no finalizer will close. The process waits for another thread."""
+    """Called when the child's function has returned and no finalizer will close the producers. Another thread does."""
     if threading.current_thread() is (main := threading.main_thread()) and not main.is_alive():  # newer Pythons waited
         close_all()
         return
@@ -264,7 +265,7 @@ def _watch_termination() -> None:
         return
     try:
         signal.signal(signal.SIGTERM, _terminated)
-    except ValueError:  # only the main thread may. Any may set faulthandler's, which writes into a pipe
+    except ValueError:  # only the main thread may; any thread may set faulthandler's, which writes to a pipe
         _watched.add("termination")
         with suppress(RuntimeError):  # the interpreter exits, so `_AtExitHandler` closes them
             hold_back(signal.SIGTERM, _close_and_die)
@@ -307,7 +308,7 @@ class _ProgramHandler:
 
 
 def _terminated(*_: object) -> None:
-    """Close in another thread: the interrupted one may be inside `send`, and hold its lock."""
+    """Close the producers in another thread, since the interrupted one may hold the lock of `send`."""
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     if _open:
         with suppress(RuntimeError):  # the interpreter exits, so `_AtExitHandler` closes them

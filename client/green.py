@@ -99,7 +99,7 @@ def native_grpc_threads() -> Iterator[None]:
 
 
 def _is_no_late_event(line: Any) -> bool:
-    """The last event of a cancelled call may come after its loop has closed. Any other loop would log that."""
+    """Filter out the log line about a cancelled call whose last event came after its loop had closed."""
     return "PollerCompletionQueue._handle_events" not in str(line.msg) or "loop is closed" not in str(line.exc_info)
 
 
@@ -151,7 +151,7 @@ def own_running_loop() -> Iterator[None]:
 
 
 def raise_in_main(error: BaseException) -> None:
-    """Pass on what a signal handler has raised in this greenlet: it is meant for the program's main one."""
+    """Pass an exception of a signal handler from this greenlet to the main one, for which it is meant."""
     main = importlib.import_module("greenlet").getcurrent()
     while main.parent is not None:
         main = main.parent

@@ -17,7 +17,7 @@ from importlib.machinery import PathFinder
 from typing import Any
 
 _loading = threading.RLock()
-"""A fork waits for it. A child would wait for ever for a module that another thread of its parent was importing."""
+"""A fork waits for this lock. Otherwise a child would hang on a module that a thread of its parent was importing."""
 if hasattr(os, "register_at_fork"):  # eventlet replaces the lock when it patches, so the handlers look it up
     _acquire, _release = lambda: _loading.acquire(), lambda: _loading.release()  # noqa: PLW0108 - see above
     os.register_at_fork(before=_acquire, after_in_parent=_release, after_in_child=_release)

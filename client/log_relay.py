@@ -1,6 +1,8 @@
-"""Calls the program's log handlers for the blocking clients' thread, in another thread and in the order of the lines.
+"""Relays the log records of the blocking clients' background thread to another thread, which calls the handlers.
 
-A handler that publishes holds its lock while it waits for the clients' thread, so that thread must never call one.
+A log handler may publish to Penstock. It then holds its lock while it waits for the background thread, so that thread
+would deadlock if it called the handler itself. It appends its records to `lines` instead, and a short-lived thread
+passes them to the handlers in order.
 """
 
 import _thread
@@ -18,7 +20,7 @@ from penstock.client import green, tasks
 from penstock.client.network import forks
 
 MAX_LINES = 10_000
-"""The most lines that wait. Then the clients' thread waits too, or writes to stderr if a handler is stuck."""
+"""The most lines that are queued. Beyond it, the background thread waits, or writes to stderr if a handler is stuck."""
 STUCK_MS = 2000
 lines: deque[SimpleNamespace] = deque()
 _state = SimpleNamespace(call=None, diverted=[])
@@ -29,7 +31,7 @@ forks.in_child(_state.diverted.clear)
 
 @contextmanager
 def diverted() -> Iterator[None]:
-    """Relay this thread's lines meanwhile. Callbacks may use any logger, so this wraps a method of all loggers."""
+    """Queue this thread's log lines within the context. Callbacks may use any logger, so this patches all loggers."""
     if _state.call is None:
         _state.call, logging.Logger.callHandlers = logging.Logger.callHandlers, _call_handlers  # type: ignore[method-assign,assignment]  # there is no setting
     _state.diverted.append(ident := _thread.get_ident())
@@ -40,8 +42,8 @@ def diverted() -> Iterator[None]:
 
 
 def relay() -> None:
-    """Pass the lines to their handlers, unless another thread has claimed the first one."""
-    with suppress(IndexError):  # none is left
+    """Pass the queued lines to their handlers, unless another thread has claimed the first one and is doing so."""
+    with suppress(IndexError):  # the queue is empty
         while vars(line := lines[0]).setdefault("claim", _thread.get_ident()) == _thread.get_ident():
             try:
                 line.handle()
@@ -54,13 +56,16 @@ def relay() -> None:
 
 
 def catch_up(stuck_ms: int = STUCK_MS) -> None:
-    """Wait for the lines so far, unless the caller may hold a lock that they need, or a handler is stuck."""
+    """Wait until the queued lines are handled, unless the caller may hold a handler's lock, or a handler is stuck."""
     if lines and _thread.get_ident() not in _state.diverted and not tasks.is_called_by("logging"):
         all(_is_handled(line, stuck_ms) for line in lines.copy())
 
 
 def fallback() -> Callable[[object, object], None] | None:
-    """Return a delivery callback if the caller publishes a line of the client: warnings of its loss would never end."""
+    """If a handler is publishing one of the client's own log lines, return a delivery callback for that record.
+
+    It writes the line to stderr if the delivery fails. A warning would be published too, and fail again without end.
+    """
     with suppress(IndexError):
         if vars(line := lines[0]).get("claim") == _thread.get_ident() and line.record.name.startswith("penstock."):
             return lambda _, error: _stderr.emit(line.record) if error else None
@@ -70,8 +75,8 @@ def fallback() -> Callable[[object, object], None] | None:
 def _call_handlers(logger: logging.Logger, record: logging.LogRecord) -> None:
     if _thread.get_ident() not in _state.diverted:
         _state.call(logger, record)
-    elif record.levelno > logging.DEBUG or not record.name.startswith(("grpc.", "asyncio")):  # each send may cause some
-        with suppress(Exception):  # the arguments may change later. A handler reports those that do not fit
+    elif record.levelno > logging.DEBUG or not record.name.startswith(("grpc.", "asyncio")):  # each send may log these
+        with suppress(Exception):  # format now, as the arguments may change. A handler reports format errors
             record.msg, record.args = record.getMessage() if record.args else record.msg, ()
         if len(lines) >= MAX_LINES and not _is_handled(lines[0], STUCK_MS):
             _stderr.handle(record)

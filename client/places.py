@@ -1,6 +1,6 @@
-"""Reads the text with which people name a place in a log, or a moment. Pure.
+"""Parses the text with which people name a position in a log, or a moment. Pure.
 
-The command line and the Python client take the same texts. A place is looked up in each partition on its own.
+The command line and the Python client take the same texts. A position is looked up in each partition on its own.
 """
 
 import re
@@ -36,9 +36,9 @@ _OFFSET = re.compile(
 _NAMED_ZONE = re.compile(r"\[?([A-Z]\w+(?:/[\w+-]+)+)\]?", re.ASCII)
 _ISO_CLOCK = r"\d\d(?::?\d\d(?::?\d\d(?:[.,:]?\d+)?)?)?"
 _ISO = re.compile(rf"\d{{4}}-?(?:\d\d-?\d\d|W\d\d(?:-?\d)?)(?:[^\d+]{_ISO_CLOCK}(?: ?(?:Z|[+-]{_ISO_CLOCK}))?)?")
-"""What `fromisoformat` reads rightly. It takes the 30 of `09.30` for a part of a second, and passes over a `PM`."""
+"""The forms that `fromisoformat` reads correctly. It misreads the 30 of `09.30` as a fraction, and ignores a `PM`."""
 _FRACTION_AFTER_COLON = re.compile(r"((?<![-\d])\d\d:\d\d:\d\d):(?=\d+(?![\d:]))")
-"""Python 3.14 takes only a point or a comma there."""
+"""Matches a fraction of a second after a colon. Python 3.14 takes only a point or a comma there."""
 _YEAR_LAST = re.compile(r"\d\d?[-/.]\d\d?[-/.]\d\d")
 
 _Y, _M, _D = r"(?:19|20)\d\d", r"(?:0[1-9]|1[0-2])", r"(?:0[1-9]|[12]\d|3[01])"
@@ -50,11 +50,12 @@ _DATE_IN_DIGITS = re.compile(
 )
 _UNTIL_S = 4_102_444_800
 _OTHER_UNITS = {"seconds": (1, 100_000_000), "µs": (10**6, 1_010_000_000), "ns": (10**9, 1_010_000_000)}
-"""How many of each a second has, and from which second to the year 2100 it is suspected. 10**15 often means "never"."""
+"""For each unit, its count per second, and the second from which it is suspected until 2100. 10**15 often means
+"never"."""
 
 
 class DateError(ValueError):
-    """The text is no time. The message completes "TEXT ..."; it is empty if the text is not even like one."""
+    """The text is not a time. The message completes "TEXT ..."; it is empty if the text does not resemble one."""
 
 
 def spells_a_date(digits: str) -> bool:
@@ -63,7 +64,7 @@ def spells_a_date(digits: str) -> bool:
 
 
 def in_another_unit(number: int) -> tuple[str, datetime] | None:
-    """Return the unit and the time, if a number is one of our days only in another unit than ms since 1970."""
+    """Return the unit and the time, if a number is a plausible time only in another unit than ms since 1970."""
     for unit, (size, from_s) in _OTHER_UNITS.items():
         if from_s <= number // size < _UNTIL_S:
             return unit, datetime.fromtimestamp(number // size, UTC)
@@ -126,7 +127,7 @@ def _in_named_zone(local: datetime, name: str) -> datetime:
 # ---- Places in a log.
 
 FoundPlace: TypeAlias = Literal["earliest", "latest"] | Timestamp | BeforeEnd
-"""A place that has to be looked up."""
+"""A position that has to be looked up."""
 Place: TypeAlias = int | FoundPlace
 
 PLACES = (
@@ -135,7 +136,7 @@ PLACES = (
 )
 MOMENTS = "-2h (two hours ago), like 2026-01-31 or 2026-01-31T12:00:00Z, or @ and ms since 1970"
 MAX_TEXT = 64
-"""Longer than any place."""
+"""A length that no valid position exceeds."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _UNITS_MS = {"w": 604_800_000, "d": 86_400_000, "h": 3_600_000, "m": 60_000, "min": 60_000, "s": 1_000, "ms": 1}
@@ -146,11 +147,11 @@ _MS = re.compile(r"@(-?[0-9]+)(ms)?")
 
 
 class PositionSyntaxError(ValueError):
-    """The text names no place. The message says what would."""
+    """The text is not a valid position. The message lists the valid forms."""
 
 
 class AmbiguousTimeError(PositionSyntaxError):
-    """The text is meant as a time, but may be more than one."""
+    """The text is meant as a time, but is ambiguous."""
 
     def __init__(self, text: str, cause: str, ms: str | None = None) -> None:
         other = "" if ms is None else f", or as @{ms}ms if it is in ms"
@@ -178,7 +179,7 @@ def parse_place(text: str, now_ms: int) -> Place:
 
 
 def named(text: str, now_ms: int) -> Place:
-    """Parse the place that an application named. Raises InvalidRequestError."""
+    """Parse the position that an application named. Raises InvalidRequestError."""
     try:
         return parse_place(text, now_ms)
     except PositionSyntaxError as error:

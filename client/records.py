@@ -11,7 +11,7 @@ from penstock.protocol.errors import PenstockError
 V = TypeVar("V", default=bytes)
 """The type of values. Without a schema they are bytes."""
 K = TypeVar("K", default=bytes)
-"""The type of keys, in the same way."""
+"""The type of keys. Without a schema they are bytes."""
 Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
 """Names and values that go with a record. Their order and repeated names are kept. None is not an empty value."""
 Isolation: TypeAlias = Literal["read_uncommitted", "read_committed"]
@@ -34,7 +34,7 @@ class Timestamp(NamedTuple):
 
 
 class BeforeEnd(NamedTuple):
-    """A position: so many offsets before the end of the log, or its start if the log is shorter."""
+    """A position: this many offsets before the end of the log, or its start if the log is shorter."""
 
     offsets: int
 
@@ -69,7 +69,7 @@ class CommittedOffset(NamedTuple):
 
 
 class NewRecord(NamedTuple, Generic[V, K]):
-    """A record for `Producer.append`. A `value` of None is a tombstone. `timestamp_ms` None: the present time."""
+    """A record for `Producer.append`. A `value` of None is a tombstone. `timestamp_ms` defaults to the current time."""
 
     value: V | None
     key: K | None = None
@@ -91,12 +91,12 @@ class Record(NamedTuple, Generic[V, K]):
 
     @property
     def deliveries(self) -> int:
-        """How often a queue has given it to a worker, this time included. 0: it is not from a queue."""
+        """How often a queue has delivered the record, this time included. 0 if it is not from a queue."""
         return 0
 
 
 class Delivery(NamedTuple):
-    """The place of an acknowledged record in the log. With acks none `offset` is NO_OFFSET."""
+    """The position of an acknowledged record in the log. With acks none, `offset` is NO_OFFSET."""
 
     topic: str
     partition: int
@@ -116,7 +116,7 @@ class BatchDelivery(NamedTuple):
     append_time_ms: int
     leader_epoch: int
     durability: str
-    """The lowest durability among the replicas that acknowledged it: "commit", "interval" or "os". Empty: no answer."""
+    """The lowest durability among the acknowledging replicas: "commit", "interval" or "os". Empty without an answer."""
     duplicate: bool
     """The log had the batch already, from an earlier attempt. The offsets are those of that attempt."""
     error: PenstockError | None = None

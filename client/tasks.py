@@ -1,4 +1,4 @@
-"""Ends tasks, starts those again that others have ended, and gives the event loop its turns."""
+"""Ends tasks, restarts those that were cancelled from outside, and yields to the event loop."""
 
 import asyncio
 import contextlib
@@ -8,7 +8,8 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any
 
 TURNS = 16
-"""More than the events that several brokers cause in the meantime. Together they take a fraction of a millisecond."""
+"""More turns of the loop than several brokers cause events meanwhile. Together they take a fraction of a
+millisecond."""
 
 
 async def let_grpc_catch_up() -> None:
@@ -41,7 +42,7 @@ async def end_tasks(tasks: Iterable["asyncio.Task[None]"]) -> None:
 
     So closing goes on to its end. Whoever begins to close does it within `cancelled_afterwards`.
     """
-    waiting = [task for task in tasks if task is not asyncio.current_task()]  # what a listener calls may close
+    waiting = [task for task in tasks if task is not asyncio.current_task()]  # a listener may close the client
     for task in waiting:
         task.cancel()
     while pending := [task for task in waiting if not task.done()]:
@@ -88,12 +89,12 @@ class TaskRestarter:
         task.add_done_callback(ended)
 
     def resume(self) -> None:
-        """Start those again that have ended."""
+        """Restart the tasks that have ended."""
         while self._due:
             self._due.pop(0)()
 
     def close(self) -> None:
-        """Start none any more: the client is about to end its tasks itself."""
+        """Stop restarting tasks, because the client is about to end them itself."""
         self._is_closed = True
         self._due.clear()
         self.are_needed = lambda: False

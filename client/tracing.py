@@ -41,7 +41,7 @@ class RecordTracer:
     """The maker of OpenTelemetry spans for records that are sent and processed. Thread-safe."""
 
     def __init__(self, provider: "TracerProvider", common: Mapping[str, str | int] | None = None) -> None:
-        """`common`: attributes of all spans."""
+        """`common` has the attributes of all spans."""
         from opentelemetry import context, propagate, trace  # noqa: PLC0415  an extra
 
         self._trace = trace
@@ -52,9 +52,9 @@ class RecordTracer:
 
     @classmethod
     def configured(cls, bootstrap: Sequence[str], client_id: str | None) -> Self | None:
-        """Return None if the program has no provider, so that spans would go nowhere. Raises ImportError.
+        """Return a tracer, or None if the program has no provider for spans. Raises ImportError.
 
-        `bootstrap`: addresses of the cluster, of which spans name the first. `client_id`: the client's name.
+        Spans name the first address of `bootstrap`, and the `client_id`.
         """
         trace = _api()
         provider = trace.get_tracer_provider()
@@ -88,7 +88,7 @@ class RecordTracer:
         return span, [*headers, *((name, text.encode("latin-1")) for name, text in carrier.items())]
 
     def end_sending(self, span: "Span", delivery: Delivery | None, error: BaseException | None) -> None:
-        """End the span of a record with its result. It has neither if nobody waits for it."""
+        """End the span of a record with its result. There is no delivery or error if nobody waits for it."""
         if delivery is not None:
             span.set_attribute("messaging.destination.partition.id", str(delivery.partition))
             span.set_attribute("messaging.penstock.offset", delivery.offset)

@@ -14,7 +14,7 @@ class Transaction:
     process: int
     rows: range
     outcome: int = OPEN
-    """OK: committed, FAIL: aborted. Otherwise one of both."""
+    """OK if the transaction was committed, and FAIL if it was aborted. Any other value means that it may be either."""
     asked: float = NEVER
     """When the program asked to commit it."""
     is_replaced: bool = False
@@ -28,7 +28,7 @@ class Copies:
     groups: dict[str, int] = field(default_factory=dict)
     """The group that writes to a topic."""
     shown: dict[str, dict[int, list[tuple[int, int]]]] = field(default_factory=lambda: defaultdict(dict))
-    """By topic and value: partitions and offsets in the final reading at read_committed."""
+    """The partitions and offsets in the final reading at read_committed, by topic and value."""
 
 
 @dataclass(slots=True)
@@ -36,13 +36,13 @@ class Transactions:
     """All transactions of a history."""
 
     every: list[Transaction] = field(default_factory=list)
-    """In the order of invocation."""
+    """All transactions, in the order of invocation."""
     by_row: dict[int, Transaction] = field(default_factory=dict)
     """The transaction of each row in Writes that belongs to one."""
     spots: set[int] = field(default_factory=set)
     """The partitions that were written to in transactions."""
     seen: dict[int, int] = field(default_factory=dict)
-    """By value: the first poll at read_committed that returned it."""
+    """The first poll at read_committed that returned each value."""
     copies: Copies = field(default_factory=Copies)
 
     def add(self, transaction: Transaction, spots: set[int]) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from penstock.chaos.checker.writes import NEVER, UNKNOWN, Writes
 
 _ANY_TIME = -NEVER
-"""There is no known record."""
+"""Stands in for a time if there is no known record."""
 
 
 class CompactedLog:

@@ -8,13 +8,13 @@ from penstock.chaos.measure.windows import Faults
 from penstock.chaos.measure.writes import REFUSALS
 
 BOUND_S = 30.0
-"""After this time clients go on despite a fault of one node, or health says that they do not."""
+"""Within this time, clients must go on despite a fault of one node, or health must report that they do not."""
 GAP_S = 5.0
-"""A client without a request for this long waits no more. A history without a line for this long has stood still."""
+"""A client without a request for this long has stopped waiting. A history without a line for this long has paused."""
 
 
 class Course:
-    """See the module. Feed it the lines of one cluster's history, in order."""
+    """The stalls, leader changes and health reports of a run. Feed it the lines of one cluster's history, in order."""
 
     def __init__(self) -> None:
         self.answers: list[Entry] = []
@@ -26,11 +26,12 @@ class Course:
         self.changes: list[tuple[float, str]] = []
         """Each new controller, and each change of a partition's leader or ISR."""
         self.short: list[tuple[float, set[int]]] = []
-        """From each time on: the nodes that are missing from an ISR, or do not lead where they are preferred."""
+        """Each time, with the nodes that from then on are missing from an ISR, or do not lead where they are
+        preferred."""
         self.stalls: dict[tuple[str, float], float] = {}
-        """Until when a client wrote to a partition in vain, by both their names and the start, if above BOUND_S."""
+        """The end of each stall longer than BOUND_S, keyed by the names of client and partition, and by its start."""
         self._waits: dict[str, tuple[float, float]] = {}
-        """Since when each has waited, and when its latest write ended."""
+        """Since when each client has waited at a partition, and when its latest write ended."""
         self._writers: dict[int, str] = {}
         self._pending: Counter[str] = Counter()
         self._epochs: dict[tuple[str, int], int] = {}

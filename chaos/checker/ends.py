@@ -11,7 +11,7 @@ class End(NamedTuple):
     isolation: int
     offset: int
     epoch: int
-    """The leader's epoch; -1: not known."""
+    """The leader's epoch, or -1 if it is not known."""
     began: float
     ended: float
     line: int

@@ -41,7 +41,7 @@ class BrokenRead(NamedTuple):
 
 
 class Facts:
-    """See the module."""
+    """The contents of a history, indexed for the checks."""
 
     def __init__(self) -> None:
         self.processes: Names[str] = Names()
@@ -62,11 +62,11 @@ class Facts:
         """Records with a value that nobody had sent."""
         self.broken_reads: list[BrokenRead] = []
         self.ends: list[End] = []
-        """In the order of their completion."""
+        """Ends of logs that leaders returned, in the order of their completion."""
         self.starts: list[End] = []
         """Starts of logs that leaders returned, in the order of their completion."""
         self.trims: list[Trim] = []
-        """In the order of their invocation."""
+        """The trims, in the order of their invocation."""
         self.final_ends: dict[int, int] = {}
         """The end of the final reading, by spot."""
         self.final_ranges: dict[tuple[int, int], list[tuple[int, int]]] = defaultdict(list)

@@ -17,7 +17,7 @@ class TransactionsReader:
         self._facts = facts
         self._writes = writes
         self._under_way: dict[int, Transaction] = {}
-        """By op."""
+        """The transactions in progress, by op."""
         self.handlers = {"transaction": self.transaction}
 
     def transaction(self, entry: Entry) -> None:

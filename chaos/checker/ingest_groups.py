@@ -28,7 +28,7 @@ from penstock.chaos.history import Entry
 
 _ENDS = {"ok": OK, "fail": FAIL, "info": INFO}
 Reposition = Callable[[int, int, int | None], None]
-"""Called with process, spot and the position where reading continues; None: not known."""
+"""A callback that gets a process, a spot, and the position where reading continues, or None if that is unknown."""
 
 
 @dataclass(slots=True)
@@ -236,7 +236,7 @@ class GroupsReader:
                 self._groups.passed[Share(member.group, spot)].append(passed._replace(at=at))
 
     def _hand(self, member: _Member, spot: int, ranges: list[tuple[int, int]], began: float | None) -> None:
-        """Note returned records. `began`: the start of the poll; None for handlers, which do not prove ownership."""
+        """Note returned records. `began` is the start of the poll, or None for handlers, which prove no ownership."""
         share, holding = Share(member.group, spot), member.held.get(spot)
         for first, end in ranges:
             if end > FARTHEST:

@@ -18,9 +18,9 @@ class QueuesReader:
         self._facts = facts
         self._queues = facts.queues
         self._deliveries: dict[tuple[str, int, Job], Delivery] = {}
-        """By worker, its number of the take, and job."""
+        """The deliveries by worker, the worker's number of the take, and job."""
         self._settling: dict[int, list[Settlement]] = {}
-        """By op."""
+        """The settlements in progress, by op."""
         self.handlers: dict[str, Callable[[Entry], None]] = {
             "queue": self._queue,
             "take": self._take,

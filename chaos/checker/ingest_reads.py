@@ -40,7 +40,7 @@ class ReadsReader:
         self._positions[process, spot_of(self._facts, entry)] = natural(entry, "position"), True
 
     def reposition(self, process: int, spot: int, position: int | None) -> None:
-        """Set the position of a partition that a group's coordinator assigned; None: it is not known."""
+        """Set the position of a partition that a group's coordinator assigned. None means that it is not known."""
         if position is None:
             self._positions.pop((process, spot), None)
         else:

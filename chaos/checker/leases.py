@@ -17,7 +17,7 @@ from penstock.chaos.checker.queues import AGAIN, DONE, GIVE_UP, GONE, OK, UNTOUC
 from penstock.chaos.checker.verdict import Anomaly
 
 CLOCKS_S = 0.01
-"""By so much a node's wall clock, which ends delays, may differ from the history's."""
+"""A node's wall clock, which ends delays, may differ from the history's by this much."""
 
 
 def _jobs(facts: Facts) -> Iterator[list[Delivery]]:

@@ -15,7 +15,7 @@ from penstock.chaos.checker.writes import NEVER, OPEN
 
 UNKNOWN_POSITION = -1
 NEVER_GRANTED = -1
-"""Used instead of a generation."""
+"""Stands in for the generation of a partition that was never granted."""
 AUTO, MANUAL, PROCESS, TRANSACTIONS = "auto", "manual", "process", "transactions"
 """Ways to commit: automatically at the next poll; by calls; automatically when records are processed; by calls in
 transactions."""
@@ -31,7 +31,7 @@ class Share(NamedTuple):
 
 @dataclass(slots=True)
 class Holding:
-    """See the module."""
+    """The time for which one member owned a partition. The module's docstring explains `began` and `proved`."""
 
     share: Share
     process: int
@@ -41,7 +41,7 @@ class Holding:
     granted: int
     """Generation in which the coordinator granted it."""
     position: int
-    """Where the member began to read, which is the committed offset. UNKNOWN_POSITION: not known."""
+    """Where the member began to read, which is the committed offset, or else UNKNOWN_POSITION."""
     began: float
     line: int
     read_to: int = UNKNOWN_POSITION
@@ -49,7 +49,7 @@ class Holding:
     committed_to: int = UNKNOWN_POSITION
     """The highest offset that it tried to commit."""
     proved: float = -1.0
-    """If it is before `began`, there is no proof."""
+    """The start of the member's last action as the owner. If it is before `began`, there is no proof."""
 
 
 class Passed(NamedTuple):
@@ -69,11 +69,11 @@ class Commit:
     op: int
     offset: int
     granted: int
-    """Generation in which the member's latest holding was granted; NEVER_GRANTED: it had none."""
+    """The generation in which the member's latest holding was granted, or NEVER_GRANTED if it had none."""
     is_held: bool
     """Whether the member had neither released nor lost the partition."""
     most: int
-    """The highest offset that it may commit, given the records that it got. UNKNOWN_POSITION: not known."""
+    """The highest offset that the member may commit, given the records that it got, or else UNKNOWN_POSITION."""
     at: float
     """When it began, by the member's clock."""
     completed: float = NEVER
@@ -133,7 +133,7 @@ class Memberships:
     topics: dict[int, set[str]] = field(default_factory=lambda: defaultdict(set))
     """The topics to which the members of each group subscribe."""
     holdings: dict[Share, list[Holding]] = field(default_factory=lambda: defaultdict(list))
-    """In the order of `began`."""
+    """The holdings of each share, in the order of `began`."""
     passed: dict[Share, list[Passed]] = field(default_factory=lambda: defaultdict(list))
     handed: dict[Share, bytearray] = field(default_factory=lambda: defaultdict(bytearray))
     """For each offset: 1 if a member got the record."""

@@ -38,7 +38,7 @@ class Description(NamedTuple):
     topic: str
     process: int
     topic_id: str | None
-    """None: there is no such topic."""
+    """None if there is no such topic."""
     partitions: int
     began: float
     ended: float
@@ -71,10 +71,10 @@ PartitionKey = tuple[str, int]
 
 @dataclass(slots=True)
 class Metadata:
-    """See the module."""
+    """The changes and descriptions of topics, and the disagreements between the nodes' views."""
 
     changes: list[Change] = field(default_factory=list)
-    """In the order of invocation."""
+    """The changes of topics, in the order of invocation."""
     descriptions: list[Description] = field(default_factory=list)
     last_epochs: dict[tuple[str, int], int] = field(default_factory=dict)
     """The highest leader epoch in any view, by topic name and partition."""

@@ -13,7 +13,7 @@ READ, FINAL_UNCOMMITTED, FINAL_COMMITTED = 1, 2, 4
 """Flags of an offset: it was read, or it is in the final reading of that isolation level."""
 FINAL = FINAL_UNCOMMITTED | FINAL_COMMITTED
 FARTHEST = 1 << 22
-"""See the module."""
+"""Offsets more than this above all others are not stored."""
 
 
 class Claim(NamedTuple):

@@ -15,7 +15,7 @@ UNKNOWN = "unknown"
 
 
 class Job(NamedTuple):
-    """The place of a record."""
+    """The partition and offset of a job's record."""
 
     spot: int
     offset: int
@@ -43,7 +43,7 @@ class Settlement:
 
     @property
     def operation(self) -> Operation:
-        """Where it is in the history."""
+        """The settlement's operation in the history."""
         return Operation(f"op {self.op}: settle", self.sent, None if math.isinf(self.answered) else self.answered)
 
 
@@ -54,7 +54,7 @@ class Delivery:
     job: Job
     value: int
     number: int
-    """As the queue counts the job's deliveries."""
+    """The number of this delivery, as the queue counts them."""
     worker: str
     has_receipt: bool
     """False for Kafka's clients: what they settle may count for a later delivery to the same member."""
@@ -66,7 +66,7 @@ class Delivery:
     handled: float = -math.inf
     """Until when the library let a handler run."""
     end: float = math.nan
-    """Set by `Queue.finish`."""
+    """When the worker stopped holding the job. `Queue.finish` sets it."""
 
     def settled(self, *actions: str) -> Iterator[Settlement]:
         """Return its settlements with these actions that may have had an effect."""
@@ -78,7 +78,7 @@ class Delivery:
 
     @property
     def operation(self) -> Operation:
-        """Where it is in the history."""
+        """The delivery's operation in the history."""
         return Operation(f"line {self.line}: take", self.since, self.at)
 
 
@@ -97,7 +97,7 @@ class Drain(NamedTuple):
     is_drained: bool
     waited_s: float
     ends: Mapping[int, int]
-    """By spot: the ends of the logs, which it had to reach."""
+    """The log ends that the queue had to reach, by spot."""
     counts: Mapping[str, int]
     operation: Operation
 
@@ -111,10 +111,10 @@ class Queue:
     max_deliveries: int
     is_ordered: bool
     deliveries: dict[Job, list[Delivery]] = field(default_factory=lambda: defaultdict(list))
-    """By `at`, after `finish`."""
+    """The deliveries of each job. `finish` sorts them by `at`."""
     letters: dict[Job, list[Letter]] = field(default_factory=lambda: defaultdict(list))
     letters_read: Operation | None = None
-    """None: they were not read."""
+    """The operation that read the dead letters, or None if they were not read."""
     drain: Drain | None = None
 
     def finish(self) -> None:
@@ -134,9 +134,9 @@ class Queues:
 
     by_name: dict[str, Queue] = field(default_factory=dict)
     keys: dict[int, str] = field(default_factory=dict)
-    """By value."""
+    """The key of each record, by its value."""
     due: dict[int, float] = field(default_factory=dict)
-    """By value."""
+    """The time at which each delayed record is due, by its value."""
 
     def __iter__(self) -> Iterator[Queue]:
         return iter(self.by_name.values())

@@ -136,7 +136,7 @@ class _Held:
         self._unplaced = 0
 
     def above(self, offset: int, when: float) -> int | None:
-        """Return the largest possible size of the records invoked by then; None: not known."""
+        """Return the largest possible size of the records invoked by then, or None if it is not known."""
         if not self._is_known:
             return None
         writes = self._writes

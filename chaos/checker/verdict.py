@@ -12,7 +12,7 @@ class Operation(NamedTuple):
     """Where to find it in the history: "op 17: send" or "line 240: poll"."""
     began: float
     ended: float | None
-    """None: it never ended."""
+    """None if the operation never ended."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ class Verdict:
     """The verdict about a run."""
 
     valid: bool | None
-    """None: unknown, for `reasons`. An anomaly makes it False, whatever else is unknown."""
+    """None if the verdict is unknown, for `reasons`. An anomaly makes it False, whatever else is unknown."""
     anomalies: tuple[Anomaly, ...] = ()
     """The first few anomalies of each kind (check.EXAMPLES)."""
     found: Mapping[str, int] = field(default_factory=dict)

@@ -23,11 +23,11 @@ from penstock.chaos.checker.verdict import Anomaly
 from penstock.chaos.checker.writes import UNKNOWN
 
 _NAMES = ("high watermark", "last stable offset")
-"""By isolation level."""
+"""The name of the log's end at each isolation level."""
 _ANYBODY = -1
 """Stands for all processes."""
 _NO_READ = (-1, -1)
-"""Offset and poll."""
+"""The offset and poll that stand for no read."""
 
 
 class HighWatermarkBack:

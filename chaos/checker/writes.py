@@ -29,11 +29,11 @@ class Writes:
         self.flags = bytearray()
         self.outcomes = bytearray()
         self.keys = array("i")
-        """Number of its key in Facts.keys. UNKNOWN: it has no key, or the key does not matter."""
+        """The number of the write's key in Facts.keys. UNKNOWN if it has no key, or the key does not matter."""
         self.sizes = array("i")
         """Bytes of key and value, or UNKNOWN."""
         self.tombstones = bytearray()
-        """1: it is a tombstone."""
+        """1 for a tombstone, otherwise 0."""
         self.invoked = array("d")
         self.completed = array("d")
         self.offsets = array("q")
@@ -95,7 +95,7 @@ class Appends:
         self.first_rows = array("i")
         self.counts = array("i")
         self.expected = array("q")
-        """UNKNOWN: an append without an expected offset."""
+        """The expected offset of each append, or UNKNOWN if it has none."""
 
     def __len__(self) -> int:
         return len(self.counts)

@@ -24,7 +24,7 @@ Operation: TypeAlias = Literal[
     "alter_configs",
     "idempotent_write",
 ]
-"""What is done with a resource: docs/security.md says which call needs what."""
+"""An operation on a resource. docs/security.md says which call needs which."""
 ResourceType: TypeAlias = Literal["topic", "group", "transactional_id", "subject", "cluster"]
 PasswordMechanism: TypeAlias = Literal["SCRAM-SHA-256", "SCRAM-SHA-512"]
 """How a Kafka client proves that it knows a password."""
@@ -35,15 +35,15 @@ CLUSTER_NAME = "kafka-cluster"
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Who the caller is to the cluster."""
+    """The identity under which the cluster knows the caller."""
 
     user: str
-    """`ANONYMOUS`: nobody that the cluster knows."""
+    """`ANONYMOUS` if the caller is not authenticated."""
     roles: tuple[str, ...]
     administrator: bool
-    """It may do everything."""
+    """The user may do everything."""
     method: Literal["certificate", "token", "password"] | str | None
-    """How the node knows. None: it does not."""
+    """How the caller was authenticated, or None if it was not."""
     host: str
     """The caller's address, as the node sees it."""
     access_control: bool
@@ -58,7 +58,7 @@ class TokenDescription:
     description: str
     created_ms: int
     expires_ms: int | None
-    """None: it is valid until it is revoked."""
+    """None means that the token is valid until it is revoked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class CreatedToken:
     """A new token."""
 
     token: str = field(repr=False)
-    """The secret with which a program says that it is this user. Nobody can read it again."""
+    """The secret with which a program authenticates as this user. It cannot be read again later."""
     user: str
     details: TokenDescription
 
@@ -77,32 +77,32 @@ class UserDescription:
 
     name: str
     administrator: bool
-    """It may do everything."""
+    """The user may do everything."""
     roles: tuple[str, ...]
     """ACLs can name them, as `Role:writers`."""
     passwords: tuple[PasswordMechanism | str, ...]
-    """For which mechanisms it has a password."""
+    """The mechanisms for which the user has a password."""
     tokens: tuple[TokenDescription, ...]
     configured_administrator: bool = False
-    """The node that answered has it in `security.administrators`, so there it may do everything in any case."""
+    """The user is in `security.administrators` of the node that answered, so it may do everything there in any case."""
 
 
 @dataclass(frozen=True, slots=True)
 class Acl:
-    """A rule that allows something, or denies it. What no ACL allows is denied, and one that denies wins."""
+    """A rule that allows or denies an operation. What no ACL allows is denied, and a denial takes precedence."""
 
     principal: str
     """`User:alice`, `Role:writers` for all users with this role, or `User:*` for everybody."""
     operation: Operation | str
     resource_type: ResourceType | str
     resource_name: str
-    """`*`: all of this type. The cluster is `kafka-cluster`."""
+    """`*` means all resources of this type. The cluster's name is `kafka-cluster`."""
     _: KW_ONLY
     prefixed: bool = False
-    """It is for all resources whose names begin with `resource_name`."""
+    """The ACL applies to all resources whose names begin with `resource_name`."""
     denies: bool = False
     host: str = "*"
-    """The address of the client. `*`: any."""
+    """The client's address, or `*` for any."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,12 +113,12 @@ class AccessCheck:
     administrator: bool
     """The user may do everything."""
     decided_by: Acl | None
-    """None: the user is an administrator, or no ACL allows it."""
+    """The ACL that decided. None if the user is an administrator, or no ACL allows the operation."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AclFilter:
-    """Fits the ACLs that have all these values. None: any."""
+    """A filter that matches the ACLs with all of these values. A field that is None matches any value."""
 
     principal: str | None = None
     operation: Operation | None = None
@@ -128,13 +128,13 @@ class AclFilter:
     denies: bool | None = None
     host: str | None = None
     affecting: bool = False
-    """Also the ACLs that concern the resource `resource_name` by the beginning of its name or by `*`."""
+    """Also match the ACLs that apply to `resource_name` through a prefix or `*`."""
 
 
 # ---- Turns users and ACLs into the API's messages and back. Pure, besides the time that a password takes.
 
 MAX_PASSWORD = 1_000
-"""Characters. Nodes refuse longer ones."""
+"""The maximum length of a password in characters. Nodes refuse longer ones."""
 
 OPERATIONS: dict[Operation, "pb.Operation.ValueType"] = {
     "all": pb.OPERATION_ALL,
@@ -187,7 +187,7 @@ def _credential(password: str, mechanism: "pb.ScramMechanism.ValueType", salt: b
 
 
 def acl_message(acl: Acl) -> pb.Acl:
-    """Return an ACL as the API has it. Raises InvalidRequestError."""
+    """Convert an ACL to the API's message. Raises InvalidRequestError."""
     one_of("operation", acl.operation, OPERATIONS)
     one_of("resource_type", acl.resource_type, RESOURCE_TYPES)
     return pb.Acl(
@@ -202,7 +202,7 @@ def acl_message(acl: Acl) -> pb.Acl:
 
 
 def filter_message(asked: Acl | AclFilter) -> pb.AclFilter:
-    """Return a filter as the API has it. An ACL fits itself alone. Raises InvalidRequestError."""
+    """Convert a filter to the API's message. An ACL as a filter matches only itself. Raises InvalidRequestError."""
     message = pb.AclFilter(
         principal=asked.principal,
         host=asked.host,
@@ -221,7 +221,7 @@ def filter_message(asked: Acl | AclFilter) -> pb.AclFilter:
 
 
 def acl_of(message: pb.Acl) -> Acl:
-    """Return an ACL of the API."""
+    """Convert the API's message to an ACL."""
     return Acl(
         message.principal,
         _OPERATION_NAMES.get(message.operation, str(message.operation)),
@@ -234,7 +234,7 @@ def acl_of(message: pb.Acl) -> Acl:
 
 
 def identity_of(message: pb.GetIdentityResponse) -> Identity:
-    """Return who the caller is."""
+    """Convert the API's message to the caller's identity."""
     return Identity(
         user=message.user,
         roles=tuple(message.roles),
@@ -246,7 +246,7 @@ def identity_of(message: pb.GetIdentityResponse) -> Identity:
 
 
 def user_of(message: pb.User) -> UserDescription:
-    """Return a user of the API."""
+    """Convert the API's message to the description of a user."""
     return UserDescription(
         name=message.name,
         administrator=message.administrator,
@@ -258,7 +258,7 @@ def user_of(message: pb.User) -> UserDescription:
 
 
 def token_of(message: pb.Token) -> TokenDescription:
-    """Return a token of the API."""
+    """Convert the API's message to the description of a token."""
     return TokenDescription(message.token_id, message.description, message.created_ms, message.expires_ms or None)
 
 

@@ -127,8 +127,8 @@ class Admin:
     Use it as an async context manager.
 
     The settings of topics have the names of TopicConfig's fields; Kafka's names work too. `timeout_ms` is for each
-    call, retries included. None: 30,000, but only about 1,000 while the cluster refuses connections and was never
-    reached.
+    call, retries included. The default is 30,000, but only about 1,000 while the cluster refuses connections and was
+    never reached.
 
     Methods that need a group or a queue raise UnknownGroupError or UnknownQueueError if it does not exist. Voters
     change one node at a time: `describe_cluster` shows the change until it is complete.
@@ -145,7 +145,7 @@ class Admin:
         self._bootstrap = parse_bootstrap(bootstrap)
         self._caller = AdminCaller(TIMEOUT_MS if timeout_ms is None else timeout_ms)
         self.waits_for_start = timeout_ms is not None
-        """Calls wait for a cluster that refuses connections, also where it was never reached."""
+        """Whether calls wait for a cluster that refuses connections, even if it was never reached."""
         self._credentials = credentials
         self._address_map = address_map
         self._dependencies = ClientDependencies()
@@ -158,7 +158,7 @@ class Admin:
         await self.close()
 
     async def open(self) -> None:
-        """Start. This needs no broker."""
+        """Start the client. This needs no broker."""
         session = ClientSession(
             self._bootstrap,
             self._credentials,
@@ -265,8 +265,8 @@ class Admin:
 
         `before` is the first offset to keep, at most the high watermark. Or it is a Timestamp: the first record at that
         time or later is kept. Or it is "everything": all records that were committed when the call began. Or it is the
-        text of any other place, like "-7d" or "2026-01-31". A mapping has one of these for each partition. The call can
-        be repeated without harm, also after an OutcomeUnknownError in a result. The results contain the errors of
+        text of any other position, like "-7d" or "2026-01-31". A mapping has one of these for each partition. The call
+        can be repeated without harm, also after an OutcomeUnknownError in a result. The results contain the errors of
         single partitions. An error that is raised came before any deletion.
         """
         session = self._caller.open_session()
@@ -300,7 +300,7 @@ class Admin:
         return list(await asyncio.gather(*(cluster.usage_of(self._caller, one) for one in await self.list_brokers())))
 
     async def list_clients(self, *, measure_ms: int = 1_000) -> list[BrokerClients]:
-        """Measure for so long who uses each node, and how much. A node that does not answer has an `error`."""
+        """Measure each node's usage by clients for `measure_ms`. A node that does not answer has an `error`."""
         timeout_ms = min(self._caller.timeout_ms, USAGE_TIMEOUT_MS)
         return await list_clients(self._caller.open_session(), await self.list_brokers(), measure_ms, timeout_ms)
 
@@ -323,9 +323,9 @@ class Admin:
     async def check_downtime(self, node_id: int, *, reserve: bool = False, renew: bool = False) -> DowntimeCheck:
         """Return whether a node may go offline for a while, as for a restart. Raises InvalidRequestError.
 
-        Whoever will stop the node passes `reserve`: after a yes, no other node may go until this one has restarted and
-        is in sync, or `reserved_ms` are over. Nor does a second call for this node get a yes, unless it passes `renew`
-        to say that the reservation is its own. The time then starts anew.
+        Pass `reserve` if you will stop the node: after a yes, no other node may go offline until this one has restarted
+        and is in sync, or `reserved_ms` are over. Nor does a second call for this node get a yes, unless it passes
+        `renew` to say that the reservation is its own. The time then starts anew.
         """
         request = cluster_pb.CheckDowntimeRequest(node_id=node_id, reserve=reserve, renew=renew)
         try:
@@ -350,7 +350,7 @@ class Admin:
         return await cluster.release_downtime(self._caller, node_id, machine)
 
     async def retire_broker(self, node_id: int, *, unregister: bool = False, validate_only: bool = False) -> None:
-        """Take all leaderships from a node, and give it no new partition until `undrain_broker` or its next start.
+        """Move all leaderships off a node, and give it no new partition until `undrain_broker` or its next start.
 
         With `unregister`, the cluster forgets the node: it must have stopped, have no partitions, and be no voter.
         Raises InvalidRequestError.
@@ -385,7 +385,7 @@ class Admin:
     async def check_store(
         self, node_id: int, topic: str | None = None, *, on_progress: Callable[[StoreCheck], object] | None = None
     ) -> StoreCheck:
-        """Let a node read its store, or its logs of a topic, and wait for its repairs. The timeout is for each step."""
+        """Have a node check its store, or its logs of a topic, and wait for the repairs. The timeout is per step."""
         topic_id = b"" if topic is None else (await self._caller.topic_ids([topic]))[topic]
         request, read, first = cluster_pb.CheckStoreRequest(topic_id=topic_id), 0, None
         node = (node_id, await self._address_of(node_id))
@@ -402,7 +402,7 @@ class Admin:
     async def give_up_records(
         self, topic: str, partition: int, *, force: bool = False, validate_only: bool = False
     ) -> tuple[DamagedRange, ...]:
-        """Give up the damaged records that no replica has, and return them. `validate_only`: all that are damaged.
+        """Give up and return the damaged records that no replica has. `validate_only` returns all damaged ones.
 
         May be repeated. Raises UnavailableError if there is no leader, or without `force` if a replica may have them.
         """
@@ -437,7 +437,7 @@ class Admin:
         await cluster.change_voters(self._caller, node_id, voter=True, validate_only=validate_only)
 
     async def remove_voter(self, node_id: int, *, validate_only: bool = False) -> None:
-        """Begin to take a node's vote. The node may be down. It keeps its partitions.
+        """Begin to remove a node from the voters. The node may be down. It keeps its partitions.
 
         Raises InvalidRequestError: the node is unknown, the other voters would have no majority, or another one is
         being changed.
@@ -451,8 +451,8 @@ class Admin:
     ) -> list[ChangedPartition]:
         """Give partitions to other nodes while they are used. Return a result for each when the moves have begun.
 
-        The first node is the preferred leader. The number of nodes becomes the replication factor. None turns a
-        reassignment in progress back. A partition always has at least as many copies as before, or as it will have. The
+        The first node is the preferred leader. The number of nodes becomes the replication factor. None cancels a
+        reassignment in progress. A partition always has at least as many copies as before, or as it will have. The
         moves go on without this client; `list_reassignments` shows them. Raises UnknownTopicError, and
         OutcomeUnknownError if the answer was lost; reading the partitions again shows what was done.
         """
@@ -489,7 +489,7 @@ class Admin:
         return MovePlan.of(own, with_replication_factor(own, replication_factor, load))
 
     async def set_copy_throttle(self, bytes_per_second: int | None) -> None:
-        """Set how fast each node copies partitions that move, now and later. 0: no limit. None: as its file says.
+        """Set how fast each node copies moving partitions. 0 means no limit, and None the node's own setting.
 
         `describe_cluster` shows it. Setting it raises the feature level to 16, and fails while a node is older.
         """
@@ -536,7 +536,7 @@ class Admin:
             raise InvalidRequestError(error.reason, error.message + hindrances(described, *node_ids)) from None
 
     async def plan_replicas(self, replicas: Mapping[TopicPartition, Sequence[int]]) -> MovePlan:
-        """Say what moving partitions to these nodes would mean. Partitions that are there already are left out.
+        """Return the plan for moving partitions to these nodes. Partitions that are there already are left out.
 
         Raises UnknownTopicError and UnknownPartitionError.
         """
@@ -679,7 +679,7 @@ class Admin:
         max_open: int | None = None,
         validate_only: bool = False,
     ) -> QueueSettings:
-        """Change settings of a queue, and return all. What is None stays as it is.
+        """Change settings of a queue, and return all of them. An argument that is None leaves its setting unchanged.
 
         An empty `dead_letter_topic` removes it. Naming one, also the same again, has dead letters written with this
         user's rights from now on.
@@ -695,7 +695,7 @@ class Admin:
         return await queues.alter_queue(self._caller, name, settings, validate_only=validate_only)
 
     async def delete_queue(self, name: str, *, force: bool = False, validate_only: bool = False) -> None:
-        """Delete a queue, which forgets what is settled. Its topics stay, and a worker that calls creates it anew.
+        """Delete a queue and its record of settled jobs. Its topics stay, and a worker's next call creates it anew.
 
         Raises OutcomeUnknownError if the answer was lost. Without `force`, raises QueueInUseError while the queue has
         workers, leases or unwritten dead letters.
@@ -713,7 +713,7 @@ class Admin:
     async def list_leases(
         self, queue: str, *, worker: str | None = None, limit: int | None = None, all_open: bool = False
     ) -> list[JobLease]:
-        """Return the leased jobs, or all open ones, by topic, partition and offset. `limit`: only the first so many."""
+        """Return the leased jobs, or all open ones, sorted by topic, partition and offset, up to `limit`."""
         request = queue_pb.ListLeasesRequest(queue=queue, worker=worker or "", all_open=all_open)
         return await queues.list_leases(self._caller, request, limit)
 
@@ -756,7 +756,7 @@ class Admin:
         """Open the jobs again whose dead letters were not retried yet, at most `max_jobs`, or else a million.
 
         Nothing is published, and the letters stay. It takes as many calls as it needs, and ends early if the queue
-        is full. None is repeated: a lost answer raises OutcomeUnknownError, and some jobs may be open again then, as
+        is full. No call is retried: a lost answer raises OutcomeUnknownError, and some jobs may be open again then, as
         after any error. Raises InvalidRequestError if the queue has no dead-letter topic.
         """
         return await queues.retry_jobs(self._caller, queue, max_jobs, validate_only=validate_only)
@@ -772,9 +772,9 @@ class Admin:
     ) -> list[JobOutcome]:
         """Drop jobs or dead letters, retry delayed jobs or dead letters now, or end leases; at most 10,000.
 
-        A leased job is changed only if `worker` holds it, and without `jobs` all that it holds are meant. If it still
-        lives, it may run beside the next worker: `process` cancels a coroutine when it next extends the lease, but no
-        plain function. A lost answer raises OutcomeUnknownError.
+        A leased job is changed only if `worker` holds it, and without `jobs` all that it holds are meant. If that
+        worker is still alive, it may run the job at the same time as the next one: `process` cancels a coroutine when
+        it next extends the lease, but no plain function. A lost answer raises OutcomeUnknownError.
         """
         asked = queue_pb.ChangeJobsRequest(queue=queue, action=action, worker=worker or "", validate_only=validate_only)
         return await queues.change_jobs(self._caller, asked, jobs)
@@ -795,7 +795,7 @@ class Admin:
         return await transactions.describe_transaction(self._caller, transactional_id)
 
     async def abort_transaction(self, transactional_id: str) -> bool:
-        """Abort the open transaction of a program, which is told so and may begin the next one.
+        """Abort a producer's open transaction. The producer is told so, and may begin the next one.
 
         Nothing happens if no transaction is open. Return whether all partitions and groups show the end already.
         Raises OutcomeUnknownError if the answer was lost.
@@ -819,7 +819,7 @@ class Admin:
         references: Sequence[SchemaReference] = (),
         normalize: bool = False,
     ) -> SchemaVersion:
-        """Add a version to a subject. One that the subject has already keeps its number.
+        """Add a version to a subject. A schema that the subject already has keeps its version number.
 
         With `normalize`, schemas that differ only in how they are written count as the same. Raises
         IncompatibleSchemaError and InvalidSchemaError.
@@ -854,17 +854,17 @@ class Admin:
         format: Format | None = None,  # noqa: A002 - as in Schema
         references: Sequence[SchemaReference] = (),
     ) -> SchemaCheck:
-        """Say what would keep a schema from being registered, and register nothing.
+        """Check whether a schema could be registered, without registering it.
 
-        `version`: compare with this version alone. None: with those that the subject's compatibility names. Raises
-        InvalidSchemaError.
+        It is compared with `version`, or by default with the versions that the subject's compatibility level names.
+        Raises InvalidSchemaError.
         """
         return await schemas.check_schema(
             self._caller, subject, schema, version=version, format_=format, references=references
         )
 
     async def set_compatibility(self, subject: str | None, level: Compatibility | None) -> None:
-        """Say what new versions of a subject may change. None: as the cluster says.
+        """Set the compatibility level of a subject. With `level` None, the cluster's level applies.
 
         With `subject` None this is the level of the cluster, for all subjects that have none of their own.
         """
@@ -887,7 +887,7 @@ class Admin:
     # -- users, tokens and ACLs
 
     async def identity(self) -> Identity:
-        """Return who this client is to the cluster. Everybody may ask."""
+        """Return the identity under which the cluster knows this client. This needs no permission."""
         request = access_pb.GetIdentityRequest()
         return access.identity_of(
             await self._caller.read(lambda c: c.access.GetIdentity, request, access_pb.GetIdentityResponse)
@@ -909,7 +909,7 @@ class Admin:
         administrator: bool | None = None,
         roles: Iterable[str] | None = None,
     ) -> UserDescription:
-        """Change a user, or create it. What is None stays as it is.
+        """Change a user, or create it. An argument that is None leaves its field unchanged.
 
         The password never leaves this process: the cluster gets only what it needs to check it. An administrator may do
         everything. `roles` replaces all roles that the user has. Raises InvalidRequestError and AccessLimitError.
@@ -936,9 +936,9 @@ class Admin:
     async def create_token(
         self, user: str | None = None, *, lifetime_ms: int | None = None, description: str = ""
     ) -> CreatedToken:
-        """Make a token, with which a program says that it is this user. None: the one that this client is.
+        """Create a token with which a program authenticates as `user`, by default this client's user.
 
-        The user is created if it does not exist. `lifetime_ms`: None is until the token is revoked. Raises
+        The user is created if it does not exist. Without `lifetime_ms`, the token is valid until it is revoked. Raises
         OutcomeUnknownError if the answer was lost: then there may be a token that nobody has.
         """
         request = access_pb.CreateTokenRequest(user=user or "", description=description)
@@ -950,7 +950,7 @@ class Admin:
         return CreatedToken(answer.token, answer.user, access.token_of(answer.created))
 
     async def revoke_token(self, token_id: str, user: str | None = None) -> None:
-        """End what the holder of a token may do, also in streams that are open. `user`: as in `create_token`.
+        """Revoke a token, also for streams that are open. `user` is as in `create_token`.
 
         Raises UnknownUserError, and OutcomeUnknownError if the answer was lost.
         """
@@ -960,7 +960,7 @@ class Admin:
         )
 
     async def list_acls(self, matching: Acl | AclFilter | None = None) -> list[Acl]:
-        """Return the ACLs that fit, or all, sorted by resource."""
+        """Return the ACLs that match the filter, or all, sorted by resource."""
         return await access.list_acls(self._caller, matching)
 
     async def add_acls(self, acls: Iterable[Acl]) -> None:
@@ -969,7 +969,7 @@ class Admin:
         await self._caller.change(lambda c: c.access.AddAcls, request, access_pb.AddAclsResponse, repeatable=True)
 
     async def remove_acls(self, matching: Iterable[Acl | AclFilter], *, validate_only: bool = False) -> list[Acl]:
-        """Remove these ACLs and all that fit one of the filters. Return those that were there.
+        """Remove these ACLs and all that match one of the filters. Return those that existed.
 
         With `validate_only` they stay. Raises OutcomeUnknownError if the answer was lost.
         """
@@ -988,16 +988,16 @@ class Admin:
         user: str | None = None,
         host: str | None = None,
     ) -> AccessCheck:
-        """Say whether a user may do something, and which ACL decides that. None: the user that this client is.
+        """Return whether a user, by default this client's, may do an operation, and which ACL decides that.
 
-        `host`: the address of the user. None: without the ACLs that are for one address.
+        `host` is the user's address. Without it, ACLs that apply to a single address are ignored.
         """
         return await access.check_access(self._caller, operation, resource_type, resource_name, user=user, host=host)
 
     # -- quotas, which each broker enforces for itself
 
     async def list_quotas(self) -> list[Quota]:
-        """Return all limits, sorted by whose they are."""
+        """Return all quotas, sorted by the user, client or address that they apply to."""
         return await quotas.list_quotas(self._caller)
 
     async def set_quota(
@@ -1009,7 +1009,7 @@ class Admin:
         ip: str | None = None,
         validate_only: bool = False,
     ) -> None:
-        """Set limits, as {"producer_byte_rate": 1_000_000}. Others of the same user or client stay.
+        """Set limits, such as {"producer_byte_rate": 1_000_000}. Other limits of the same user or client stay.
 
         An empty name stands for everybody who has no limits of their own. Raises InvalidRequestError.
         """
@@ -1027,7 +1027,7 @@ class Admin:
         ip: str | None = None,
         validate_only: bool = False,
     ) -> list[str]:
-        """Remove limits by name; None: all that there are. Return the names of those that there were."""
+        """Remove the limits with these names, or all if `names` is None. Return the names of those that existed."""
         present: set[str] = set()
         with self._caller.open_session().connections.cluster.unchanged():
             listed = await self.list_quotas()

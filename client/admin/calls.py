@@ -19,17 +19,17 @@ from penstock.v1 import cluster_service_pb2
 
 PAGE_SIZE = 1_000
 TIMEOUT_MS = 30_000
-"""For a call, unless the application gives another timeout."""
+"""The timeout of a call, unless the application sets another."""
 T = TypeVar("T")
 
 
 class AdminCaller:
-    """The maker of an Admin's calls. Its later reads see the changes that it made."""
+    """Makes the calls of an Admin. Its later reads see the changes that it made."""
 
     def __init__(self, timeout_ms: int) -> None:
         self.timeout_ms = timeout_ms
         self.session: ClientSession | None = None
-        """None: the client is not open."""
+        """None while the client is not open."""
         self.version = 0
         """The highest metadata version in an answer. Reads ask for at least this one."""
 
@@ -121,7 +121,7 @@ class AdminCaller:
 async def _greeting(
     session: ClientSession, connection: BrokerConnection, call: Any, request: object, **options: Any
 ) -> Any:
-    """Make a call. After the first, ask that node for its cluster's addresses, to look there if bootstrap misleads."""
+    """Make a call. After the first one, fetch the cluster's addresses, as a fallback for the bootstrap addresses."""
     answer = await call(request, **options)
     if not session.connections.cluster.addresses:
         with contextlib.suppress(PenstockError):  # the next call asks again

@@ -1,4 +1,4 @@
-"""Asks each node who uses it, and adds up the answers."""
+"""Asks each node for the usage by its clients, and adds up the answers."""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -20,17 +20,17 @@ class ClientUsage:
 
     user: str
     client_id: str
-    """How the program calls itself. Empty: it does not say."""
+    """The name that the program gives itself, or empty if it gives none."""
     protocol: str
     """ "grpc" or "kafka"."""
     addresses: tuple[str, ...]
-    """Without ports. Each node tells 20 at most."""
+    """The clients' addresses, without ports. Each node reports at most 20."""
     connections: int
     produced_bytes_per_s: float
     consumed_bytes_per_s: float
     requests_per_s: float
     busy_percent: float
-    """Share of a node's time, which the limit `request_percentage` is about."""
+    """The clients' share of a node's time, which the quota `request_percentage` limits."""
     slowed_by: tuple[str, ...] = ()
     """The names of the limits that the client is above, such as "producer_byte_rate"."""
 
@@ -41,7 +41,7 @@ class BrokerClients:
 
     node_id: int
     clients: tuple[ClientUsage, ...]
-    """Those that move most bytes first. Empty if the node did not answer."""
+    """Sorted by bytes transferred, the most first. Empty if the node did not answer."""
     others: ClientUsage | None = None
     """All further clients together, if there are more than 1,000."""
     error: PenstockError | None = None
@@ -51,7 +51,7 @@ class BrokerClients:
 async def list_clients(
     session: ClientSession, brokers: Iterable[BrokerDescription], measure_ms: int, timeout_ms: int
 ) -> list[BrokerClients]:
-    """Ask all nodes at the same time. `timeout_ms`: how long a node may take beside measuring."""
+    """Ask all nodes at the same time. A node may take `timeout_ms` in addition to `measure_ms`."""
     return list(await asyncio.gather(*(_of_one(session, broker, measure_ms, timeout_ms) for broker in brokers)))
 
 
@@ -87,7 +87,7 @@ def _usage(used: pb.ClientUsage, seconds: float) -> ClientUsage:
 
 
 def total_usage(found: Iterable[BrokerClients]) -> tuple[list[ClientUsage], ClientUsage | None]:
-    """Add up what clients use at several nodes: those that move most bytes first, and all that no node names."""
+    """Add up the usage over several nodes. Return the clients, the busiest first, and the total of unlisted ones."""
     parts: dict[tuple[str, str, str], list[ClientUsage]] = {}
     others = []
     for one in found:

@@ -101,7 +101,7 @@ async def health(caller: AdminCaller) -> HealthReport:
 async def check_downtime(
     caller: AdminCaller, request: cluster_service_pb2.CheckDowntimeRequest
 ) -> cluster_service_pb2.CheckDowntimeResponse:
-    """Ask a node. If it may be cut off, or is too old to reserve, the first other one that knows better is believed."""
+    """Ask a node. If it may be cut off, or is too old to reserve, use the first better answer of another node."""
     returns, timeout_ms = cluster_service_pb2.CheckDowntimeResponse, min(caller.timeout_ms, USAGE_TIMEOUT_MS)
     request.min_metadata_version, request.request_id = caller.version, caller.open_session().unique()
     answer = await caller.read(lambda c: c.cluster.CheckDowntime, request, returns)
@@ -238,7 +238,7 @@ async def usage_of(caller: AdminCaller, broker: BrokerDescription) -> BrokerUsag
 
 
 async def change_voters(caller: AdminCaller, node_id: int, *, voter: bool, validate_only: bool) -> None:
-    """Begin to make a node a voter, or to take its vote."""
+    """Begin to add a node to the voters, or to remove it from them."""
     await caller.change(
         lambda c: c.cluster.ChangeVoters,
         cluster_service_pb2.ChangeVotersRequest(node_id=node_id, voter=voter, validate_only=validate_only),
@@ -285,7 +285,7 @@ def change_of(metadata: cluster_service_pb2.ClusterMetadata) -> VoterChange | No
 
 
 def judged(cluster: ClusterDescription, health: HealthReport, node_id: int) -> DowntimeCheck:
-    """Return the check. It is stricter than that of a node: each problem of the cluster is a reason to wait.
+    """Return whether a node may go offline. This is stricter than a node's check: any problem is a reason to wait.
 
     Raises InvalidRequestError for an unknown node.
     """

@@ -15,7 +15,7 @@ class PartitionDescription:
 
     partition: int
     leader: int | None
-    """Node id. None: no replica can lead now."""
+    """The leader's node id, or None if no replica can lead now."""
     leader_epoch: int
     partition_epoch: int
     replicas: tuple[int, ...]
@@ -24,7 +24,7 @@ class PartitionDescription:
     elr: tuple[int, ...]
     """Eligible leader replicas: outside the ISR, but with all acknowledged records (KIP-966)."""
     target: tuple[int, ...] = ()
-    """The replicas after the reassignment in progress. Empty: there is none."""
+    """The replicas after the reassignment in progress. Empty if there is none."""
     adding: tuple[int, ...] = ()
     """Those of `replicas` that the reassignment has added."""
 
@@ -69,11 +69,11 @@ class BrokerDescription:
     draining: bool = False
     """The node is about to stop, or to leave. It gets no leadership and no new partition; see `undrain_broker`."""
     commit: str | None = None
-    """The first digits of the git commit that it was built from. None: that is not known."""
+    """The first digits of the git commit that the node was built from, or None if unknown."""
     machine: str = ""
-    """Nodes of one machine fail together. Empty: it names none."""
+    """The name of the node's machine, or empty. Nodes of one machine fail together."""
     kafka_address: str = ""
-    """Where Kafka's clients connect, as `host:port`. Empty: nowhere, or its version is older than 0.12."""
+    """Where Kafka clients connect, as `host:port`. Empty if the node does not serve them or is older than 0.12."""
     listeners: tuple[BrokerListener, ...] = ()
     """Its named listeners. `host`, `port` and `kafka_address` are those of the listener that this client uses."""
 
@@ -127,11 +127,11 @@ class ClusterDescription:
     brokers: tuple[BrokerDescription, ...]
     topics: tuple[TopicDescription, ...]
     voter_change: VoterChange | None = None
-    """In progress."""
+    """The change of voters that is in progress, if any."""
     cluster_uuid: str = ""
-    """Random: it tells the cluster from others with its `cluster_id`. Empty until all nodes have version 0.8."""
+    """A random id that tells apart clusters with the same `cluster_id`. Empty until all nodes have version 0.8."""
     copy_bytes_per_second: int | None = None
-    """As `Admin.set_copy_throttle` has set it. 0: no limit. None: each node's file says."""
+    """The limit set by `Admin.set_copy_throttle`. 0 means no limit, and None that each node's own setting applies."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,9 +143,9 @@ class HealthProblem:
     message: str
     metadata: Mapping[str, str]
     age_ms: int | None = None
-    """For how long it has lasted. None: unknown."""
+    """How long the problem has lasted, or None if unknown."""
     is_older: bool = False
-    """It was there when the node that answered began to look, so it may be older."""
+    """The problem already existed when the answering node began to watch, so it may be older than `age_ms`."""
 
     @classmethod
     def of(cls, message: cluster_service_pb2.HealthProblem) -> Self:
@@ -207,7 +207,7 @@ class TrimmedPartition:
     topic: str
     partition: int
     log_start_offset: int | None
-    """The new log start on all in-sync replicas, at least the requested one. None: see `error`."""
+    """The new log start on all in-sync replicas, at least the requested one. None if there is an `error`."""
     error: PenstockError | None = None
 
 
@@ -218,12 +218,12 @@ class LogDescription:
     node_id: int
     topic_id: bytes
     topic: str | None
-    """None: no topic has this id, or it was deleted."""
+    """The topic's name. None if no topic has this id, or it was deleted."""
     partition: int
     log_start_offset: int
     log_end_offset: int
     high_watermark: int
-    """The latest that this node knows."""
+    """The latest high watermark that this node knows."""
     size_bytes: int
     """The size of all batches as they are stored, with their headers."""
     record_count: int
@@ -237,7 +237,7 @@ class LogDescription:
     dirty_bytes: int
     """The size of the batches from `cleaned_offset` on."""
     kept_for: str = ""
-    """At the leader, for people: what keeps records that are older than `finished_retention_ms`."""
+    """A text that says what keeps records older than `finished_retention_ms`. Only the leader sets it."""
     tier_bytes: int = 0
     """The size of the partition's tier. The other fields describe the disk alone; new records may be in both."""
 

@@ -30,7 +30,7 @@ class Shift(NamedTuple):
 
 ResetPoint: TypeAlias = int | Literal["earliest", "latest"] | Timestamp | BeforeEnd | Shift | str
 """A new position for a group: an offset, an end of the log, the first record at or after a time, or a Shift. Or the
-text of a place, like "latest-100", "-2h" or "2026-01-31"."""
+text of a position, like "latest-100", "-2h" or "2026-01-31"."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,10 +41,10 @@ class GroupSummary:
     state: GroupState | str
     generation: int
     assignor: AssignorName | str | None
-    """None: no member has chosen one."""
+    """None if no member has chosen an assignor."""
     members: int
     coordinator: int | None
-    """Node id of the coordinator. None: the group has none now."""
+    """The coordinator's node id, or None if the group has no coordinator now."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class MemberPartitionDescription:
     topic: str
     partition: int
     owned: bool
-    """False: the former owner has not given the partition up yet."""
+    """False until the former owner has given the partition up."""
     revoked: bool
     """The member owns the partition and has to give it up."""
 
@@ -72,16 +72,16 @@ class MemberDescription:
     topics: tuple[str, ...]
     """Topics that the member subscribes to by name."""
     pattern: str | None
-    """The pattern of its other topics."""
+    """The pattern by which the member subscribes to further topics."""
     joined_ms: int
     partitions: tuple[MemberPartitionDescription, ...]
-    """By topic and partition."""
+    """Sorted by topic and partition."""
     session_timeout_ms: int
     rebalance_timeout_ms: int
     max_poll_interval_ms: int | None
-    """None: there is no limit."""
+    """None means no limit."""
     assignor: AssignorName | str | None
-    """The assignor that the member prefers. None: any."""
+    """The assignor that the member prefers, or None if it has no preference."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,11 +92,11 @@ class GroupPartitionDescription:
     topic: str
     partition: int
     member_id: str | None
-    """The owner. None: the partition has no owner now."""
+    """The member that owns the partition, or None if it has no owner now."""
     committed: CommittedOffset | None
     log_start_offset: int | None
     log_end_offset: int | None
-    """The high watermark. None, here and below: it was not asked for, or see `error`."""
+    """The high watermark. This and the following fields are None if the lag was not requested, or on an `error`."""
     lag: int | None
     """Offsets between the committed one (or a higher log start) and the end. Also None if no offset is committed."""
     lag_time_ms: int | None
@@ -110,7 +110,7 @@ class GroupLag:
     """How far a group is behind the ends of some partitions."""
 
     offsets: int | None
-    """The sum over the partitions whose lag is known. None: there are none."""
+    """The sum over the partitions whose lag is known, or None if there are none."""
     time_ms: int | None
     """The largest time lag of a partition."""
     partitions: int
@@ -141,7 +141,7 @@ class GroupDescription:
     """The partitions that are assigned or have a committed offset, sorted by topic and partition."""
     last_rebalance_cause: str
     last_rebalance_ms: int | None
-    """None: there was no rebalance."""
+    """None if there was no rebalance."""
 
     @property
     def lag(self) -> GroupLag:
@@ -156,12 +156,12 @@ class OffsetsCommitted:
     time_ms: int
     topic_id: bytes
     topic: str | None
-    """None: the topic was deleted."""
+    """None if the topic was deleted."""
     partition: int
     offset: int
     metadata: str
     member_id: str | None
-    """None: no member made the commit."""
+    """None if the commit did not come from a member."""
     client_id: str
     generation: int
     removed: bool
@@ -198,9 +198,9 @@ class OffsetReset:
     topic: str
     partition: int
     previous_offset: int | None
-    """None: no offset was committed."""
+    """None if no offset was committed."""
     offset: int | None
-    """The new committed offset. None: it was not changed, see `error`."""
+    """The new committed offset. None if it was not changed because of `error`."""
     error: PenstockError | None = None
 
 
@@ -433,7 +433,7 @@ async def reset_offsets(
 
 
 def before_end(starts: Sequence[OffsetReset], ends: Sequence[OffsetReset], count: int) -> list[OffsetReset]:
-    """Return the resets to `count` before the ends, from those to the starts and to the ends."""
+    """Return resets to `count` offsets before each log's end, given the resets to the starts and to the ends."""
     return [
         replace(end, offset=max(start.offset, end.offset - count))
         if start.offset is not None and end.offset is not None

@@ -31,7 +31,7 @@ class PartitionPlacement:
 
     @property
     def weight(self) -> int:
-        """What a replica counts."""
+        """The load that one replica of this partition puts on a node."""
         return self.size_bytes + REPLICA_BYTES
 
 
@@ -57,15 +57,15 @@ def placed_partitions(cluster: ClusterDescription, logs: Iterable[BrokerLogs]) -
 
 @dataclass
 class BrokerLoads:
-    """The nodes that can take replicas, and what all nodes have."""
+    """The nodes that can take replicas, and the load of every node."""
 
     racks: Mapping[int, str]
-    """By node id."""
+    """Each node's rack, by node id."""
     weights: Counter[int] = field(default_factory=Counter)
     leaders: Counter[int] = field(default_factory=Counter)
     """How many partitions a node leads as the preferred leader."""
     topology: ClusterTopology = field(default_factory=ClusterTopology)
-    """Of all nodes, also those that cannot take replicas."""
+    """The topology of all nodes, including those that cannot take replicas."""
 
     @classmethod
     def of(
@@ -78,7 +78,7 @@ class BrokerLoads:
         return load
 
     def count(self, partition: PartitionPlacement, replicas: Sequence[int], times: int = 1) -> None:
-        """Add the partition with these replicas. `times` -1: remove it."""
+        """Add the load of the partition with these replicas, or remove it if `times` is -1."""
         self.leaders[replicas[0]] += times
         for node in replicas:
             self.weights[node] += times * partition.weight
@@ -90,8 +90,8 @@ class BrokerLoads:
     def best(self, partition: PartitionPlacement, kept: Sequence[int], *, leads: bool = False) -> int:
         """Return the node that should get a replica beside `kept`. Raises InvalidRequestError if there is none.
 
-        It is on another machine, in a rack that the partition does not use yet if possible, and has the least. If it
-        `leads`, it has the fewest leaderships.
+        It is on another machine, in a rack that the partition does not use yet if possible, and has the lowest load. If
+        it `leads`, it has the fewest leaderships.
         """
         free = self.topology.on_other_machines(sorted(self.racks), kept)
         if not free:
@@ -139,7 +139,7 @@ class PlannedMove:
     """Node ids. Here and below, the first one is the preferred leader."""
     replicas: tuple[int, ...]
     copy_bytes: int
-    """What the new nodes have to copy together."""
+    """The total bytes that the new replicas have to copy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +147,7 @@ class MovePlan:
     """Partitions that should move. `await admin.reassign_partitions(plan.replicas)` begins all moves."""
 
     moves: tuple[PlannedMove, ...]
-    """By topic and partition."""
+    """Sorted by topic and partition."""
 
     @classmethod
     def of(
@@ -164,7 +164,7 @@ class MovePlan:
 
     @property
     def copy_bytes(self) -> int:
-        """What all nodes have to copy together."""
+        """The total bytes that all nodes have to copy."""
         return sum(move.copy_bytes for move in self.moves)
 
 
@@ -201,7 +201,7 @@ def with_replication_factor(
 
 
 def _most_dispensable(partition: PartitionPlacement, replicas: Sequence[int], load: BrokerLoads) -> int:
-    """Return the replica to drop: one that shares its machine, is not in sync, shares its rack, or has most."""
+    """Return the replica to drop: one that shares its machine, is out of sync, shares its rack, or is most loaded."""
 
     def cost(node: int) -> tuple[int, bool, bool, int]:
         machines_left = load.topology.machine_count(other for other in replicas if other != node)
@@ -216,7 +216,7 @@ def without_node(
 ) -> ReplicaAssignments:
     """Move every replica of a node to other nodes, or to `successor` where its machine has no other one.
 
-    `load`: without the node. Raises InvalidRequestError if a partition needs more nodes than are left.
+    `load` must exclude the node. Raises InvalidRequestError if a partition needs more nodes than are left.
     """
     plan: ReplicaAssignments = {}
     for partition in _largest_first(partitions):
@@ -235,7 +235,7 @@ def without_node(
 def without_nodes(
     partitions: Sequence[PartitionPlacement], node_ids: Iterable[int], load: BrokerLoads
 ) -> ReplicaAssignments:
-    """Like `without_node`, for several nodes at once. `load`: without all of them."""
+    """Like `without_node`, for several nodes at once. `load` must exclude all of them."""
     plan: ReplicaAssignments = {}
     for node_id in node_ids:
         planned = [replace(one, replicas=plan[one.name]) if one.name in plan else one for one in partitions]
@@ -259,9 +259,9 @@ def _largest_first(partitions: Iterable[PartitionPlacement]) -> list[PartitionPl
 TOLERANCE = 0.1
 """Nodes whose loads differ by less than this share of the average are balanced."""
 MAX_COPY_RATIO = 1.25
-"""How many times as much as another a preferred plan may copy."""
+"""A preferred plan may copy up to this many times as much as another plan."""
 MAX_MOVES = 10_000
-"""Rounds, in each of which every node may give replicas to every other."""
+"""The maximum number of rounds. In each, every node may give replicas to every other."""
 
 
 def balanced(
@@ -384,7 +384,7 @@ class _Balance:
         return sum(max(0.0, load.weights[node] - load.average()) for load in loads for node in self._load.racks)
 
     def _large_topics(self) -> list[str]:
-        """Return those with a partition for each node, or with as much as an average node, the lightest first."""
+        """Return the topics with a partition for each node, or with an average node's load, the lightest first."""
         nodes, average = len(self._load.racks), self._load.average()
         return [
             topic
@@ -393,7 +393,7 @@ class _Balance:
         ]
 
     def is_about_as_good_as(self, other: "_Balance") -> bool:
-        """Return whether this copies little more than the other, fills no disk much further, and is as even."""
+        """Return whether this plan copies at most slightly more, fills no disk much further, and is as even."""
         margin = self._tolerance * self._load.average()
         return (
             self.received.total() <= MAX_COPY_RATIO * other.received.total()
@@ -414,7 +414,7 @@ class _Balance:
         return self._had[node] + self.received[node]
 
     def deviation(self) -> float:
-        """Return how far a node is from the average at most."""
+        """Return the largest difference between a node's load and the average."""
         average = self._load.average()
         return max(abs(self._load.weights[node] - average) for node in self._load.racks)
 
@@ -475,7 +475,7 @@ class _Balance:
         return found
 
     def _offered(self, indexes: Sequence[int], source: int, target: int, load: BrokerLoads) -> list[int]:
-        """Return those whose move brings two nodes clearly closer, and makes their topic no less even.
+        """Return the partitions whose move clearly narrows the gap between two nodes, and keeps their topic as even.
 
         If there are none, the last resort is the one that brings the nodes closest. It is offered only if a node is
         beyond the tolerance, and such moves can take it at least a tenth of the way back.
@@ -496,11 +496,11 @@ class _Balance:
         return [self._closest(helpful, gap)]
 
     def _helpful(self, indexes: Iterable[int], gap: int) -> list[int]:
-        """Return those whose move makes this gap between two nodes clearly smaller."""
+        """Return the partitions whose move makes this gap between two nodes clearly smaller."""
         return [index for index in indexes if (1 + TOLERANCE) * self.placed[index].weight < gap]
 
     def _closest(self, indexes: Iterable[int], gap: int) -> int:
-        """Return the one whose move leaves the least of this gap."""
+        """Return the partition whose move leaves the smallest gap."""
         return min(indexes, key=lambda index: abs(gap - 2 * self.placed[index].weight))
 
     def _fitting(self, offered: Iterable[int], room: float) -> list[int]:

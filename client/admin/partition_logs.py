@@ -26,7 +26,7 @@ class ListLogsFilter:
     names: Mapping[bytes, str]
     """The names of all topics, by id."""
     topic_ids: frozenset[bytes] | None
-    """Only the logs of these topics. None: of all."""
+    """List only the logs of these topics. None selects all topics."""
     strays_only: bool
 
     @classmethod

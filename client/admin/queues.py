@@ -19,8 +19,8 @@ from penstock.v1 import queue_service_pb2 as pb
 QueueStart: TypeAlias = Literal["earliest", "latest", "by_duration"]
 """Where a queue begins in a topic that it meets for the first time."""
 QueueResetPoint: TypeAlias = int | Literal["earliest", "latest", "forget"] | Timestamp | BeforeEnd | str
-"""Where a queue begins anew: an offset, an end of the log, the first record at or after a time, or the text of a place,
-like "-100", "-2h" or "2026-01-31". With "forget" it is as if it had never met the topics."""
+"""Where a queue begins anew: an offset, an end of the log, the first record at or after a time, or the text of a
+position, like "-100", "-2h" or "2026-01-31". With "forget" it is as if it had never met the topics."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,16 +30,16 @@ class QueueSettings:
     lease_ms: int
     """How long a worker holds a job, unless it asks for another time."""
     max_deliveries: int
-    """A job is given up after so many."""
+    """A job is given up after this many deliveries."""
     dead_letter_topic: str | None
-    """None: jobs that are given up are only counted and logged."""
+    """Without one, jobs that are given up are only counted and logged."""
     ordered: bool
     """A job waits until those before it in its partition with the same key are settled."""
     start: QueueStart | str
     start_duration_ms: int | None
     """With "by_duration": the queue begins at the first record that is not older than this."""
     max_open: int
-    """With so many open jobs, no further ones are begun."""
+    """While this many jobs are open, the queue begins no further ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,25 +47,25 @@ class QueueCounts:
     """The jobs of a queue, or of one of its partitions. Totals count since it began, was reset or restored."""
 
     waiting: int
-    """Neither leased nor given up. Records that the queue has not read yet are counted by their offsets."""
+    """Jobs that are neither leased nor given up. Records that the queue has not read yet are counted by offsets."""
     put_back: int
-    """Of the waiting: they were delivered before."""
+    """The waiting jobs that were delivered before."""
     delayed: int
-    """Of the waiting: they are known not to be due."""
+    """The waiting jobs that are known not to be due yet."""
     leased: int
     dying: int
-    """Given up, and their dead letters are not written yet."""
+    """Jobs that were given up, and whose dead letters are not written yet."""
     open: int
-    """What counts towards `max_open`."""
+    """Jobs that count towards `max_open`."""
     oldest_age_ms: int | None
-    """Since the oldest unsettled job was appended. None: there is none, or it is not known."""
+    """The time since the oldest unsettled job was appended. None if there is no such job, or the time is unknown."""
     done: int
     given_up: int
     expired: int
     """Leases that ran out."""
     purged: int
     vanished: int
-    """Deleted by retention, a trim or compaction before they were settled."""
+    """Jobs that retention, a trim or compaction deleted before they were settled."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,12 +75,12 @@ class QueueSummary:
     name: str
     settings: QueueSettings
     topics: tuple[str, ...]
-    """Those that the user may describe."""
+    """The queue's topics that the user may describe."""
     counts: QueueCounts | None
-    """None: see `error`."""
+    """None if there is an `error`."""
     workers: int
     coordinator: int | None
-    """Node id. None: the queue has none now."""
+    """The coordinator's node id, or None if the queue has no coordinator now."""
     full: bool
     """No further jobs are begun, because too many are open."""
     dead_letter_error: PenstockError | None = None
@@ -90,7 +90,7 @@ class QueueSummary:
     error: PenstockError | None = None
     """The coordinator did not answer, and only the name and the settings are known."""
     warnings: tuple[str, ...] = ()
-    """What else an operator should know. Each follows the words "the queue"."""
+    """Other things that an operator should know. Each text completes a sentence that begins with "the queue"."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,9 +100,9 @@ class QueuePartitionDescription:
     topic: str
     partition: int
     start_offset: int | None
-    """All jobs below are settled. None, here and below: it is not known yet."""
+    """All jobs below this offset are settled. This and the following fields are None until they are known."""
     end_offset: int | None
-    """Of the committed records, at most a second ago."""
+    """The end of the committed records, as of at most a second ago."""
     counts: QueueCounts
     error: PenstockError | None = None
     """Why the partition cannot be read."""
@@ -117,7 +117,7 @@ class QueueWorker:
     worker: str
     leased: int
     idle_ms: int | None
-    """Since its last call. None: that was over 10 s ago, or at a former coordinator."""
+    """The time since the worker's last call. None if that was over 10 s ago, or went to a former coordinator."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,9 +126,9 @@ class QueueDescription:
 
     summary: QueueSummary
     partitions: tuple[QueuePartitionDescription, ...]
-    """By topic and partition."""
+    """Sorted by topic and partition."""
     workers: tuple[QueueWorker, ...]
-    """By name."""
+    """Sorted by name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,11 +140,11 @@ class JobLease:
     offset: int
     worker: str
     deliveries: int
-    """1: this is the first."""
+    """The number of deliveries so far, 1 for the first."""
     remaining_ms: int
     state: str = "leased"
-    """Or "waiting", "delayed" (until `due_ms`), "blocked" by its key, "dying" while its dead letter is written, or
-    "oversized" if that is too large for its topic."""
+    """One of "leased", "waiting", "delayed" (until `due_ms`), "blocked" by its key, "dying" while its dead letter is
+    written, or "oversized" if that is too large for its topic."""
     due_ms: int | None = None
 
 
@@ -157,7 +157,7 @@ class JobOutcome(NamedTuple):
 
 
 class QueueOffset(NamedTuple):
-    """An offset in a partition of a queue. `topic_id`, unless it is empty: the topic must still be this one."""
+    """An offset in a partition of a queue. If `topic_id` is not empty, the topic must still have this id."""
 
     topic: str
     partition: int
@@ -393,7 +393,7 @@ async def _ends(caller: AdminCaller, name: str, topics: Iterable[str] | None) ->
 
 
 async def _operate(caller: AdminCaller, method: str, request: Any, *, repeatable: bool = False) -> Any:
-    """A call that only validates has no outcome that could be unknown."""
+    """Make a call. If it only validates, it changes nothing, so its outcome is never unknown."""
     returns = getattr(pb, f"{method}Response")
     if request.validate_only:
         return await caller.read(lambda c: getattr(c.queues, method), request, returns)
@@ -401,7 +401,7 @@ async def _operate(caller: AdminCaller, method: str, request: Any, *, repeatable
 
 
 class ResetScope(NamedTuple):
-    """The topics and partitions in which a queue begins anew. Both None: all of its topics."""
+    """The topics and partitions in which a queue is reset. If both are None, it is reset in all of its topics."""
 
     topics: Iterable[str] | None
     partitions: Iterable[TopicPartition] | None
@@ -441,7 +441,7 @@ async def reset_queue(
 async def _offsets_at(
     caller: AdminCaller, name: str, place: Place, topics: Sequence[str], partitions: Sequence[TopicPartition]
 ) -> list[QueueOffset]:
-    """Look up a place that the coordinator takes only as offsets. It raises them to the starts of the logs."""
+    """Resolve a position that the coordinator accepts only as offsets. It raises those to the log starts."""
     request = pb.ResetQueueRequest(queue=name, validate_only=True)
     names = _names([*topics, *(one.topic for one in partitions)])
     found = await _reset(caller, _at(request, names, "latest" if isinstance(place, int | BeforeEnd) else place))
@@ -491,7 +491,7 @@ async def retry_jobs(caller: AdminCaller, name: str, max_jobs: int | None, *, va
 async def change_jobs(
     caller: AdminCaller, request: pb.ChangeJobsRequest, jobs: Iterable[QueueOffset | tuple[str, int, int]] | None
 ) -> list[JobOutcome]:
-    """See `Admin.change_jobs`. A repeated call could end the next lease of a job, so none is."""
+    """See `Admin.change_jobs`. The call is never retried, because a retry could end the next lease of a job."""
     if not request.worker and (jobs is None or request.action == "release"):
         raise invalid("name the worker that holds the jobs" if request.action == "release" else "name the jobs")
     if jobs is None:

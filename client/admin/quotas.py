@@ -15,11 +15,11 @@ class Quota:
 
     user: str | None = None
     client_id: str | None = None
-    """With a user: only of this user's client."""
+    """If `user` is set too, the quotas apply only to that user's clients with this id."""
     ip: str | None = None
     """An address. It has other limits than users and clients."""
     limits: Mapping[str, float] = field(default_factory=dict)
-    """By name, as `producer_byte_rate`: docs/security.md."""
+    """The limits by name, such as `producer_byte_rate`. See docs/security.md."""
 
 
 async def list_quotas(caller: AdminCaller) -> list[Quota]:

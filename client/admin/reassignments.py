@@ -18,7 +18,7 @@ class ChangedPartition:
     topic: str
     partition: int
     error: PenstockError | None = None
-    """None: the reassignment has begun or was not needed, or the preferred leader leads."""
+    """None if the reassignment has begun or was not needed, or if the preferred leader leads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,15 +28,15 @@ class DowntimeCheck:
     node_id: int
     """0 for a machine."""
     objections: tuple[str, ...]
-    """Why it should not. Empty: it may."""
+    """The reasons why it should not go offline. Empty if it may."""
     single_replicas: tuple[str, ...]
     """Partitions with a single replica, which are unavailable meanwhile. They are no objection."""
     machine_nodes: tuple[int, ...] = ()
     """For a machine: the ids of its nodes."""
     reserved_ms: int = 0
-    """Stop the node within this time: so long no other one is told that it may go. 0: nothing was reserved."""
+    """Stop the node within this time, during which no other node is allowed to go offline. 0 if nothing is reserved."""
     caveat: str = ""
-    """What older nodes keep a reservation from promising."""
+    """What the reservation cannot guarantee because some nodes run an older version."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,13 +54,13 @@ class Reassignment:
     waiting_for: tuple[int, ...]
     """The nodes of `target` that are not in sync yet. The reassignment is complete when there are none."""
     copied_bytes: int | None
-    """Of all nodes in `waiting_for`. None, here and below: a node does not answer."""
+    """The total for the nodes in `waiting_for`. This and `total_bytes` are None if a node does not answer."""
     total_bytes: int | None
-    """What they will have together, as large as the leader's log is now."""
+    """What those nodes will hold in total, going by the current size of the leader's log."""
 
 
 PARTITIONS_PER_CALL = 10_000
-"""The limit of the servers."""
+"""The most partitions that a server accepts in one call."""
 
 
 async def reassign_partitions(
@@ -133,7 +133,7 @@ def _changed(
 
 
 def reassignments_of(cluster: ClusterDescription, logs: Sequence[BrokerLogs]) -> list[Reassignment]:
-    """Return the reassignments in progress, by topic and partition. `logs`: of the nodes that have a part in them."""
+    """Return the reassignments in progress, by topic and partition. `logs` are those of the nodes involved."""
     sizes = {(log.topic_id, log.partition, log.node_id): log.size_bytes for one in logs for log in one.logs}
     answering = {one.node_id for one in logs if one.error is None}
     return [

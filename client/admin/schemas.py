@@ -33,7 +33,7 @@ class SubjectVersion:
 
     version: int
     id: int
-    """Of the schema. It is the same in all subjects that have this schema."""
+    """The schema's id. It is the same in all subjects that have this schema."""
     format: Format
     deleted: bool = False
 
@@ -65,11 +65,11 @@ class SubjectDescription:
 
 @dataclass(frozen=True, slots=True)
 class SubjectList:
-    """Subjects, by name."""
+    """A list of subjects, sorted by name."""
 
     subjects: Sequence[SubjectDescription]
     compatibility: Compatibility
-    """Of the cluster: for subjects that have none of their own."""
+    """The cluster's level, which applies to subjects that have none of their own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +92,7 @@ class SchemaCheck:
     """Whether a schema can be registered."""
 
     problems: Sequence[SchemaProblem]
-    """None: it can."""
+    """Empty if the schema can be registered."""
     compatibility: Compatibility
     """The level that was applied."""
 

@@ -26,7 +26,7 @@ T = TypeVar("T")
 _SETTINGS = {
     name: one for one in TOPIC_SETTINGS for name in (one.name, one.field, one.kafka_name, *one.aliases) if name
 }
-"""By each name that a user may write."""
+"""The settings, by each name that a user may write."""
 _NONE = frozenset({"none", "unlimited", "-1"})
 _KAFKA_FOR_EVER = 2**63 - 1
 """Kafka's value for an unlimited time."""
@@ -50,7 +50,7 @@ def config_message(config: Mapping[str, ConfigValue] | None) -> pb.TopicConfig:
 
 @contextmanager
 def named_as(names: Iterable[str]) -> Iterator[None]:
-    """Let a refusal of settings call them by these names, which the caller has used."""
+    """Make an error about settings refer to them by the names that the caller used."""
     known = [(_SETTINGS[name], name) for name in names if name in _SETTINGS]
     used = {own: name for setting, name in known for own in (setting.name, setting.field)}
     try:
@@ -86,7 +86,7 @@ def config_of(message: pb.TopicConfig) -> TopicConfig:
 
 
 def _described(setting: TopicSetting, message: pb.TopicConfig, value: Any) -> Any:
-    """`value`: None if the message lacks the field."""
+    """Return a setting's value for a description. `value` is None if the message lacks the field."""
     if setting.type is SettingType.DURATION:
         return setting.default if value is None else value.ToMilliseconds()
     if value is None:  # every server knows the settings of the first level

@@ -26,15 +26,15 @@ class TransactionParticipant:
     """A partition or a group that takes part in a transaction."""
 
     topic_id: bytes | None
-    """None: it is a group."""
+    """None if the participant is a group."""
     topic: str | None
-    """None: it is a group, or the topic was deleted."""
+    """None if the participant is a group, or the topic was deleted."""
     partition: int | None
     group_id: str | None
     ended: bool
-    """It shows how the transaction ended."""
+    """The participant has recorded how the transaction ended."""
     error: PenstockError | None
-    """Why it does not show that yet."""
+    """Why the participant has not recorded the end yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,9 +46,9 @@ class TransactionSummary:
     producer_id: int
     producer_epoch: int
     duration_ms: int | None
-    """Since when the transaction has been open or ending. None: there is none."""
+    """How long the transaction has been open or ending, or None if there is no transaction."""
     ending_ms: int | None
-    """Since when it has been committing or aborting."""
+    """How long the transaction has been committing or aborting."""
     timeout_ms: int
     """A transaction that is open for longer is aborted."""
     participants: int
@@ -56,16 +56,16 @@ class TransactionSummary:
     coordinator: int
     """Node id of the coordinator."""
     unfinished: tuple[TransactionParticipant, ...]
-    """Which do not show how the transaction has ended, while it is committing or aborting; at most 10."""
+    """While it is committing or aborting, up to 10 participants that have not recorded the end yet."""
 
 
 @dataclass(frozen=True, slots=True)
 class TransactionList:
-    """Transactional ids, by id."""
+    """A sorted list of transactional ids."""
 
     transactions: tuple[TransactionSummary, ...]
     errors: tuple[PenstockError, ...]
-    """Of coordinators that did not answer. Their ids are missing."""
+    """The errors of coordinators that did not answer. Their transactional ids are missing from the list."""
 
 
 @dataclass(frozen=True, slots=True)

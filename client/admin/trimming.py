@@ -32,7 +32,7 @@ ANSWER_MS = 2_000
 
 TrimPoint: TypeAlias = int | Timestamp | Literal["everything"] | str
 """The new log start: an offset, the first record at or after a time, or the end of the committed records. Or a text
-that names a place, like "-7d" or "2026-01-31"."""
+that names a position, like "-7d" or "2026-01-31"."""
 
 
 def points_of(
@@ -176,9 +176,7 @@ class _LogTrimProgress:
         if is_unknown(error):
             self._unknown.add(partition)
         gone = error.reason in {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
-        if not (
-            is_retriable(error) or is_unknown(error) or gone
-        ):  # gone: this node may have old metadata; see end_deleted
+        if not (is_retriable(error) or is_unknown(error) or gone):  # this node may have stale metadata; see end_deleted
             if partition in self._unknown:  # a refusal says nothing about the attempts before it
                 text = f"an earlier attempt was not answered; last error: {error}"
                 error = OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, text)

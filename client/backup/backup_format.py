@@ -28,11 +28,11 @@ from penstock.protocol.payload import check_payload
 
 MIN_SEGMENT_BYTES = 2 * 1024 * 1024
 MEAN_SEGMENT_BYTES = 8 * 1024 * 1024
-"""How many bytes follow on average until a segment above MIN_SEGMENT_BYTES ends."""
+"""Once a segment has MIN_SEGMENT_BYTES, it ends after this many further bytes on average."""
 MAX_SEGMENT_BYTES = 16 * 1024 * 1024
 """A segment ends with the batch that exceeds this."""
 MAX_SPAN = 2**31
-"""Offsets of a batch."""
+"""The most offsets that one batch may cover."""
 
 
 class BackupSegment(NamedTuple):
@@ -42,7 +42,7 @@ class BackupSegment(NamedTuple):
     start: int
     end: int
     leader_epoch: int
-    """Of the last batch."""
+    """The leader epoch of the last batch."""
     size: int
 
     @property
@@ -116,7 +116,7 @@ class BackupSegmentBuilder:
 
 
 def _are_one(former: data_pb2.StoredBatch, batch: data_pb2.StoredBatch) -> bool:
-    """Whether two empty batches are one. How many there are depends on how the log was read."""
+    """Return whether two empty batches can be merged. Their number depends on how the log was read."""
     return (
         former.batch == batch.batch == EMPTY_PAYLOAD
         and former.leader_epoch == batch.leader_epoch
@@ -183,9 +183,9 @@ class QueueBackup:
     settings: Mapping[str, Any]
     """The fields of QueueSettings."""
     topics: tuple[str, ...]
-    """Those of the backup in which it has begun."""
+    """The topics in the backup that the queue has begun to read."""
     other_topics: tuple[str, ...]
-    """Those that the backup does not have."""
+    """The queue's topics that are not in the backup."""
     state: str
     """Name of the object with its cursors and open jobs: a serialized QueueStatePage with each partition once."""
 
@@ -293,12 +293,12 @@ def _partition(partition: dict[str, Any]) -> PartitionBackup:
 # ---- What is left of a damaged segment, and which offsets are lost with the rest.
 #
 # The SHA-256 of a segment says only that something is wrong in it. Its batches have checksums of their own, which
-# tell the whole ones. These do not cover the offsets, so a batch must also fit to its neighbours.
+# identify the intact ones. These do not cover the offsets, so a batch must also fit to its neighbours.
 
 _HEAD = re.compile(rb"\x22([\x80-\xff]{0,3}[\x00-\x7f])")
 """What is before each batch in a segment: the tag of the field, and the length of the batch."""
 _LATER_HEAD = re.compile(_HEAD.pattern + rb"\x08")
-"""The same, and the tag of a base offset above 0. Fewer other bytes look like it."""
+"""Like _HEAD, followed by the tag of a base offset above 0. This gives fewer false matches."""
 
 
 class OffsetGap(NamedTuple):
@@ -309,7 +309,7 @@ class OffsetGap(NamedTuple):
 
 
 class LostOffsets(NamedTuple):
-    """Offsets of a partition that a backup should have, and does not. Both are included."""
+    """A range of offsets of a partition that a backup has lost. Both ends are inclusive."""
 
     topic: str
     partition: int
@@ -321,7 +321,7 @@ class LostOffsets(NamedTuple):
 
 
 def whole_batches(segment: BackupSegment, content: bytes) -> list[data_pb2.StoredBatch]:
-    """Return the batches that are whole. `content`: what is left of the segment."""
+    """Return the intact batches in `content`, which is what is left of the segment."""
     pieces = [*_readable(content)]
     is_cut = len(content) < segment.size
     ends = [segment.start, *(None if one is None else one.last_offset + 1 for one in pieces)]

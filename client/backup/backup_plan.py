@@ -17,7 +17,7 @@ from penstock.v1.backup_service_pb2 import ListTiersResponse
 
 DAY_MS = 24 * 3_600_000
 KEPT_MS = DAY_MS
-"""An object that no backup needs stays for so long: a backup that is being made may need it."""
+"""An object that no backup needs is kept this long, because a backup in progress may need it."""
 MIN_ARCHIVED_BYTES = 128 * 1024
 """By default, Amazon's rules leave smaller objects where they are."""
 
@@ -53,7 +53,7 @@ class IncrementalBackupPlan(NamedTuple):
 def takeover(
     former: PartitionBackup | None, log_start: int, end: int, present: Collection[str]
 ) -> IncrementalBackupPlan:
-    """Return what a log from `log_start` to `end` has in common with the last backup.
+    """Return what a log from `log_start` to `end` can reuse from the last backup.
 
     `present`: the segments that the store has. A small last segment is read again, if there is more: so there are never
     many small ones.
@@ -106,7 +106,7 @@ def pruning(
     now_ms: int,
     also: Collection[str] = (),
 ) -> BackupPrunePlan:
-    """Keep the last `keep` backups, those named in `also`, and all that they need.
+    """Keep the last `keep` backups, those in `also`, and all that they need. `stored` lists the other objects.
 
     `stored`: all other objects. What is younger than KEPT_MS stays. Tiers are left to `unneeded_in_tiers`.
     """

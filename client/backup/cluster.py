@@ -33,7 +33,7 @@ from penstock.v1 import schema_service_pb2 as schema_pb
 # ---- Reading a log.
 
 WINDOW_BYTES = 4 * 1024 * 1024
-"""What the leader may send ahead."""
+"""How many bytes the leader may send ahead of the reader."""
 _CHANGED = {Reason.DIVERGED, Reason.OFFSET_BELOW_START, Reason.OFFSET_ABOVE_END}
 
 
@@ -52,7 +52,7 @@ class BackupLogReader:
     """
 
     def __init__(self, session: ClientSession, partition: TopicPartition, topic_id: bytes, timeout_ms: int) -> None:
-        """`timeout_ms`: how long to wait without any progress."""
+        """`timeout_ms` is how long to wait without any progress."""
         self._session = session
         self._partition = partition
         self._topic_id = topic_id
@@ -118,14 +118,14 @@ Answer = TypeVar("Answer")
 RESTORE_METHOD = "/penstock.v1.BackupService/RestoreBatches"
 ATTEMPT_TIMEOUT_MS = 30_000
 LATE_MS = 10_000
-"""For so long a leader may not have heard yet that the topic is being restored from this backup."""
+"""For this long, a leader may not know yet that the topic is being restored from this backup."""
 
 
 class LeaderCaller:
     """A caller of one partition's leader, which follows the partition to its new leader."""
 
     def __init__(self, session: ClientSession, partition: TopicPartition, topic_id: bytes, timeout_ms: int) -> None:
-        """`timeout_ms`: for one call with all its attempts."""
+        """`timeout_ms` covers one call with all its attempts."""
         self._session = session
         self._partition = partition
         self._topic_id = topic_id
@@ -180,7 +180,7 @@ class RestoreLogWriter:
     def __init__(
         self, session: ClientSession, partition: TopicPartition, target: tuple[bytes, str], timeout_ms: int
     ) -> None:
-        """`target`: the topic's id, and the backup from which it is restored. `timeout_ms`: without any progress."""
+        """`target` is the topic's id and the name of the backup. `timeout_ms` is how long to wait without progress."""
         self._partition = partition
         self._topic_id, self._backup = target
         self._leader = LeaderCaller(session, partition, self._topic_id, timeout_ms)
@@ -209,7 +209,7 @@ def _is_invalid(error: PenstockError) -> bool:
 
 
 def _left(batches: Sequence[data_pb2.StoredBatch], error: PenstockError) -> list[data_pb2.StoredBatch] | None:
-    """Return what is left if an earlier attempt had an effect. None: the error is about something else."""
+    """Return the batches left to write if an earlier attempt had an effect, or None if the error has another cause."""
     if error.reason is not Reason.EXPECTED_OFFSET_MISMATCH:
         return None
     end = int(error.metadata["log_end_offset"])
@@ -227,7 +227,7 @@ def _restore(connection: BrokerConnection) -> object:
 # ---- Metadata and offsets.
 
 ENTRIES = 200
-"""Of metadata in one request."""
+"""The number of metadata entries in one request."""
 ENTRIES_BYTES = 4 * 1024 * 1024
 
 
@@ -235,7 +235,7 @@ class BackupAdmin(Admin):
     """The admin calls that backups and restores need beyond those of `Admin`. Raises the errors of `Admin`."""
 
     async def check_administrator(self) -> None:
-        """Raise BackupError unless the user may see everything. A backup of a part would look like a whole one."""
+        """Raise BackupError unless the user may see everything. A partial backup would look like a complete one."""
         request = access_service_pb2.GetIdentityRequest()
         identity = await self._caller.read(
             lambda c: c.access.GetIdentity, request, access_service_pb2.GetIdentityResponse
@@ -266,7 +266,7 @@ class BackupAdmin(Admin):
         return answer.entries
 
     async def restore_metadata(self, entries: Iterable[bytes], *, validate_only: bool) -> list[str]:
-        """Add what the cluster does not have. Return what it has, and otherwise."""
+        """Add the entries that the cluster lacks. Return those that it already has with different content."""
         kept: list[str] = []
         for portion in _portions(entries):
             answer = await self._caller.change(
@@ -323,7 +323,7 @@ class BackupAdmin(Admin):
     async def offsets(
         self, partitions: Mapping[str, int], position: Literal["earliest", "latest"], isolation: Isolation
     ) -> dict[TopicPartition, int]:
-        """Return offsets of all partitions at about the same time. `partitions`: how many each topic has."""
+        """Return offsets of all partitions at about the same time. `partitions` has each topic's partition count."""
         session = self._caller.open_session()
         session.metadata.want(partitions)
         wanted = {

@@ -1,4 +1,4 @@
-"""Does a few things at the same time."""
+"""Runs work concurrently, with a limit."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable

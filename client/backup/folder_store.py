@@ -1,4 +1,4 @@
-"""A folder as a store. Only its owner can read it, because backups have what proves passwords."""
+"""A folder as an object store. Only its owner can read it, because backups contain password verifiers."""
 
 import asyncio
 import errno
@@ -15,7 +15,7 @@ from penstock.client.backup.backup_plan import StoredObjectInfo
 from penstock.client.backup.errors import BackupError, DamagedObjectError
 
 UNFINISHED = ".unfinished"
-"""Ends the names of files that are being written. One that was left by an interruption is an object without a use."""
+"""The suffix of files that are being written. One that an interruption left behind is an unused object."""
 RANGE_READERS = 64
 
 

@@ -1,4 +1,4 @@
-"""What a store must do, and which one an address names."""
+"""The interface of object stores, and the choice of a store by its address."""
 
 import os
 from collections.abc import Collection
@@ -29,7 +29,7 @@ class ObjectStore(Protocol):
         ...
 
     async def write(self, name: str, content: bytes) -> None:
-        """Write an object durably. Nobody ever sees a part of it."""
+        """Write an object durably and atomically."""
         ...
 
     async def delete(self, names: Collection[str]) -> None:

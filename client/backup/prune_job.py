@@ -33,7 +33,7 @@ async def prune(
         repository.check_owner(owner, (await cluster.list_tiers()).cluster_uuid)
     stored = await repository.objects()
     manifests, damaged = await repository.manifests()
-    if damaged:  # nobody knows what it needs
+    if damaged:  # the objects that it needs are unknown
         raise BackupError(f"{damaged[0].name}: {damaged[0].problem}. Delete this manifest first if the backup is lost")
     plan = pruning(
         manifests, kept.last, stored, now_ms, {*last_of_days(manifests, kept.days), *await repository.held()}

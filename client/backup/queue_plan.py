@@ -7,7 +7,7 @@ from penstock.client.backup.restore_plan import TopicToRestore
 from penstock.v1.queue_service_pb2 import QueueOffset, QueuePartitionState, QueueStatePage
 
 PAGE_JOBS = 2_000
-"""What RestoreQueueState takes at once. A partition counts as one here."""
+"""How many jobs RestoreQueueState accepts in one call. Each partition counts as one job too."""
 LOG_START = -1
 
 

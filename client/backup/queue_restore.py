@@ -30,9 +30,10 @@ class _QueueToRestore(NamedTuple):
     saved: QueueBackup
     topics: Sequence[TopicToRestore]
     settings: Mapping[str, Any] | None
-    """None: it exists."""
+    """None if the queue exists already."""
     has_other_topics: bool
-    """In the cluster. Then it knows better than the backup how far its dead letters were retried."""
+    """The queue has other topics in the cluster. Then it knows better than the backup which dead letters were
+    retried."""
 
 
 @contextlib.contextmanager
@@ -81,7 +82,7 @@ class QueueRestore:
         *,
         every: bool,
     ) -> list[str]:
-        """Check all and change nothing. Return the names of the queues. `every`: also those without topics."""
+        """Validate without changing anything, and return the queues' names. `every` includes queues without topics."""
         self._found, self._present = found, present
         names = {target.topic.name for target in found}
         wanted = [one for one in manifest.queues if not names.isdisjoint(one.topics) or (every and not one.topics)]
@@ -96,7 +97,7 @@ class QueueRestore:
                 else:
                     await self._plan_new(saved, manifest)
         for planned in self._planned:
-            await self._read(planned.saved)  # damage shows now
+            await self._read(planned.saved)  # this finds damage before any change
         return [planned.saved.name for planned in self._planned]
 
     async def _existing(self, wanted: Sequence[QueueBackup]) -> set[str]:

@@ -5,10 +5,10 @@ class ByteRateLimiter:
     """A limit of bytes per second, shared by all concurrent transfers. Times in ms."""
 
     def __init__(self, bytes_per_second: float | None) -> None:
-        """None: there is no limit."""
+        """`bytes_per_second` None means no limit."""
         self._rate = bytes_per_second
         self._free_ms = 0.0
-        """When all that has passed would have passed at the rate."""
+        """The time at which all bytes counted so far would have passed at the limited rate."""
 
     def wait_ms(self, size: int, now_ms: float) -> float:
         """Count bytes that have passed. Return how long to wait before the next ones."""

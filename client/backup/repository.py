@@ -162,7 +162,7 @@ class BackupRepository:
         return await self.store.list(SEGMENTS) | await self.store.list(METADATA) | await self.store.list(TIER)
 
     async def archived(self, needed: Iterable[str], present: Mapping[str, StoredObjectInfo]) -> list[str]:
-        """Return the present objects that are archived, if one of the oldest needed ones is: each costs a request."""
+        """Return the archived objects. Each check costs a request, so all are checked only if an old needed one is."""
         found: list[str] = []
 
         async def probe(name: str) -> None:
@@ -196,7 +196,7 @@ def _hold_path(name: str, holder: str) -> str:
 
 
 def incomplete(wanted: Mapping[str, int | None], present: Mapping[str, StoredObjectInfo]) -> list[DamagedObjectError]:
-    """Return errors for the wanted objects that are missing, or have another size than they should. None: unknown."""
+    """Return errors for the wanted objects that are missing or have the wrong size. A size of None is unknown."""
     found = []
     for name, size in wanted.items():
         if name not in present:

@@ -1,8 +1,8 @@
 """Restores a backup. It never changes what the cluster has already, and may be repeated after an interruption.
 
 Schemas and users come first, then the records, then the committed offsets of groups and the queues. A topic takes
-records of producers, and gives jobs to queues, only when all of that is done. So what tells an unfinished restore is
-the topic's setting `restoring`.
+records of producers, and gives jobs to queues, only when all of that is done. So the topic's setting `restoring` marks
+an unfinished restore.
 """
 
 import asyncio
@@ -59,7 +59,7 @@ from penstock.v1 import backup_service_pb2
 from penstock.v1.queue_service_pb2 import QueueStatePage
 
 NAMED = 5
-"""So many ranges of offsets, topics or groups are in an error."""
+"""An error message names at most this many ranges of offsets, topics or groups."""
 
 
 class BackupReader:
@@ -105,7 +105,7 @@ class BackupReader:
         return backup_service_pb2.RestoreMetadataRequest.FromString(content).entries
 
     async def queue_state(self, queue: QueueBackup) -> QueueStatePage:
-        """Return the cursors and open jobs of a queue. If they are lost and that may be, all records are jobs."""
+        """Return a queue's cursors and open jobs. If they are lost and damage may be skipped, all records are jobs."""
         try:
             return QueueStatePage.FromString(await self._repository.read(METADATA + queue.state))
         except DamagedObjectError as error:
@@ -158,14 +158,14 @@ class RestoreOptions:
     """The operator's choices: which topics are restored, under which names and settings, and what may be skipped."""
 
     topics: Sequence[str] = ()
-    """Patterns. Empty: all."""
+    """Patterns of the topics to restore. If there are none, all topics are restored."""
     renames: Mapping[str, str] = field(default_factory=dict)
     """New names of topics."""
     config: Mapping[str, str] = field(default_factory=dict)
     """Settings that differ from those in the backup."""
     replication_factor: int | None = None
     with_metadata: bool = True
-    """Also users, ACLs, limits and schemas."""
+    """Also restore users, ACLs, limits and schemas."""
     skips_existing: bool = False
     skips_damaged: bool = False
     """Restore the rest of a damaged backup."""
@@ -183,7 +183,7 @@ class RestoreProgress:
     """The records, topics, groups and queues restored so far, and the offsets that are lost."""
 
     records: int = 0
-    """Offsets that the cluster has."""
+    """The number of offsets that the cluster has so far."""
     total_records: int = 0
     topics: list[str] = field(default_factory=list)
     groups: int = 0
@@ -191,10 +191,10 @@ class RestoreProgress:
     lost: Sequence[LostOffsets] = ()
     """Records that the backup has lost."""
     lacks_metadata: bool = False
-    """It has also lost users, ACLs, limits and schemas."""
+    """The backup has also lost users, ACLs, limits and schemas."""
     queues: list[str] = field(default_factory=list)
     lost_queues: Sequence[str] = ()
-    """Queues of which it has only the settings."""
+    """Queues of which the backup has only the settings."""
 
 
 class RestoreJob:
@@ -203,7 +203,7 @@ class RestoreJob:
     def __init__(
         self, cluster: BackupAdmin, place: BackupRepository, pace: ByteRateLimiter, now_ms: Callable[[], float]
     ) -> None:
-        """`now_ms`: monotonic time."""
+        """`now_ms` returns monotonic time."""
         self.result = RestoreProgress()
         self._cluster = cluster
         self._repository = place
@@ -285,7 +285,7 @@ class RestoreJob:
         self.result.lost, self.result.lost_queues = source.lost, list(source.lost_queues)
 
     async def _hold(self, name: str) -> str:
-        """Keep a backup from the service of a location with tiers, which prunes every few minutes.
+        """Protect a backup from the backup service of a location with tiers, which prunes every few minutes.
 
         Return the holder, or an empty text if there is no hold.
         """

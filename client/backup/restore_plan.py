@@ -20,7 +20,7 @@ from penstock.protocol.health_advice import SKIPPING as SKIPPING
 from penstock.protocol.payload import plain
 
 MAX_REQUEST_BYTES = 4 * 1024 * 1024
-"""Of batches in one request. A single batch may exceed it."""
+"""The maximum size of the batches in one request. A single batch may exceed it."""
 
 
 class TopicToRestore(NamedTuple):
@@ -31,7 +31,7 @@ class TopicToRestore(NamedTuple):
 
 
 class PartitionToRestore(NamedTuple):
-    """A partition that is restored. `topic`: its new name."""
+    """A partition that is restored. `topic` is the topic's new name."""
 
     topic: str
     partition: int
@@ -46,7 +46,8 @@ def logs_of(found: Iterable[TopicToRestore]) -> list[PartitionToRestore]:
 def mark_of(backup: str, *, skips_damaged: bool, attaches: bool = False) -> str:
     """Return the setting `restoring` of a topic until it is complete.
 
-    It says how the restore was begun: with another option, the rest of it would not tell what was left out before.
+    It records the options with which the restore began. Resumed with others, it would not report what was skipped
+    earlier.
     """
     return backup + ATTACHING * attaches + SKIPPING * skips_damaged
 
@@ -70,7 +71,7 @@ def targets(manifest: BackupManifest, patterns: Sequence[str], renames: Mapping[
 
 
 def config_of(topic: TopicBackup, replication_factor: int, changes: Mapping[str, str], mark: str) -> dict[str, Any]:
-    """Return the settings of a new topic that is to be restored with so many replicas. `mark`: see `mark_of`."""
+    """Return the settings of a new topic that is restored with this replication factor. For `mark`, see `mark_of`."""
     config = {name: value for name, value in topic.config.items() if value is not None}
     config["min_insync_replicas"] = min(config["min_insync_replicas"], replication_factor)
     return config | dict(changes) | {"restoring": mark}

@@ -37,7 +37,7 @@ _TASK, _POD, _MACHINE = (
     "AWS_METADATA_ENDPOINT",
 )
 _ROLES = (("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"), (_TASK,), (_POD, "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"))
-"""In the order of the library: after the keys, and before the machine."""
+"""The variables for roles, in the order in which the library tries them: after the keys, and before the machine."""
 _ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _REGIONS = ("AWS_REGION", "AWS_DEFAULT_REGION")
 _SECRETS = ("AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_TOKEN", "AWS_SSE_CUSTOMER_KEY_BASE64")
@@ -46,7 +46,7 @@ _URL = re.compile(r"(?i:https?)://(?:[\w.-]+|\[[0-9a-fA-F:.]+\])(?::\d+)?(?:/[\w
 
 
 def check_address(address: str) -> None:
-    """Raise BackupError if a port or a user is beside the bucket's name. The library would pass over them."""
+    """Raise BackupError if the bucket's name comes with a port or a user. The library would ignore them."""
     if re.match(r"s3://[^/]*[:@]", address):
         text = "s3://BUCKET/PREFIX has no server, port or keys: name the server in AWS_ENDPOINT_URL"
         raise BackupError(f"{text}, and {_SET_KEYS}")
@@ -58,7 +58,7 @@ def check_credentials(environment: Mapping[str, str]) -> None:
         _check_source(environment, _KEYS)
         return
     for names in _ROLES:
-        if all(name in environment for name in names):  # to the library, an empty one is set
+        if all(name in environment for name in names):  # the library counts an empty variable as set
             _check_source(environment, names)
             return
     for names in _ROLES:
@@ -73,7 +73,7 @@ def check_credentials(environment: Mapping[str, str]) -> None:
 
 
 def endpoint_of(environment: Mapping[str, str]) -> str:
-    """Return the server. Empty: Amazon's. Raises BackupError if it or the region cannot be used."""
+    """Return the server's address, or "" for Amazon. Raises BackupError if the address or the region is unusable."""
     endpoint = next((name for name in _ENDPOINTS if name in environment), None)
     for name in _REGIONS:
         if not re.fullmatch(r"[\w.-]+" if endpoint is None else r"[ -~]*", environment.get(name, "none"), re.ASCII):
@@ -87,7 +87,7 @@ def endpoint_of(environment: Mapping[str, str]) -> str:
 
 
 def secrets_in(environment: Mapping[str, str]) -> list[str]:
-    """Return what no message may show."""
+    """Return the secrets in the environment, which no message may show."""
     return [environment[name] for name in _SECRETS if environment.get(name)]
 
 
@@ -118,19 +118,19 @@ def _check_url(environment: Mapping[str, str], name: str) -> None:
 def _is_url(text: str) -> bool:
     try:
         return _URL.fullmatch(text) is not None and urlsplit(text).port != 0
-    except ValueError:  # of the port, or of an IPv6 address
+    except ValueError:  # the port or the IPv6 address is invalid
         return False
 
 
 # ---- What a failed request to S3 means: whether it may succeed later, and what to tell the user. Pure.
 #
-# The library has nothing but text for it: a summary with the store's answer, and then its causes as Rust prints them.
-# What comes from a store is shown as one short line, without control characters and secrets.
+# The library reports a failure only as text: a summary with the store's answer, and then its causes as Rust prints
+# them. What comes from a store is shown as one short line, without control characters and secrets.
 
 MAX_SHOWN = 300
-"""Characters of a store's own words."""
+"""At most this many characters of a store's error message are shown."""
 MAX_READ = 1 << 16
-"""Characters of a store's answer that are looked at."""
+"""At most this many characters of a store's answer are examined."""
 _CAUSES_BEGIN = "\n\nDebug source:\n"
 _ANSWER = re.compile(r"Server returned (?:non-2xx status code: ((\d{3})[^:]*)|error response): (.*)", re.DOTALL)
 _NOT_DELETED = re.compile(r"DeleteObjects request failed for key (.*) \(code: (\w*)\)", re.DOTALL)
@@ -169,11 +169,11 @@ class S3Failure(NamedTuple):
     text: str
     may_pass: bool = False
     status: int = 0
-    """Of HTTP. 0: the store gave none."""
+    """The HTTP status, or 0 if the store gave none."""
     code: str = ""
-    """The store's own name for it."""
+    """The store's own error code."""
     is_from_proxy: bool = False
-    """A 404 that is not in S3's form. It says nothing about bucket or object."""
+    """The answer is a 404 that is not in S3's format, so it says nothing about the bucket or the object."""
 
 
 def failure_of(error: str, server: str, secrets: Iterable[str]) -> S3Failure:
@@ -212,7 +212,7 @@ def _answered(status_line: str, status: int, body: str) -> S3Failure:
 
 
 def _cause(causes: str) -> tuple[str, bool]:
-    """Return the innermost cause, and whether it may pass."""
+    """Return the innermost cause, and whether it may be temporary."""
     if tls := re.search(r"(InvalidCertificate|InvalidMessage|AlertReceived|PeerIncompatible)\(\s*(\w+)", causes):
         if "CaUsedAsEndEntity" in causes:
             return "its certificate is that of a CA (CaUsedAsEndEntity); give it one with CA:FALSE", False
@@ -241,16 +241,16 @@ def _shown(text: str) -> str:
 # ---- The store and its requests.
 
 REQUEST_TIMEOUT = timedelta(minutes=5)
-"""For one request with its answer, so also for an object of the largest size on a slow connection."""
+"""The timeout of one request. It must suffice for an object of the largest size on a slow connection."""
 RETRY_TIMEOUT = timedelta(minutes=1)
 """For how long a request is repeated, from its first failure on."""
 FIRST_CONTACT_S = 2.0
-"""The same for a store that has never answered: its address is probably wrong."""
+"""Replaces RETRY_TIMEOUT for a store that has never answered, because its address is probably wrong."""
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.2, 5.0
 NAMES_A_DELETE = 1_000
-"""S3's limit."""
+"""The most objects that S3 deletes in one request."""
 DELETES_AT_ONCE = 8
-"""In a store that deletes one object a request."""
+"""The number of concurrent requests to a store that deletes only one object per request."""
 _ARCHIVED = "InvalidObjectState"
 _MISSING = {"NoSuchKey", "NotFound", ""}
 """The codes with which a 404 is about the object."""
@@ -260,7 +260,7 @@ _T = TypeVar("_T")
 
 
 class _S3RequestError(BackupError):
-    """A request has failed for good."""
+    """A request has failed and will not be retried."""
 
     def __init__(self, address: str, failure: S3Failure, *, is_missing: bool = False) -> None:
         super().__init__(f"{address}: {failure.text}")
@@ -278,7 +278,7 @@ class S3ObjectStore:
         now_s: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
-        """Raises BackupError if a setting is wrong or missing, or the library is."""
+        """Raises BackupError if a setting is wrong or missing, or the library is not installed."""
         check_address(address)
         check_credentials(os.environ)
         self._endpoint = endpoint_of(os.environ)
@@ -354,7 +354,7 @@ class S3ObjectStore:
             raise
 
     async def is_archived(self, name: str) -> bool:
-        """See ObjectStore. It asks for one byte: listings, as the library has them, do not say it."""
+        """See ObjectStore. It reads one byte, because the library's listings lack the storage class."""
         try:
             await self._repeated(lambda: self._bucket.get_range_async(name, start=0, end=1))
         except _S3RequestError as error:
@@ -436,7 +436,7 @@ class S3ObjectStore:
             pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
 
     def _end_of_patience(self, failing_s: float) -> str:
-        """Say why a request is not repeated any more. Empty: it is."""
+        """Return why a request is no longer retried, or "" if it still is."""
         if self._has_answered:
             patience_s = RETRY_TIMEOUT.total_seconds()
             return f"it was tried again for {patience_s:.0f} s" if failing_s >= patience_s else ""

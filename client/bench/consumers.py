@@ -26,7 +26,7 @@ class ThroughputConsumer:
     def __init__(self, servers: str, partitions: Sequence[TopicPartition], form: Form, timeout_s: float) -> None:
         self.tally = BenchmarkCounters()
         self.stop = asyncio.Event()
-        """Set it to stop reading early."""
+        """Set this event to stop reading early."""
         self._servers = servers
         self._partitions = partitions
         self._form = form

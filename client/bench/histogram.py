@@ -13,7 +13,7 @@ class LatencyHistogram:
     """Counts of durations in microseconds."""
 
     def __init__(self, rows: Iterable[tuple[int, int]] = ()) -> None:
-        """`rows`: the output of `to_json`."""
+        """`rows` is the output of `to_json`."""
         self.counts: dict[int, int] = {}
         self.count = 0
         self.max_us = 0

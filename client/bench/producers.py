@@ -41,7 +41,7 @@ STEP_S = 0.0005
 LONGEST_SLEEP_S = 0.2
 """Maximum sleep, and so the maximum delay of a stop."""
 AFTER_STOP_S = 5.0
-"""How long records in flight are waited for after a stop. Under a limit, they may need minutes."""
+"""How long to wait for records in flight after a stop. Under a quota, they could need minutes."""
 
 
 class LoadGenerator:

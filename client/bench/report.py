@@ -125,7 +125,7 @@ class BenchmarkReport:
     form: str = ""
     """What the consumer has processed: "records" or "batches"."""
     latencies: Sequence[LatencyMeasurement] = ()
-    """The last one is the main result of the verb."""
+    """The last one is the command's main result."""
     nodes: Sequence[NodeResourceUsage] = ()
     client: ClientResourceUsage = NOTHING_USED
     """Resource use of all client processes."""

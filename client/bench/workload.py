@@ -43,7 +43,7 @@ class BenchmarkPlan:
     phase: BenchmarkPhase
     """The measured phase."""
     rate: float | None = None
-    """Records per second, with due times that do not depend on the cluster. None: as fast as possible."""
+    """Records per second, with due times that do not depend on the cluster. None means as fast as possible."""
     warmup_s: float = 0.0
     """Duration of the same load before the measured phase."""
     keys: int = 0

@@ -1,7 +1,8 @@
 """The base of the blocking clients.
 
 A client that needs no broker to open starts with its first call. So a client that was opened before a fork and not used
-works in the new processes: each has its own thread and connections. One that was used before says so there.
+works in the new processes: each has its own thread and connections. A client that was used before the fork raises an
+error in the child.
 """
 
 import os
@@ -32,10 +33,10 @@ class BlockingClient:
         """Opens the client with its first call."""
         self._starting = threading.RLock()
         self._former: int | None = None
-        """The process that used this client when it forked this one."""
+        """The id of the parent process, if it had used this client before the fork."""
 
     def _note_settings(self, bootstrap: str | Sequence[str], credentials: object, address_map: object) -> None:
-        """Have the first call check these. No caller would hear of an error when the client opens on the loop."""
+        """Keep these settings for the first call to check. An error while opening on the loop would reach no caller."""
         self._check_settings = partial(resolve_settings, bootstrap, credentials, address_map, os.environ)
 
     def _start(self, opening: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -58,14 +59,14 @@ class BlockingClient:
         notice()
         if self._thread is None and self._opening is not None:
             refuse_reentry(self._starting)
-        with self._starting:  # nobody waits for the loop here: its callbacks may use this client, too
+        with self._starting:  # do not wait for the loop here: its callbacks may use this client too
             if self._thread is not None or self._opening is None:
                 return
             check()
             self._check_settings()
             _started.add(self)
             thread, self._former = EventLoopThread.acquire(), None
-            thread.call_soon(partial(_run_at_once, self._opening))  # before all that is done with the client
+            thread.call_soon(partial(_run_at_once, self._opening))  # runs before all other calls of the client
             with log_relay.diverted():  # a handler may use this client
                 self._started_on(thread)
             self._thread = thread
@@ -95,13 +96,13 @@ class BlockingClient:
         return not_open(name, is_async=False) if self._former is None else made_elsewhere(name, self._former)
 
     def _leave(self, pid: int) -> None:
-        """Become unusable in a process that `pid` has forked: the thread and the connections are over there."""
+        """Become unusable in a child of process `pid`, because the thread and the connections stay in the parent."""
         self._thread = self._opening = None
-        self._starting = threading.RLock()  # a thread that is not here may have held the lock
+        self._starting = threading.RLock()  # a thread of the parent may have held the lock
         self._former = pid
 
     def _share(self, other: "BlockingClient") -> None:
-        """Run on the thread of another client, until `_release`: also when that one is closed meanwhile."""
+        """Run on another client's thread until `_release`, even if that client is closed meanwhile."""
         thread = EventLoopThread.acquire()
         if thread is not other._thread:  # noqa: SLF001 - of the same class
             thread.release()
@@ -143,5 +144,5 @@ def _run_at_once(opening: Callable[[], Coroutine[Any, Any, None]]) -> None:
 
 
 async def soon(act: Callable[[], T]) -> T:
-    """Call a function on the event loop: for code that no other thread may run."""
+    """Call a function on the event loop. This is for code that must not run in any other thread."""
     return act()

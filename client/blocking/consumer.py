@@ -71,7 +71,7 @@ class CoroutineRunner(Protocol):
     """A function that runs a coroutine on the background loop and waits for it."""
 
     def __call__(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Return its result."""
+        """Run the coroutine, and return its result."""
 
 
 class BlockingGroupPoller:
@@ -105,7 +105,7 @@ class BlockingGroupPoller:
                 self._run(self._fill())
 
     def poll(self, read: Callable[[float], Coroutine[Any, Any, list[T]]], timeout_s: float) -> list[T]:
-        """Return what `read` returns within that time. `read` returns early when there is a change to tell."""
+        """Return what `read` returns within the timeout. `read` returns early when the assignment changes."""
         self._run(soon(self._rewind))  # it also notes that the records handed out so far are done
         until_s = real_monotonic_s() + timeout_s
         while True:
@@ -113,7 +113,7 @@ class BlockingGroupPoller:
             try:
                 found = self._run(read(max(0.0, until_s - real_monotonic_s())))
             except UndecodableRecordError:
-                raise  # it reaches the application instead of its record
+                raise  # the application gets the error instead of the record
             except BaseException:
                 self._run(soon(self._take_back))  # the records may have been read, but did not reach the application
                 raise
@@ -137,7 +137,7 @@ class BlockingGroupPoller:
             self._run(rebalances.finish(change))
 
     def tell_closing(self) -> None:
-        """Tell the listener that all partitions are given up."""
+        """Tell the listener that all partitions are revoked."""
         change = self._run(soon(self._group.rebalances.announced))
         if change is not None:
             waited = call_listener(self._group.rebalances.listener, change)
@@ -146,7 +146,7 @@ class BlockingGroupPoller:
 
     @contextmanager
     def processing(self) -> Iterator[None]:
-        """Call the listener in other threads while process() is running: this one does not poll."""
+        """Call the listener in other threads while process() is running, because this thread does not poll then."""
         rebalances, polling = self._group.rebalances, self._runtime.polling
         former, rebalances.listener = rebalances.listener, in_threads(rebalances.listener)
         polling.tells_changes = True
@@ -169,7 +169,7 @@ class BlockingGroupPoller:
         self._lookahead.clear()
 
     def put_back(self) -> None:
-        """Read the records of the lookahead again, later."""
+        """Rewind, so that the records in the lookahead are read again later."""
         if self._lookahead:
             self._run(soon(self._rewind))
 
@@ -219,7 +219,7 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
 
     _IS_ASYNC: ClassVar[bool] = False
     _lookahead: deque[Any]
-    """Without a group: records that were taken from the background thread and not given out. Made by `open`."""
+    """Records taken from the background thread and not yet returned, if there is no group. `open` creates it."""
     _group: BlockingGroupPoller | None = None
 
     @property
@@ -274,7 +274,7 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
                         self._group.forget()
 
     def _leave(self, pid: int) -> None:
-        """See BlockingClient. The records that were taken ahead are given out in the process that reads."""
+        """See BlockingClient. The records in the lookahead belong to the parent process, which returns them."""
         super()._leave(pid)
         self._lookahead = deque()
         if self._group is not None:
@@ -420,7 +420,7 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
         self._lookahead.extend(await polling.poll(max_records, timeout_s))
 
     def _put_back(self) -> None:
-        """Read the records again, later, that were taken from the background thread and not given out."""
+        """Rewind to the records that were taken from the background thread and not returned, to read them again."""
         runtime = self._runtime
         if self._group is not None:
             self._group.put_back()
@@ -440,7 +440,7 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
     def end_offsets(
         self, partitions: Iterable[TopicPartition], isolation: Isolation | None = None
     ) -> dict[TopicPartition, int]:
-        """Ask the leaders for the offset after the last record that may be read with this isolation (None: the own).
+        """Ask the leaders for the offset after the last readable record. `isolation` defaults to the consumer's.
 
         To restore state from a topic, ask with "read_uncommitted" and read with "read_committed" until `position` is
         there. So nothing is missing that was committed above a transaction that is still open.
@@ -477,11 +477,11 @@ class Consumer(ConsumerBase[V, K], BlockingClient):
         self._run(self._runtime.commit(offsets))
 
     def committed(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, CommittedOffset | None]:
-        """Return the group's committed offsets, as its coordinator knows them. None: nothing was committed."""
+        """Return the group's committed offsets from its coordinator, with None where nothing was committed."""
         return self._run(self._runtime.in_group("committed()").fetch_committed(partitions))
 
     def extend(self, *jobs: JobOrMany) -> None:
-        """Let the leases of jobs begin again. Return when that is durable. process() does it by itself.
+        """Renew the leases of jobs, and return when that is durable. process() does this by itself.
 
         Raises LeaseLostError if one has ended: stop working on that job. Raises OutcomeUnknownError after
         request_timeout_ms.

@@ -27,7 +27,7 @@ class FutureCompleter:
 
     def __init__(self) -> None:
         self._locked: dict[Future[Any], tuple[object, BaseException | None]] = {}
-        """Whoever has a future's lock and takes it out of here completes it."""
+        """The outcomes of locked futures. The thread that holds a future's lock and removes its entry completes it."""
         self._is_retrying = False
         self._starting = threading.Lock()
 
@@ -63,7 +63,7 @@ class FutureCompleter:
                     return
 
     def _complete_free(self) -> None:
-        """Callbacks come last, because one may wait for another of these futures."""
+        """Complete the futures whose locks are free. Callbacks run last, because one may wait for another future."""
         done: list[Any] = []
         for future in self._locked.copy():
             if future._condition.acquire(timeout=0):
@@ -77,7 +77,7 @@ class FutureCompleter:
 
 
 def _set_and_unlock(future: Any, result: object, error: BaseException | None) -> bool:
-    """Complete a locked future without calling its callbacks, which must run unlocked. False: it was cancelled."""
+    """Complete a locked future without its callbacks, which must run unlocked. Return False if it was cancelled."""
     callbacks = future._done_callbacks
     try:
         if not future.set_running_or_notify_cancel():

@@ -41,19 +41,19 @@ class SignalSafeCondition(threading.Condition):
 
 
 def protect(future: Future[Any]) -> None:
-    """Give a future such a condition."""
+    """Replace a future's condition with a SignalSafeCondition."""
     future._condition.__class__ = SignalSafeCondition  # noqa: SLF001 - there is no setting
 
 
 def shared_condition() -> SignalSafeCondition:
-    """Make a condition that `unlocked` knows."""
+    """Make a condition whose lock `unlocked` releases during a wait."""
     made = SignalSafeCondition()
     _shared_conditions.add(weakref.ref(made, _shared_conditions.discard))
     return made
 
 
 def unlocked() -> ExitStack:
-    """Wait for the background thread in this context. It lets go of the locks that it needs, and logs its lines."""
+    """A context for waiting for the background thread. It releases the locks that thread needs, and relays its log."""
     held = ExitStack()
     for condition in (*map(call, _shared_conditions.copy()), vars(logging)["_lock"]):  # dictConfig holds the last one
         if condition is not None and condition._is_owned():  # noqa: SLF001 - as in Condition.wait
@@ -72,7 +72,7 @@ def refuse_reentry(lock: Any) -> None:
 
 
 class _ForkAwareEventLoop(asyncio.SelectorEventLoop):
-    """An event loop that stands still in a forked process. A thread is gone there, but a greenlet would go on."""
+    """An event loop that stops running in a forked child. A thread would be gone there, but a greenlet would go on."""
 
     is_orphaned = False
 
@@ -110,7 +110,7 @@ class EventLoopThread:
         """The number of clients that use it. Changed only under the lock."""
         self._ident: int | None = None
         self._thread: threading.Thread | None = None
-        """None: it is a greenlet."""
+        """None if the loop runs in a greenlet."""
         self._ended = threading.Event()
         if green.library() is None:
             made: Future[_ForkAwareEventLoop] = Future()
@@ -134,14 +134,14 @@ class EventLoopThread:
 
     @classmethod
     def forget(cls) -> None:
-        """Begin anew in a process that was forked: the thread is not there, and the lock may have been held."""
+        """Reset the state in a forked child, where the thread does not exist and the lock may have been held."""
         if cls._shared is not None:
             cls._shared.loop.is_orphaned, cls._shared._ident = True, None  # noqa: SLF001 - of this class
             forks.keep(cls._shared)
         cls._lock, cls._shared = threading.RLock(), None
 
     def release(self) -> None:
-        """Give it back. The thread ends when its last client does this."""
+        """Give up one use of the thread. The thread ends when its last client does this."""
         with EventLoopThread._lock:
             self.users -= 1
             if self.users:
@@ -172,7 +172,7 @@ class EventLoopThread:
                 return future.result()
         except BaseException as error:
             if future.cancel():  # it was not done, so this is an interrupt
-                error.__traceback__ = None  # the frames of the wait say nothing
+                error.__traceback__ = None  # the wait's frames would only be noise
             raise
 
     def check_may_wait(self) -> None:
@@ -182,7 +182,7 @@ class EventLoopThread:
 
     @classmethod
     def check_here(cls) -> None:
-        """As `check_may_wait`, of the loop thread that the process has now."""
+        """Like `check_may_wait`, for the process's current loop thread."""
         if (shared := cls._shared) is not None:
             shared.check_may_wait()
 
@@ -196,7 +196,7 @@ class EventLoopThread:
 
     @log_relay.diverted()
     def _make_and_run(self, made: Future[_ForkAwareEventLoop]) -> None:
-        """Make the loop in its own thread: if gevent has patched only `select`, no other can use it."""
+        """Create the loop in its own thread. If gevent has patched only `select`, no other thread could use it."""
         try:
             self.loop = _new_loop()
         except Exception as error:  # noqa: BLE001 - the caller raises it

@@ -96,7 +96,7 @@ class Transaction(BlockingRecordSender[V, K]):
             self._changed.notify_all()
 
     def _hand_over_late(self, record: QueuedRecord) -> None:
-        """Take what a callback sends while the block commits: until all results are there it belongs to it."""
+        """Accept a record that a callback sends during the commit. It belongs here until all results are in."""
         if not self._is_committing or self._thread is None or not self._thread.is_current():
             super()._hand_over_late(record)
         with self._changed:
@@ -166,7 +166,7 @@ class Producer(BlockingRecordSender[V, K]):
         self._wants_tracing, self._bootstrap = tracing, bootstrap
         self._is_open = False
         self._held: exits.ProducerExitHooks | None = None
-        """From its start until its warning was given."""
+        """The hooks for the process's exit. They are set from the producer's start until its warning was given."""
         self._inner: _producer.Producer = _producer.Producer(
             bootstrap,
             acks=acks,
@@ -256,7 +256,7 @@ class Producer(BlockingRecordSender[V, K]):
             uwsgi.watch()
 
     async def _open(self) -> None:
-        self._has_passed = asyncio.Event()  # the former one belongs to the loop of an earlier `open`
+        self._has_passed = asyncio.Event()  # the old event is tied to an earlier `open`'s loop
         self._inner._start()
         if self._inner.config.is_transactional:
             await self._inner._take_over()
@@ -288,7 +288,7 @@ class Producer(BlockingRecordSender[V, K]):
                 closing.result()
         except BaseException as error:
             if not closing.done():
-                error.__traceback__ = None  # the frames of the wait say nothing
+                error.__traceback__ = None  # the wait's frames would only be noise
                 if not isinstance(error, SystemExit):
                     closing.cancel()
                 with unlocked():
@@ -299,7 +299,7 @@ class Producer(BlockingRecordSender[V, K]):
                 self._stop()
 
     def _refuse_more(self) -> bool:
-        """Return whether it was open."""
+        """Stop accepting records. Return whether the producer was open."""
         with self._changed:
             was_open, self._is_open = self._is_open, False
             self._refusal = ClientClosedError(Reason.NOT_SERVING, CLOSED)

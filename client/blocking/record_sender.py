@@ -41,24 +41,24 @@ RECORDS_A_TURN = 500
 """How many records the background thread takes from the queue before it lets its event loop run."""
 
 QueuedRecord: TypeAlias = tuple[str, bytes | None, bytes | None, Headers, int, int | None, OnDelivery | None]
-"""Topic, value, key, headers, timestamp, partition, callback."""
+"""A record in the queue: topic, value, key, headers, timestamp, partition and callback."""
 
 UncheckedRecord: TypeAlias = tuple[str, Any, Any, Headers, int, int | None, OnDelivery | None]
-"""The same as the application gives it: bytes, what has a schema, or a wrong type."""
+"""A QueuedRecord as the application passes it. Key and value may be bytes, objects with a schema, or invalid."""
 
 
 class BlockingRecordSender(BlockingClient, Generic[V, K]):
     """The base of the blocking Producer and Transaction: their methods that take records. Threads may share it."""
 
     _inner: record_sender.RecordSender
-    """Takes the records on the background thread."""
+    """The asyncio sender, which takes the records on the background thread."""
 
     def __init__(self, refusal: PenstockError) -> None:
         super().__init__()
         self._refusal: PenstockError | None = refusal
-        """Why no records are taken."""
+        """The error with which further records are refused."""
         self._writing: RecordSerializer | None = None
-        """Makes bytes of keys and values that have schemas, in the thread of the caller."""
+        """Serializes keys and values that have schemas, in the caller's thread."""
         self._tracing: RecordTracer | None = None
         self._clear()
 
@@ -73,18 +73,18 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         self._turn: list[QueuedRecord] = []
         """The records that the background thread has taken last."""
         self._rest: Iterator[QueuedRecord] = iter(())
-        """Those of them that it has yet to pass on."""
+        """The records of `_turn` that it has not passed on yet."""
         self._taken = 0
         """How many records have left `_handed`."""
         self._passed = 0
-        """How many of them the asyncio producer has. Counted after each turn."""
+        """How many of those the asyncio producer has received. It is updated after each turn."""
         self._has_passed = asyncio.Event()
         self._drain_due = False
         self._registering: set[str] = set()
         """The topics whose schemas are being registered."""
 
     def encode_with(self, writing: RecordSerializer | None) -> None:
-        """Take what has schemas. Without any, nothing is checked for each record."""
+        """Serialize keys and values that have schemas. Unless this is called, no record is checked for a schema."""
         if writing is not None:
             self._writing = writing
             self._hand_over = self._hand_over_encoded  # type: ignore[method-assign]  # see above
@@ -200,7 +200,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         self._futures.recover()
 
     def _leave(self, pid: int) -> None:
-        """See BlockingClient. The records that wait here are sent by the process that took them."""
+        """See BlockingClient. The queued records are sent by the parent process, which accepted them."""
         super()._leave(pid)
         self._clear()
         self._refusal = self._not_open()
@@ -240,7 +240,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
                 except BaseException as error:
                     if not thread.loop.is_closed():  # a signal handler has raised
                         thread.call_soon(self._begin_drain)
-                    elif isinstance(error, RuntimeError):  # one has closed the producer, which settled the record
+                    elif isinstance(error, RuntimeError):  # a handler closed the producer, which settled the record
                         return
                     raise
                 return
@@ -297,7 +297,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
             self._changed.notify_all()
 
     def _hand_over_late(self, record: QueuedRecord) -> None:  # noqa: ARG002 - a transaction takes some
-        """Refuse a record that comes after the end."""
+        """Refuse a record that is sent after closing."""
         raise self._refusal or ClientClosedError(Reason.NOT_SERVING, "the producer is closed")
 
     def _full(self, *, in_callback: bool) -> BufferFullError:
@@ -387,7 +387,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         """Return when the asyncio producer has all records that were in the queue."""
         await asyncio.sleep(0)  # let a drainer start that was only scheduled
         with self._changed:
-            due = self._taken + len(self._handed)  # not what other threads add: they may never pause
+            due = self._taken + len(self._handed)  # without later records: other threads may never pause
         while self._passed < due:
             self._begin_drain()  # a signal handler may be waiting in the middle of `_hand_over`
             self._has_passed.clear()
@@ -419,7 +419,7 @@ class _DeliveryFuture(Future[Delivery]):
                 return super().exception(timeout)
         except BaseException as error:
             self.is_asked = False
-            error.__traceback__ = None  # after Ctrl-C or a timeout, the frames of the wait say nothing
+            error.__traceback__ = None  # after Ctrl-C or a timeout, the wait's frames are only noise
             raise
 
 

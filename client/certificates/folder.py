@@ -40,7 +40,7 @@ from penstock.client.certificates.pem import (
 )
 
 THIS_MACHINE = ("localhost", "127.0.0.1", "::1")
-"""In each certificate for clients, so that programs on the node's machine can connect too."""
+"""These hosts are in each certificate shown to clients, so that programs on the node's machine can connect too."""
 _TITLES = {CLIENT_AUTHORITY: "Penstock CA", NODE_AUTHORITY: "Penstock nodes CA"}
 _SUFFIX, _KEY = ".pem", "-key.pem"
 
@@ -100,7 +100,7 @@ class CertificateFolder:
         return [NodeHostnames(node_id, ()) for node_id in nodes], [n for n in names if not re.fullmatch(r"node-\d+", n)]
 
     def _hosts_of(self, node_id: int) -> tuple[str, ...]:
-        """Return the hosts in a node's present certificate. That for its peers has no others than it was given."""
+        """Return the hosts in a node's current certificate. Its peer certificate has only the hosts that were given."""
         path = self._file(peer_file(node_id))
         if not path.exists():
             raise CertificateError(

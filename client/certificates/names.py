@@ -1,4 +1,4 @@
-"""What certificates are called: hosts of nodes, names of users, their files, and the settings for those. Pure.
+"""Naming for certificates: hosts of nodes, names of users, file names, and the settings that refer to them. Pure.
 
 Invariant: each name that is accepted here is valid in a certificate and in a file name, and no two share a file.
 """
@@ -14,11 +14,11 @@ from typing import NamedTuple
 from penstock.client.certificates.errors import CertificateError
 
 CLIENT_AUTHORITY = "ca"
-"""Signs the certificates of users, and those that nodes show to clients."""
+"""The authority that signs the certificates of users, and those that nodes show to clients."""
 NODE_AUTHORITY = "nodes-ca"
-"""Signs the certificates that nodes show to each other, and nothing else."""
+"""The authority that signs the certificates that nodes show to each other, and nothing else."""
 MAX_NAME = 64
-"""Characters of a common name (RFC 5280, appendix A.1)."""
+"""The maximum length of a common name in characters (RFC 5280, appendix A.1)."""
 MAX_HOST = 253
 _LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?"
 _HOST = re.compile(rf"(?:\*\.)?{_LABEL}(?:\.{_LABEL})*", re.IGNORECASE)
@@ -30,7 +30,7 @@ class NodeHostnames(NamedTuple):
 
     node_id: int
     hosts: tuple[str, ...]
-    """Empty: those of its present certificate."""
+    """If empty, the hosts of the node's current certificate are kept."""
 
 
 def parse_node(text: str) -> NodeHostnames:

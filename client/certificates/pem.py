@@ -43,7 +43,7 @@ def hosts_of(certificate: x509.Certificate) -> tuple[str, ...]:
 
 
 def common_name(certificate: x509.Certificate) -> str:
-    """Return the name of whom a certificate is for. Empty: it has none."""
+    """Return the common name of a certificate's subject, or "" if it has none."""
     names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     return str(names[0].value) if names else ""
 
@@ -81,7 +81,7 @@ def replace_file(path: Path, data: bytes, mode: int) -> None:
     """Write a file as a whole. It never has more rights than `mode`. Raises CertificateError."""
     part = path.with_name(f"{path.name}.part")
     try:
-        part.unlink(missing_ok=True)  # of an interrupted call
+        part.unlink(missing_ok=True)  # left by an interrupted call
         with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
             file.write(data)
             file.flush()
@@ -101,7 +101,7 @@ class CertificateDescription(NamedTuple):
     issuer: str
     expires: datetime
     days_left: int
-    """Whole days. Below 0: it has expired."""
+    """Whole days until the certificate expires. Negative if it has expired."""
 
 
 def describe(paths: Iterable[Path], now: datetime) -> list[CertificateDescription]:

@@ -91,7 +91,7 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _report(error: Exception, *, as_json: bool) -> int | None:
-    """Report an error, and return the exit code. None: it is a bug."""
+    """Report an error and return the exit code, or None if the error is a bug."""
     from penstock.client.cli.common import output  # noqa: PLC0415  each command has loaded these, but the help has not
     from penstock.client.local.cluster import DevClusterError  # noqa: PLC0415  the same
     from penstock.protocol.errors import PenstockError  # noqa: PLC0415  the same

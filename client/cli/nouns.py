@@ -37,10 +37,10 @@ _NOUNS = {
     "debug": ("What a report of a problem needs.", "tools.debug"),
     "certificates": ("Certificates for TLS, for clusters that have none.", "access.certificates"),
 }
-"""The summary and the modules of each, in the order of the help. The first module has the noun's `app`."""
+"""Each noun's summary and modules, in the order of the help. The first module has the noun's `app`."""
 SUMMARIES = {noun: summary for noun, (summary, _) in _NOUNS.items()}
 _COMMANDS = {"produce", "consume", "whoami", "completion"}
-"""Those without verbs. Their module adds them to the program itself."""
+"""The commands without verbs. Their module adds them to the program itself."""
 NOUNS = tuple(_NOUNS)
 _added = set[str]()
 

@@ -19,7 +19,7 @@ OPTIONS = {
 }
 """Fields of Settings, and the variables that they replace."""
 _REPLACED = {"PENSTOCK_TLS_CERTIFICATE": "PENSTOCK_TLS_KEY", "PENSTOCK_TOKEN_FILE": "PENSTOCK_TOKEN"}
-"""Who gives the first without the second wants none, also if the second is set elsewhere."""
+"""If the first variable is given without the second, the second counts as unset, even if a later layer sets it."""
 
 
 def combined(*layers: Mapping[str, str]) -> dict[str, str]:
@@ -37,7 +37,7 @@ def _is_replaced(name: str, given: Mapping[str, str]) -> bool:
 
 @contextmanager
 def tls_environment(options: Mapping[str, str], found: Mapping[str, str]) -> Iterator[None]:
-    """Set the variables while a command runs. `found`: what the dev cluster needs."""
+    """Set the variables while a command runs. `found` has those that the dev cluster needs."""
     before = {name: os.environ[name] for name in VARIABLES if name in os.environ}
     _set(combined(options, before, found))
     try:

@@ -52,7 +52,7 @@ class Settings:
     yes: bool = False
     watch: bool = False
     changes: bool = False
-    """No option: the command changes something in a cluster."""
+    """Whether the command changes something in a cluster. This field is not an option."""
 
     @property
     def is_json(self) -> bool:
@@ -102,7 +102,7 @@ class Settings:
     async def check_identity(self, admin: Admin) -> None:
         """Raise InvalidRequestError if the user has named another cluster than the one that was reached.
 
-        People who have named none are told which one it is, before anything is asked or changed.
+        A user who has named none is told which cluster it is, before anything is asked or changed.
         """
         expected = self.cluster_id or os.environ.get("PENSTOCK_CLUSTER_ID")
         if not expected:
@@ -159,8 +159,9 @@ def command(
 
     The command accepts --format and the global options in `options`, which are names of fields of Settings. If it
     prints `records`, it also accepts their formats, and CSV if its table may go into a spreadsheet (`sheet`). A command
-    that connects accepts the options for TLS, and --address-map, unless it does not `maps_addresses`. One that
-    `changes` something says which cluster it has reached; by default those do that take --dry-run or --yes.
+    that connects accepts the options for TLS, and --address-map, if `maps_addresses` is true. One that
+    `changes` something says which cluster it has reached; the default is true for commands that take --dry-run or
+    --yes.
     """
     refused = set() if records else {Format.JSONL} if sheet else {Format.JSONL, Format.CSV}
     connects = "bootstrap" in options

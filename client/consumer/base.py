@@ -105,14 +105,14 @@ class ConsumerBase(Generic[V, K]):
         )
         self._dependencies = ClientDependencies()
         self._opened: ConsumerRuntime | None = None
-        """What was opened last. It may be closed again."""
+        """The runtime that was opened last. It may have been closed since."""
         self.processor = processor_of(
             self._last_opened, self._poll_for_process, self._commit_for_process, self.group_config
         )
 
     @property
     def _runtime(self) -> ConsumerRuntime:
-        """What this consumer reads with. If the consumer is not open, this or the method called on it raises that."""
+        """Return the runtime. If the consumer is not open, this or the next call on the runtime raises an error."""
         return self._last_opened()
 
     def assignment(self) -> tuple[TopicPartition, ...]:
@@ -152,7 +152,7 @@ class ConsumerBase(Generic[V, K]):
         self._opened = runtime
 
     async def _close(self, *, leave: bool, told: bool) -> None:
-        """`told`: the listener was already told that all partitions are given up."""
+        """Close the runtime. `told` means that the listener already knows that all partitions are revoked."""
         runtime = self._opened
         if runtime is None or not runtime.is_open:
             return

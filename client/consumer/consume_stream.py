@@ -32,13 +32,14 @@ METHOD = "/penstock.v1.ConsumerService/Consume"
 RECORDS_CREDIT = 1 << 62
 """Only bytes are limited, not records."""
 LISTEN_MS = 200
-"""After gRPC has lost a status during a write, the next call waits so long for a refusal before it writes."""
+"""After gRPC has lost a status during a write, the next call waits this long for a refusal before it writes."""
 _RESPONSE: Nesting = {1: {6: {5: {}}}}
-"""Partitions, their stored batches, and the RecordBatch of each, which is encoded as its producer has done it."""
+"""The nesting of a response: partitions, their stored batches, and each one's RecordBatch as its producer encoded
+it."""
 
 
 class ConsumeCursor(Protocol):
-    """What is assigned: a partition, and the place in it from which on the broker sends. An epoch may be NO_EPOCH."""
+    """An assignment: a partition, and the position from which the broker sends. An epoch may be NO_EPOCH."""
 
     topic_id: bytes
     partition: TopicPartition
@@ -63,8 +64,8 @@ class ConsumeStreamListener(Protocol[C_contra]):
     def broken(self, address: str, cursors: Sequence[C_contra], fault: PenstockError | None, /) -> None:
         """The stream broke, or the broker cannot be reached.
 
-        `fault`: the cause, unless it is a lost connection or retriable. `cursors`: those that were assigned, or that
-        waited for it if the call ended before any was.
+        `fault` is the cause, unless it is a lost connection or retriable. `cursors` are those that were assigned, or
+        that waited for it if the call ended before any was.
         """
 
 
@@ -93,7 +94,7 @@ class LeaderConsumeStream(Generic[C]):
         """With the internal twin of ConsumeResponse as `response_type`, batches stay bytes."""
         self.address = address
         self.last_break = ""
-        """Why the last call has ended, or could not begin. It also tells what is no fault."""
+        """Why the last call ended or could not begin, even if the cause was not a fault."""
         self._parse = partial(_response_of, kind=response_type)
         self._reader = reader
         self._start = start
@@ -107,8 +108,8 @@ class LeaderConsumeStream(Generic[C]):
         self._session: _ConsumeCall | None = None
         self._last_fault: PenstockError | None = None
         self._wake = asyncio.Event()
-        """Set when there may be something to do. It is cleared before looking: what there is to do is in the fields
-        above, and also waits there for the next call when a write has failed."""
+        """Set when there may be work. It is cleared before the fields above are examined. They hold the work, and keep
+        it for the next call if a write has failed."""
 
     def assign(self, cursor: C) -> None:
         """Read this partition from its fetch offset on. Batches of an earlier assignment are dropped from now on."""
@@ -160,7 +161,7 @@ class LeaderConsumeStream(Generic[C]):
             await self._clock.sleep_ms(backoff.next_ms())
 
     def _explained(self, session: _ConsumeCall) -> PenstockError | None:
-        """Return the fault of a call. If gRPC has lost what the server said, that of the call before stands for it."""
+        """Return the fault of a call, or the previous call's fault if gRPC has lost the server's status."""
         fault, former = session.fault, None if session.received else self._last_fault
         self._last_fault = former if fault is not None and former is not None and hides_status(fault) else fault
         return self._last_fault
@@ -266,7 +267,7 @@ def _open_call(channel: grpc.aio.Channel, parse: Callable[[bytes], Any]) -> Any:
 
 
 def _response_of(data: bytes, kind: type[Message] = pb.ConsumeResponse) -> Message | PenstockError:
-    """Parse a response. The error is returned: gRPC would only log one that is raised, and give None."""
+    """Parse a response. An error is returned, not raised, because gRPC would only log it and deliver None."""
     try:
         return read_message(kind, data, _RESPONSE)
     except DecodeError as error:

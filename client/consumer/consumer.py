@@ -27,7 +27,7 @@ __all__ = ["Consumer", "FetchedBatch"]
 Offsets: TypeAlias = Mapping[TopicPartition, int | CommitPoint]
 """The offset of the next record to read, for each partition."""
 OnCommit: TypeAlias = Callable[[Mapping[TopicPartition, CommitPoint], PenstockError | None], None]
-"""Is called on the event loop with the offsets to commit, and the first error or None."""
+"""A callback that is called on the event loop with the offsets to commit, and the first error or None."""
 
 
 class Consumer(ConsumerBase[V, K]):
@@ -47,16 +47,16 @@ class Consumer(ConsumerBase[V, K]):
     - `start`: where to read a partition that has no position to go on from, because the group has committed nothing or
       the application gave none. "earliest", "latest" (partitions that are added later are still read from their
       beginning), a `Timestamp`, the text of a time like "-2h" or "2026-01-31", or "error": raise, and wait for a
-      `seek`. None: "earliest". Where records were deleted before they were read, "earliest" and times go on at the
-      first record that is left, and log a warning; the others and None raise OffsetOutOfRangeError.
+      `seek`. The default is "earliest". Where records were deleted before they were read, "earliest" and times go on at
+      the first record that is left, and log a warning; the others and None raise OffsetOutOfRangeError.
     - `isolation`: "read_committed" gives out no records of transactions that are open or were aborted.
     - `on_divergence`: when the log no longer holds what was read, raise LogDivergedError or "continue" where it agrees.
     - `check_crc`: check the CRC of each batch.
     - `prefetch_bytes`: memory for batches that were fetched and not given out; one batch of each leader may exceed it.
     - `max_response_bytes`: the most that one answer of a leader holds.
-    - `request_timeout_ms`: for requests about topics, offsets and commits, retries included. None: 30,000, but only
-      about 1,000 while the cluster refuses connections and was never reached.
-    - `credentials`: for TLS, as `tls` makes them; None: the environment decides (docs/client.md).
+    - `request_timeout_ms`: for requests about topics, offsets and commits, retries included. The default is 30,000, but
+      only about 1,000 while the cluster refuses connections and was never reached.
+    - `credentials`: for TLS, as `tls` makes them; by default the environment decides (docs/client.md).
     - `address_map`: addresses ("host:port") to connect to instead of those that brokers advertise, for tunnels, NAT
       and proxies.
     - `rack`: where the consumer runs, as the nodes' setting `rack` names it; Kafka's `client.rack`. It then reads from
@@ -75,23 +75,24 @@ class Consumer(ConsumerBase[V, K]):
       asked for the next ones.
     - `instance_id`: makes the member static. When it is closed and comes back within its session timeout, it has the
       same partitions again, without a rebalance.
-    - `client_id`: a name for people.
-    - `assignor`: how partitions are shared; None: as most members want it, else "sticky".
-    - `session_timeout_ms`: a member whose heartbeats stay away for so long loses its partitions.
+    - `client_id`: a name that operators see.
+    - `assignor`: how partitions are shared; by default as most members prefer, or else "sticky".
+    - `session_timeout_ms`: a member that sends no heartbeat for this long loses its partitions.
     - `rebalance_timeout_ms`: how long a member may take to give up revoked partitions.
-    - `max_poll_interval_ms`: a member that does not ask for records for so long gives up its partitions.
+    - `max_poll_interval_ms`: a member that does not ask for records for this long gives up its partitions.
 
     Settings of a worker of a `queue`. The first poll or process() creates a missing queue to fit them, and raises
     InvalidRequestError if an existing one contradicts them. Queues give out only committed records, whatever
     `isolation` says.
 
-    - `ordered`: whether a job waits until those before it with the same key are settled. None: as the queue is; a new
-      one is not ordered.
-    - `start`: where the queue begins in a topic that is new to it, "earliest" or "latest". None: as the queue says.
-    - `lease_ms`: how long this worker has a job, unless it extends the lease; 1 s to 12 h. None: the queue's, by
-      default 30 s. The jobs of a worker that dies wait so long.
+    - `ordered`: whether a job waits until those before it with the same key are settled. By default the queue decides;
+      a new queue is not ordered.
+    - `start`: where the queue begins in a topic that is new to it, "earliest" or "latest". By default the queue
+      decides.
+    - `lease_ms`: how long this worker has a job, unless it extends the lease; 1 s to 12 h. The default is the queue's
+      setting, normally 30 s. The jobs of a worker that dies wait this long.
     - `max_poll_interval_ms`: with the lease, it makes the default of `job_timeout_ms` in process(). Prefer that.
-    - `client_id`: the worker's name, for operators. None: that of the host, and a random part.
+    - `client_id`: the worker's name, for operators. The default is the host's name with a random suffix.
     """
 
     _IS_ASYNC: ClassVar[bool] = True
@@ -131,7 +132,7 @@ class Consumer(ConsumerBase[V, K]):
         return runtime
 
     def _drop_orphan(self) -> None:
-        """Forget what was opened in an event loop that has ended. Raises ClientClosedError if that runs elsewhere."""
+        """Forget a runtime whose event loop has ended. Raises ClientClosedError if that loop still runs elsewhere."""
         if self._opened is not None and self._opened.session.is_orphaned:
             self._opened, self._left = None, iter(())
         if self._opened is not None:
@@ -181,12 +182,13 @@ class Consumer(ConsumerBase[V, K]):
         max_records: int | None = None,
         timeout: float = 1.0,  # noqa: ASYNC109 - wait bound
     ) -> list[Record[V, K]]:
-        """Return up to `max_records` records (None: 500). Wait for the first one for up to `timeout` seconds.
+        """Return up to `max_records` records (default 500). Wait for the first one for up to `timeout` seconds.
 
         The list may be empty before the timeout, when the position has passed records that compaction removed.
 
-        With a queue, each is a `Job` whose lease is running. None: one, and up to 500 if the application is seen to
-        settle so many in a tenth of a second. The answer to a call that is under way may take a second longer.
+        With a queue, each is a `Job` whose lease is running. The default is then one job, or up to 500 if the
+        application settles that many in a tenth of a second. The answer to a call that is under way may take a second
+        longer.
         """
         runtime = self._runtime
         if runtime.queue is not None:
@@ -211,7 +213,7 @@ class Consumer(ConsumerBase[V, K]):
             return record
         runtime = self._opened
         if runtime is None or not runtime.session.loop.is_running():
-            runtime = self._runtime  # it says why
+            runtime = self._runtime  # raises if the consumer is not open
         if runtime.group is not None:
             return await runtime.polling.next_in_group(runtime.group)
         if runtime.queue is not None:
@@ -226,7 +228,7 @@ class Consumer(ConsumerBase[V, K]):
     async def end_offsets(
         self, partitions: Iterable[TopicPartition], isolation: Isolation | None = None
     ) -> dict[TopicPartition, int]:
-        """Ask the leaders for the offset after the last record that may be read with this isolation (None: the own).
+        """Ask the leaders for the offset after the last readable record. `isolation` defaults to the consumer's.
 
         To restore state from a topic, ask with "read_uncommitted" and read with "read_committed" until `position` is
         there. So nothing is missing that was committed above a transaction that is still open.
@@ -271,14 +273,14 @@ class Consumer(ConsumerBase[V, K]):
         await self._runtime.commit(offsets)
 
     def commit_soon(self, offsets: Offsets | None = None, on_done: OnCommit | None = None) -> None:
-        """Commit the same in the background, in the order of the calls. Without `on_done` errors are logged.
+        """Like `commit`, but in the background, in the order of the calls. Without `on_done`, errors are logged.
 
         Raises BufferFullError, and commits nothing, if 10,000 commits wait already.
         """
         self._runtime.in_group("commit_soon()").commit_soon(offsets, on_done)
 
     async def committed(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, CommittedOffset | None]:
-        """Return the group's committed offsets, as its coordinator knows them. None: nothing was committed."""
+        """Return the group's committed offsets from its coordinator, with None where nothing was committed."""
         return await self._runtime.in_group("committed()").fetch_committed(partitions)
 
     # -- with a queue
@@ -307,7 +309,7 @@ class Consumer(ConsumerBase[V, K]):
         self._runtime.in_queue().settle_by_hand(jobs, GIVE_UP, 0, reason)
 
     async def extend(self, *jobs: JobOrMany) -> None:
-        """Let the leases of jobs begin again. Return when that is durable. process() does it by itself.
+        """Renew the leases of jobs, and return when that is durable. process() does this by itself.
 
         Raises LeaseLostError if one has ended: stop working on that job. Raises OutcomeUnknownError after
         request_timeout_ms.
@@ -344,17 +346,17 @@ class Consumer(ConsumerBase[V, K]):
         - `concurrency`: how many handlers run at the same time.
         - `parse`: the handler is called with what this returns for the record. If it raises, the record has failed.
         - `on_failure`: what to do with a record whose handler raises: Stop(), Skip(), Retry(...) or DeadLetter(topic).
-          None: Stop(); with a queue, retries over some minutes until the queue gives the job up.
-        - `max_in_flight`: records taken and not committed yet, at most; a crash may repeat so many.
+          The default is Stop(); with a queue, it is retries over some minutes until the queue gives the job up.
+        - `max_in_flight`: the most records that are taken and not committed yet; a crash may repeat that many.
         - `commit_interval_ms`: time between two commits in the background.
         - `keyless`: handle records without a key in the order of their "partition", or in "any" order.
         - `cancel_lost`: cancel asynchronous handlers of partitions that were lost.
         - `tracing`: make a span of OpenTelemetry for each call, which continues the record's trace (docs/tracing.md).
         - `job_timeout_ms`: how long the handler of a queue's job may take. Then a coroutine is cancelled, and the
-          delivery has failed. A thread cannot be: its job is given up after three times as long. None: 5 minutes
-          (`max_poll_interval_ms`) and one lease.
+          delivery has failed. A thread cannot be cancelled: its job is given up after three times as long. The default
+          is 5 minutes (`max_poll_interval_ms`) plus one lease.
         - `stop_timeout_ms`: how long running handlers may go on when process() ends. Then coroutines are cancelled,
-          threads are left behind, and their records come again. None: 25,000 with a queue, else no limit.
+          threads are left behind, and their records come again. The default is 25,000 with a queue, else no limit.
 
         With a queue, a job is done when its handler returns, unless the handler has settled it. Leases are extended
         meanwhile. Only an ordered queue keeps keys in order, and jobs without a key have none. `max_in_flight` limits
@@ -376,7 +378,7 @@ class Consumer(ConsumerBase[V, K]):
         return await self.processor.run(handler, config)
 
     def stop(self) -> None:
-        """End process() in order: handlers that were called finish, and what is done is committed.
+        """End process() gracefully: running handlers finish, and their work is committed. This call does not wait.
 
         Does not wait for that. Handlers may call it, also from their threads, and so may signal handlers. If process()
         is not running, the next one ends at once.
@@ -389,7 +391,7 @@ class Consumer(ConsumerBase[V, K]):
 
     async def _poll_for_process(self, max_records: int, timeout_s: float) -> list[Record]:
         found: list[Record[Any, Any]] = await self.poll(max_records, timeout_s)
-        return found  # which a subclass may have extended
+        return found  # a subclass may have extended `poll`
 
     async def _commit_for_process(self, points: Mapping[TopicPartition, CommitPoint]) -> None:
-        await self.commit(points)  # also this
+        await self.commit(points)  # a subclass may have extended `commit`

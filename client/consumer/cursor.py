@@ -18,7 +18,7 @@ from penstock.v1 import consumer_service_pb2
 
 NO_EPOCH = -1
 FAULT_MEMORY_MS = 60_000
-"""Two faults that are further apart do not count as in a row."""
+"""Two faults that are further apart than this do not count as consecutive."""
 
 
 class PartitionCursor:
@@ -73,7 +73,7 @@ class PartitionCursor:
         return None if self._given_epoch == NO_EPOCH else self._given_epoch
 
     def expect_after(self, epoch: int) -> None:
-        """Note the leader epoch of the record before the position. Only before anything was read."""
+        """Note the leader epoch of the record before the position. Call this only before anything was read."""
         self.last_epoch = self._given_epoch = epoch
 
     def again(self, position: int) -> "PartitionCursor":
@@ -89,11 +89,11 @@ class PartitionCursor:
 
     @property
     def has_data(self) -> bool:
-        """There are records or batches to give out."""
+        """Whether there are records or batches to give out."""
         return bool(self._fetched) or length_hint(self.left) > 0
 
     def is_stale(self, consumed: consumer_service_pb2.ConsumedPartition) -> bool:
-        """Return whether this comes from a leader with a lower epoch than one already seen (rule 12)."""
+        """Return whether this response comes from a leader with a lower epoch than one already seen (rule 12)."""
         return consumed.leader_epoch < self.leader_epoch
 
     def accept(self, consumed: consumer_service_pb2.ConsumedPartition, source: object, *, check_crc: bool) -> None:

@@ -15,7 +15,7 @@ from penstock.client.records import Record, TopicPartition
 from penstock.client.schemas.serdes import MissingSchemaError, RecordDeserializer
 
 PIECE_RECORDS = 500
-"""So many records are decoded before the event loop may do something else."""
+"""This many records are decoded before the event loop may run other tasks."""
 
 
 class DeserializingCursor(PartitionCursor):
@@ -37,7 +37,7 @@ class DeserializingCursor(PartitionCursor):
         self._raw: list[Record] = []
         """The records of the open batch as they were fetched."""
         self._next = 0
-        """Index of the first of them that is not decoded."""
+        """The index in `_raw` of the first record that is not decoded yet."""
         super().__init__(topic_id, partition, position)
 
     def _new(self, position: int) -> PartitionCursor:
@@ -45,7 +45,7 @@ class DeserializingCursor(PartitionCursor):
 
     @property
     def has_data(self) -> bool:
-        """There are records or batches that can be given out."""
+        """Whether there are records or batches that can be given out."""
         return not self._waits and (self._next < len(self._raw) or super().has_data)
 
     def take(self, count: int) -> tuple[list[Record], list[FetchedBatch]]:
@@ -70,7 +70,7 @@ class DeserializingCursor(PartitionCursor):
         self._begin = self._end = self._end_of_piece()
 
     def undecode(self) -> None:
-        """Begin anew with the records of the open batch: from now on they are given out in the other way."""
+        """Discard what was decoded of the open batch, because the consumer switches between decoded and raw records."""
         position = self.position
         self._records, self.left = [], iter(())
         self._next = next((i for i, record in enumerate(self._raw) if record.offset >= position), len(self._raw))

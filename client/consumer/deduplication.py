@@ -1,4 +1,4 @@
-"""Skips records that come a second time, with durable marks of the records that were handled.
+"""Skips duplicate records, using durable marks of the records that were handled.
 
 Guarantees: a marked record is not handled again by any process that uses the same file, also after crashes. Two records
 with the same id are not handled at the same time in one process. If the process crashes after a wrapped handler has
@@ -30,7 +30,7 @@ from penstock.client.records import Record
 __all__ = ["DeduplicationError", "Deduplicator", "by_header"]
 
 MessageId: TypeAlias = Callable[[Record], str | bytes]
-"""Returns the id of a message, which is the same wherever the message is stored."""
+"""A function that returns the id of a message, which is the same wherever the message is stored."""
 MAX_ID_BYTES = 1024
 DAY_MS = 24 * 60 * 60 * 1000
 _PLACE = struct.Struct(">IqqH")
@@ -53,7 +53,8 @@ class Deduplicator:
     """A durable filter for records that were handled before. Thread-safe. Use it as a context manager, or close it.
 
     - `path`: an SQLite database, which is created if it does not exist. It may be the application's own.
-    - `key`: returns the message id of a record. None: a record is identified by topic, partition, offset and timestamp.
+    - `key`: returns the message id of a record. By default, a record is identified by topic, partition, offset and
+      timestamp.
     - `topic_id`: returns the id of a topic, for example `consumer.topic_id`. Without it the topic's name is used. Then
       only the timestamp distinguishes a record from one of an earlier topic with the same name.
     - `scope`: a name for the handler, if several handlers share the file.

@@ -27,7 +27,7 @@ from penstock.v1 import common_pb2
 from penstock.v1 import record_pb2 as pb
 
 _RECORD_SET: Nesting = {1: {5: {}}}
-"""Records, and their headers."""
+"""The nesting of a RecordSet: its records, and their headers."""
 new_record: Callable[..., Record] = tuple.__new__
 """Makes a Record from a tuple of its fields, in half the time of Record(...). The tuple must have all fields."""
 
@@ -131,12 +131,12 @@ class FetchedBatch:
 
     @property
     def _is_append_time(self) -> bool:
-        """The timestamp of each record is the time at which the leader appended the batch."""
+        """Whether each record's timestamp is the time at which the leader appended the batch."""
         return self._timestamp_type == common_pb2.TIMESTAMP_TYPE_APPEND
 
     @property
     def _is_whole(self) -> bool:
-        """All records of the batch are at or after the position."""
+        """Whether all records of the batch are at or after the position."""
         return self._start <= self.base_offset
 
     def from_offset(self, offset: int) -> "FetchedBatch":
@@ -176,7 +176,7 @@ def _headers(record: pb.Record) -> Headers:
 
 
 def fetched(partition: TopicPartition, stored: pb.StoredBatch, start: int, source: object) -> FetchedBatch:
-    """Return a fetched batch of either form. `start`: the position of the consumer. Raises LogDamagedError."""
+    """Return a fetched batch of either format. `start` is the consumer's position. Raises LogDamagedError."""
     kind = FetchedKafkaBatch if stored.kafka_batch else FetchedBatch
     return kind(partition, stored, start, source)
 

@@ -38,9 +38,9 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import consumer_service_pb2 as pb
 
 MAX_ABOVE_END = 5
-"""When a leader says so many times in a row that its log ends before the position, the application gets the error."""
+"""After this many answers in a row that the log ends before the position, the application gets the error."""
 MAX_FAULTS = 8
-"""When a server fails so many times in a row at a partition (INTERNAL and the like), the application gets the error."""
+"""After this many server faults in a row at a partition (INTERNAL and the like), the application gets the error."""
 MIN_WINDOW_BYTES = 1
 _LOG = logging.getLogger("penstock.client")
 
@@ -58,7 +58,7 @@ class ConsumerFetcher:
     ) -> None:
         """With `deletions_are_normal` a deleted topic is no error: the group revokes its partitions.
 
-        `decoding`: makes objects of the records. None: they stay bytes.
+        `decoding` deserializes the records. Without it they stay bytes.
         """
         self.decoding = decoding
         self.cursors: dict[TopicPartition, PartitionCursor] = {}
@@ -98,11 +98,11 @@ class ConsumerFetcher:
             await self._news.wait()
 
     def wake(self) -> None:
-        """Have `wait` look again."""
+        """Make `wait` check its condition again."""
         self._news.set()
 
     def add_partition(self, partition: TopicPartition, offset: int, last_epoch: int | None = None) -> PartitionCursor:
-        """Start to read this partition from `offset`. `last_epoch`: leader epoch of the record before that."""
+        """Start to read this partition from `offset`. `last_epoch` is the leader epoch of the record before that."""
         cursor = self._new_cursor(self._known(partition).topic_id, partition, offset)
         if last_epoch is not None:
             cursor.expect_after(last_epoch)
@@ -431,7 +431,7 @@ class ConsumerFetcher:
         return cursor.count_fault(self._session.clock.monotonic_ms()) >= MAX_FAULTS
 
     async def _reset(self, cursor: PartitionCursor, error: PenstockError) -> bool:
-        """The records that come next were deleted."""
+        """Handle the error that the next records were deleted."""
         to = self._config.after_deletion
         if to == "error":
             raise error
@@ -452,7 +452,7 @@ class ConsumerFetcher:
         return False
 
     async def _above_end(self, cursor: PartitionCursor, error: PenstockError) -> bool:
-        """The log ends before the position. That never moves the position (rule 23).
+        """Handle the error that the log ends before the position. That never moves the position (rule 23).
 
         After records were read, the assignment carries their leader epoch, and the leader would answer DIVERGED if its
         log no longer had them. So this answer means that the leader is behind, and the consumer tries again. If nothing
@@ -469,7 +469,7 @@ class ConsumerFetcher:
         return True
 
     def _diverged(self, cursor: PartitionCursor, error: PenstockError) -> bool:
-        """The log does not have the batch that was fetched last.
+        """Handle the error that the log lacks the batch that was fetched last.
 
         If batches were fetched and not given out, fetch them again: the leader then checks the position itself.
         """
@@ -489,7 +489,7 @@ class ConsumerFetcher:
         return False
 
     async def _offset(self, cursor: PartitionCursor, position: Literal["earliest", "latest"] | Timestamp) -> int | None:
-        """Look up an offset. None: no leader has told it in time, so the recovery begins anew."""
+        """Look up an offset. Return None if no leader has answered in time; the recovery then starts over."""
         wanted = {cursor.partition: position}
         try:
             found = await list_offsets(self._session, wanted, self._config.isolation, self._config.request_timeout_ms)

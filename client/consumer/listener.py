@@ -1,4 +1,4 @@
-"""Interfaces of those who take part in rebalances: the application's listener, and `Consumer.process`."""
+"""The interfaces for taking part in rebalances: the application's listener, and `Consumer.process`."""
 
 from collections.abc import Awaitable, Mapping
 from typing import Protocol

@@ -28,7 +28,7 @@ class NearestReplicaChooser:
         """Cursors that stay at their leaders for now."""
 
     def follower_for(self, cursor: PartitionCursor) -> str | None:
-        """Return the address of the follower that the cursor reads from. None: it reads from the leader."""
+        """Return the address of the follower that the cursor reads from, or None if it reads from the leader."""
         if not self._rack or cursor in self.paused:
             return None
         followers = self._catalog.followers_in(self._rack, *cursor.partition)
@@ -54,6 +54,6 @@ class NearestReplicaChooser:
         return len(self.paused) < count
 
     def forget(self, cursor: PartitionCursor) -> None:
-        """The cursor is no longer read."""
+        """Forget a cursor that is no longer read."""
         self._last.pop(cursor, None)
         self.paused.pop(cursor, None)

@@ -23,7 +23,7 @@ REQUEST_TIMEOUT_MS = 30_000
 POLL_RECORDS = 500
 ENDS = ("earliest", "latest", "error")
 MAX_RACK = 1024
-"""No node's rack has more characters."""
+"""The maximum length of a rack's name in characters, as for nodes."""
 
 
 class GroupOptions(TypedDict, total=False):
@@ -134,7 +134,7 @@ def _each(given: Any) -> Iterator[TopicPartition]:
 
 
 def _is_partition(value: object) -> bool:
-    """A TopicPartition is a tuple, and so may be a collection of two: the content decides. Lists come from JSON."""
+    """Tell a TopicPartition from a collection of two by its content, as both can be tuples. Lists come from JSON."""
     if not isinstance(value, tuple | list) or len(value) != 2:
         return False
     return isinstance(value[0], str) and isinstance(value[1], SupportsIndex)

@@ -28,7 +28,8 @@ class RecordPoller:
     ) -> None:
         """`check_reader` raises where the caller may not read now."""
         self.tells_changes = True
-        """Polls call the group's listener. False: the blocking consumer does, and polls return early for that."""
+        """Whether polls call the group's listener. If False, the blocking consumer does, and polls return early for
+        that."""
         self._fetcher = fetcher
         self._group = group
         self._check_reader = check_reader
@@ -36,7 +37,7 @@ class RecordPoller:
         self._hands_out = True
         """Records that are taken count as handed out to the application."""
         self._left: Iterator[Record] = iter(())
-        """In a group: the rest of the batch that iterating has opened. The cursor's own iterator."""
+        """In a group, the rest of the batch that iterating has opened. This is the cursor's own iterator."""
         self._left_partition = TopicPartition("", 0)
 
     async def poll(self, max_records: int, timeout_s: float) -> list[Record[Any, Any]]:

@@ -46,7 +46,7 @@ class NewPartitionWatcher:
         session: ClientSession,
         fetcher: ConsumerFetcher,
     ) -> None:
-        """`topics`: their metadata when their partitions were assigned."""
+        """`topics` has the topics' metadata from the time when their partitions were assigned."""
         self._topics = {topic.topic_id: topic for topic in topics}
         self._config = config
         self._session = session
@@ -105,15 +105,15 @@ class ConsumerRuntimeSettings(NamedTuple):
     bootstrap: tuple[str, ...]
     config: ConsumerConfig
     group: GroupConfig | None
-    """None: nothing is committed. The consumer reads `topics`, or the application assigns partitions."""
+    """Without a group, nothing is committed. The consumer reads `topics`, or the application assigns partitions."""
     topics: tuple[str, ...] = ()
     """The topics to read without a group."""
     waits_for_start: bool = False
     """See BrokerConnectionPool."""
     schemas: DeserializerSettings | None = None
-    """None: keys and values are bytes."""
+    """None if keys and values stay bytes."""
     queue: QueueConfig | None = None
-    """With it, the consumer takes jobs and reads no partitions."""
+    """If this is set, the consumer takes jobs and reads no partitions."""
 
 
 class ConsumerRuntime:
@@ -183,7 +183,7 @@ class ConsumerRuntime:
             raise not_open("Consumer", is_async=True)
 
     def check_no_queue(self, what: str) -> None:
-        """Raise InvalidRequestError for the worker of a queue, and ClientClosedError. `what` was asked for."""
+        """Refuse the operation `what` for a queue's worker, with InvalidRequestError. Raises ClientClosedError too."""
         self.check_open()
         if self.queue is not None:
             why = "it takes jobs and settles each one, and has neither partitions nor offsets"
@@ -192,7 +192,7 @@ class ConsumerRuntime:
     # -- which partitions
 
     async def assign(self, positions: Mapping[TopicPartition, Position | Start]) -> None:
-        """Read these partitions and no others. Each partition at "error" raises one, and waits for a `seek`."""
+        """Read these partitions and no others. One at the position "error" raises an error, and waits for a `seek`."""
         self.check_no_queue("assign()")
         if self.group is not None:
             raise invalid("the group assigns the partitions: use subscribe()")
@@ -282,7 +282,7 @@ class ConsumerRuntime:
     ) -> dict[TopicPartition, int]:
         """Find the offsets of positions. Raises UnknownTopicError, also if all positions are offsets.
 
-        `isolation`: None is the consumer's.
+        `isolation` defaults to the consumer's.
         """
         if isolation is not None:
             one_of("isolation", isolation, ISOLATIONS)
@@ -318,7 +318,7 @@ class ConsumerRuntime:
         return None if known is None else known.topic_id
 
     def in_queue(self) -> QueueReader:
-        """Return what takes and settles jobs. Raises InvalidRequestError without a queue."""
+        """Return the queue reader. Raises InvalidRequestError without a queue."""
         self.check_open()
         if self.queue is None:
             raise invalid("the consumer has no queue, and only jobs are settled one by one: give queue=...")
@@ -332,14 +332,14 @@ class ConsumerRuntime:
             await self.in_group("commit() with offsets").commit(offsets)
 
     def in_group(self, what: str = "this") -> ConsumerGroupReader:
-        """Return the membership, for `what`. Raises InvalidRequestError without a group."""
+        """Return the group reader for the operation `what`. Raises InvalidRequestError without a group."""
         self.check_no_queue(what)
         if self.group is None:
             raise invalid("the consumer has no group: give group=...")
         return self.group
 
     def drive(self, drainer: RevocationDrainer | None) -> None:
-        """Begin process(): its drainer takes part in revocations, and commits. None: end that."""
+        """Begin process(), whose drainer takes part in revocations and commits. None ends it."""
         self.polling.forget_iteration()
         if self.decoding is not None:  # process() decodes by itself: it needs the bytes, too
             self.decoding.is_off = drainer is not None

@@ -26,7 +26,7 @@ from penstock.v1.common_pb2 import ISOLATION_READ_COMMITTED
 from penstock.v1.consumer_service_pb2 import ConsumeStart
 
 STREAM_ASSIGNMENTS = 10_000
-"""A node takes so many in one stream."""
+"""The most assignments that a node accepts in one stream."""
 
 
 @dataclass(eq=False, slots=True)
@@ -40,13 +40,13 @@ class StoredCursor:
     last_epoch: int = NO_EPOCH
     """The leader's log must have this epoch up to `fetch_offset`."""
     leader_epoch: int = NO_EPOCH
-    """Only this leadership may answer. NO_EPOCH: any."""
+    """Only the leader of this epoch may answer. NO_EPOCH accepts any."""
     batches: deque[tuple[StoredBatch, int]] = field(default_factory=deque)
-    """Each with the credit that it took."""
+    """The fetched batches, each with the credit that it used."""
     bounds: tuple[int, int, int] = (0, 0, 0)
     """The log start, the last stable offset and the high watermark in the leader's latest answer."""
     error: PenstockError | None = None
-    """It follows the batches, and ends the cursor."""
+    """An error that comes after the batches, and ends the cursor."""
 
 
 class StoredBatchStream:
@@ -55,11 +55,11 @@ class StoredBatchStream:
     def __init__(
         self, session: ClientSession, address: str, window_bytes: int, response_bytes: int = 0, *, strip: bool = False
     ) -> None:
-        """`response_bytes`: 0 leaves the size of responses to the node. `strip`: batches lose their producer."""
+        """With `response_bytes` 0, the node chooses the size of responses. `strip` removes producer fields."""
         self.address = address
         self.cursors: dict[TopicPartition, StoredCursor] = {}
         self.ready: dict[StoredCursor, None] = {}
-        """Those with batches or an error, in the order in which they get their turn."""
+        """The cursors with batches or an error, in the order in which they get their turn."""
         self._changed = asyncio.Event()
         self._strip = strip
         self._source: object = None
@@ -73,7 +73,7 @@ class StoredBatchStream:
         self.task.add_done_callback(self._ended)
 
     def assign(self, cursor: StoredCursor) -> None:
-        """Read from a cursor, in the place of an earlier one of its partition."""
+        """Read from a cursor. It replaces an earlier cursor of its partition."""
         self.unassign(cursor.partition)
         self.cursors[cursor.partition] = cursor
         self._stream.assign(cursor)
@@ -128,7 +128,7 @@ class StoredBatchStream:
 
     def failed(self, cursor: StoredCursor, error: PenstockError, consumed: ConsumedPartition) -> None:
         """See ConsumeStreamListener."""
-        if error.reason in {Reason.OFFSET_BELOW_START, Reason.OFFSET_ABOVE_END}:  # only the leader says these
+        if error.reason in {Reason.OFFSET_BELOW_START, Reason.OFFSET_ABOVE_END}:  # only the leader sends these
             cursor.bounds = _bounds_of(consumed)
         cursor.error = error
         self._mark_ready(cursor)
@@ -163,7 +163,7 @@ class StoredBatchStream:
             cursor.batches.append((self._checked(batch, payload), len(payload)))
 
     def _checked(self, batch: StoredBatch, payload: bytes) -> StoredBatch:
-        """Check a batch, and copy it: as a part of its response, it would keep all of that in memory."""
+        """Check a batch, and copy it. As a part of its response, it would keep the whole response in memory."""
         try:
             has_producer = check_payload(payload).producer_id != NO_PRODUCER
         except InvalidBatchError as error:

@@ -25,11 +25,11 @@ from penstock.protocol.topic_settings import TOPIC_SETTINGS
 POLL_RECORDS = 2_000
 POLL_S = 0.2
 MOST_WAITING = 20_000
-"""A partition with as many records that wait for those of others is paused."""
+"""A partition is paused when this many of its records wait for those of other partitions."""
 TRANSACTION_S = 1.0
 """A transaction takes no more records after this time."""
 MOST_ABORTS = 10
-"""So many transactions in a row may be aborted by the cluster. Then something is wrong that lasts."""
+"""The cluster may abort this many transactions in a row. More than that indicates a lasting problem."""
 RECORDS_A_TURN = 500
 """How many records are sent before the event loop runs other tasks."""
 _LOG = logging.getLogger("penstock.client")
@@ -41,7 +41,7 @@ class TopicCopier:
     def __init__(
         self, consumer: Consumer, producer: Producer, source: str, target: str, parts: Mapping[int, range]
     ) -> None:
-        """`parts`: what is to be copied of each partition, from the committed offset to the end at the start."""
+        """`parts` has the range to copy of each partition, from the committed offset to the log end at the start."""
         self.copied = 0
         """Records in committed transactions."""
         self._consumer = consumer
@@ -65,7 +65,7 @@ class TopicCopier:
 
     @property
     def is_done(self) -> bool:
-        """All parts are copied."""
+        """Whether all parts are copied."""
         return all(self._offsets[at] >= part.stop for at, part in self._parts.items())
 
     async def run(self, *, follows: bool) -> None:
@@ -116,7 +116,7 @@ class TopicCopier:
                 await (tx.wait_for_room() if tx.must_wait() else let_grpc_catch_up())
 
     def _pause_those_ahead(self) -> None:
-        """Read on only where few records wait for their turn."""
+        """Pause the partitions that have many records waiting for their turn, and resume the others."""
         for partition in self._consumer.assignment():
             if self._queue.waiting(partition.partition) < MOST_WAITING:
                 self._consumer.resume(partition)

@@ -34,12 +34,12 @@ class TimestampMergeQueue:
         return len(self._waiting.get(partition, ()))
 
     def next_offset(self, partition: int) -> int | None:
-        """Return the offset of the next record of a partition that is here. None: there is none."""
+        """Return the offset of a partition's next record in the queue, or None if it has none."""
         queue = self._waiting.get(partition)
         return queue[0].offset if queue else None
 
     def take(self, partitions: Iterable[int], is_over: Callable[[int], bool]) -> list[Record]:
-        """Return the records whose turn has come. `is_over`: whether a partition has no more than what is here."""
+        """Return the records whose turn has come. `is_over` says whether a partition has no more records to add."""
         taken: list[Record] = []
         if not all(self._waiting.get(partition) or is_over(partition) for partition in partitions):
             return taken

@@ -15,7 +15,7 @@ class LogSize(NamedTuple):
     partition: int
     records: int
     size: int | None
-    """In bytes, as it is stored. None: the leader did not say."""
+    """The stored size in bytes, or None if the leader did not report it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,11 +24,11 @@ class PartitionShare:
 
     partition: int
     records: int
-    """In its log. Unless all were read, markers of transactions are counted too."""
+    """The number of records in the log. Unless all were read, transaction markers are counted too."""
     size: int | None
     """See LogSize."""
     share: float
-    """Of the topic's records."""
+    """The partition's share of the topic's records."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,11 +36,11 @@ class HeavyKeyShare:
     """A key with many records or bytes, and its shares of the topic."""
 
     key: bytes
-    """Of a long one, only the beginning with a digest."""
+    """The key. A long key is shortened to its beginning and a digest."""
     records_share: float
     size_share: float
     partition: int | None
-    """None: several."""
+    """The key's partition, or None if its records are in several."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,19 +49,19 @@ class KeyDistribution:
 
     partitions: tuple[PartitionShare, ...]
     keys: tuple[HeavyKeyShare, ...]
-    """The heaviest ones in records, then heavy ones whose records are large."""
+    """The keys with the most records, followed by those that are heavy only in bytes."""
     error: float
     """By how much the shares of keys may be too low, because not all keys could be counted; not the sample's error."""
     read: int
     """Records that were read."""
     is_complete: bool
-    """These were all."""
+    """All records of the topic were read."""
     keyless_share: float
     different_keys: int
     is_exact: bool
-    """`different_keys` is no estimate."""
+    """`different_keys` is an exact count, not an estimate."""
     elsewhere_share: float
-    """Of the keys: those with records in other partitions than producers choose now."""
+    """The share of keys that have records in another partition than producers choose now."""
 
     @property
     def records(self) -> int:
@@ -101,9 +101,9 @@ def spread_of(tally: KeyCounter, logs: Iterable[LogSize], shown_keys: int, *, is
 # ---- Says what the spread of a topic's keys will lead to, and what to do.
 
 BUSY = 1.5
-"""A partition with so many times the average is a limit."""
+"""A partition with this many times the average number of records is a bottleneck."""
 UNEVEN = 2.0
-"""The same without a heavy key: smaller differences are chance."""
+"""Replaces BUSY if there is no heavy key, because smaller differences are then due to chance."""
 FEW_RECORDS = 1_000
 """With fewer records, differences between partitions say nothing."""
 NOTEWORTHY = 0.01
@@ -133,7 +133,7 @@ class KeySkewAdvice(NamedTuple):
 
 
 def advise(topic: str, spread: KeyDistribution, name: Callable[[bytes], str]) -> list[KeySkewAdvice]:
-    """Return what to say, the most important first. `name` shows a key."""
+    """Return the findings, the most important first. `name` formats a key."""
     if not spread.records:
         return [KeySkewAdvice(KeySkewFinding.EMPTY, "there are no records yet")]
     found = [*_heavy(spread, name)] or [*_uneven(spread)]
@@ -157,7 +157,7 @@ def named(numbers: Iterable[int]) -> str:
 
 
 def _heavy(spread: KeyDistribution, name: Callable[[bytes], str]) -> Iterator[KeySkewAdvice]:
-    """Keys that make their partition a limit: with their share and its part of the rest it is far above the average."""
+    """Find keys that make their partition a bottleneck: with its part of the other records, it is far above average."""
     if len(spread.partitions) == 1:
         return
     least = (BUSY - 1) / (len(spread.partitions) - 1)

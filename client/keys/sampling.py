@@ -8,14 +8,14 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 WINDOWS = 400
-"""Windows in the whole topic, about: for each one, at least a whole batch is fetched."""
+"""The approximate number of windows in the whole topic. Each one fetches at least a whole batch."""
 MOST_WINDOWS = 25
 LEAST_WINDOWS = 3
-"""In a partition."""
+"""The minimum number of windows in a partition."""
 LEAST_RECORDS = 200
-"""Of a partition, however small its share of the topic is."""
+"""The minimum number of records read from a partition, however small its share of the topic is."""
 _GOLDEN = 0.618033988749895
-"""Multiples of this, without their whole part, are spread evenly. So windows do not follow a rhythm of the records."""
+"""The fractional parts of this number's multiples are spread evenly, so windows follow no pattern in the records."""
 
 
 class PartitionBounds(NamedTuple):
@@ -26,20 +26,20 @@ class PartitionBounds(NamedTuple):
     end: int
     """The offset after the last record."""
     records: int
-    """Fewer than offsets if it is compacted."""
+    """The number of records, which in a compacted partition is lower than the number of offsets."""
 
 
 class PartitionSamplePlan(NamedTuple):
     """The windows of offsets that are read of a partition, and the weight of their records."""
 
     windows: tuple[range, ...]
-    """Offsets."""
+    """The ranges of offsets to read."""
     weight: float
     """How many records each record that is read stands for."""
 
 
 def select(extents: Iterable[PartitionBounds], wanted: int | None) -> dict[int, PartitionSamplePlan]:
-    """Return what to read of each partition that has offsets, about `wanted` records in all. None: everything."""
+    """Return what to read of each partition that has offsets: about `wanted` records in all, or all if it is None."""
     filled = [extent for extent in extents if extent.start < extent.end]
     total = sum(extent.records for extent in filled)
     share = 1.0 if wanted is None else wanted / max(1, total)

@@ -21,18 +21,18 @@ from penstock.protocol.keys import murmur2
 # for either.
 
 MAX_COUNTED_KEYS = 32_768
-"""Keys with counters. What is taken off is at most 4/MAX_COUNTED_KEYS of all records and bytes: 0.012 %."""
+"""The most keys that have counters. A counter is too low by at most 4/MAX_COUNTED_KEYS of the total: 0.012 %."""
 LONGEST_KEY = 256
 """Longer keys are kept as their beginning and a digest."""
 SEVERAL = -1
-"""Instead of a partition: records of the key are in more than one."""
+"""Stands in for a key's partition if its records are in more than one."""
 
 
 class HeavyKeyCount(NamedTuple):
     """A key and its counters."""
 
     key: bytes
-    """If it is long, only its beginning: see `identity_of`."""
+    """The key, or only its beginning if it is long. See `identity_of`."""
     records: float
     size: float
     partition: int
@@ -44,11 +44,12 @@ class HeavyKeySketch:
 
     def __init__(self, capacity: int = MAX_COUNTED_KEYS) -> None:
         self.missing_records = 0.0
-        """What any key may have more than its counter says; 0: all counts are exact."""
+        """The most records that a key may have beyond its counter. If it is 0, all counts are exact."""
         self.missing_size = 0.0
         self._capacity = capacity
         self._keys: dict[bytes, tuple[float, float, int]] = {}
-        """By identity: records, bytes and partition. Plain tuples, because this is done for each record."""
+        """Records, bytes and partition by the key's identity. They are plain tuples, because each record updates
+        them."""
 
     def __len__(self) -> int:
         return len(self._keys)
@@ -110,7 +111,7 @@ def identity_of(key: bytes) -> bytes:
 # or most.
 
 MAX_SAMPLED_KEYS = 8_192
-"""Selected keys, at most. About half as many are left at least, so the estimate is off by 1 or 2 % on average."""
+"""The most keys in the sample. At least about half as many remain, so the estimate is off by 1 or 2 % on average."""
 _ALL = 1 << 32
 _MIX = 0x9E3779B1
 """An odd number near 2**32 divided by the golden ratio. A CRC alone is too regular: it is linear."""
@@ -120,9 +121,9 @@ class SampledKey(NamedTuple):
     """A key in the sample of distinct keys."""
 
     digest: int
-    """Why it was selected: this is below the limit."""
+    """The key's hash for sampling. The key is in the sample because this is below the limit."""
     murmur: int
-    """Decides the partition."""
+    """The key's murmur hash, which decides its partition."""
     partition: int
     """Where its records are, or SEVERAL."""
 
@@ -136,7 +137,7 @@ class DistinctKeyEstimator:
 
     def __init__(self, capacity: int = MAX_SAMPLED_KEYS) -> None:
         self.selected: dict[bytes, SampledKey] = {}
-        """By identity."""
+        """The sampled keys, by identity."""
         self._capacity = capacity
         self._limit = _ALL
 
@@ -161,12 +162,12 @@ class DistinctKeyEstimator:
 
     @property
     def is_exact(self) -> bool:
-        """All keys are selected."""
+        """Whether the sample has all keys."""
         return self._limit == _ALL
 
     @property
     def count(self) -> int:
-        """How many different keys there are, about."""
+        """The approximate number of distinct keys."""
         return len(self.selected) * (_ALL // self._limit)
 
     def share_moved(self, before: int, after: int) -> float:
@@ -191,7 +192,7 @@ class PartitionSampleCounts:
     """Records that were read."""
     records: float = 0.0
     size: float = 0.0
-    """In bytes: keys, values and headers, not compressed."""
+    """The uncompressed size of keys, values and headers in bytes."""
     keyless: float = 0.0
     """Those of `records` that have no key."""
 

@@ -29,8 +29,8 @@ from penstock.protocol.health import serves
 
 # ---- Processes that keep running after the program that started them has ended.
 #
-# Each is identified by pid and start time, because the system reuses pids. Never signals a process whose start time
-# differs from the recorded one.
+# Each process is identified by pid and start time, because the system reuses pids. Never signals a process whose start
+# time differs from the recorded one.
 
 _children: dict[int, "subprocess.Popen[bytes]"] = {}
 """Children of this process. They must be reaped before they count as ended."""

@@ -12,7 +12,7 @@ from penstock.protocol.address import address_text
 
 HOST = "127.0.0.1"
 ADMINISTRATOR = "admin"
-"""Of a secure cluster. The clients of this machine have its certificate."""
+"""The administrator of a secure cluster. The clients on this machine use this user's certificate."""
 _ACCESS = {"access_control": "on", "administrators": [ADMINISTRATOR]}
 """Settings of a secure cluster, unless the plan has others."""
 
@@ -34,17 +34,17 @@ class NodePlan:
     wrapper: tuple[str, ...] = ()
     """Command that runs the server, put before the server's own command, for example `env NAME=value`."""
     kafka_port: int = 0
-    """Port for Kafka's clients, which gRPC clients can use too. 0: there is none."""
+    """The port for Kafka clients, which gRPC clients can use too, or 0 if there is none."""
     kafka_advertise: str = ""
     """Address that Kafka's clients are told to use, if it differs from the listener's."""
     schemas_port: int = 0
-    """Port for the schema registry's HTTP API. 0: there is none."""
+    """The port for the schema registry's HTTP API, or 0 if there is none."""
     metrics_port: int = 0
-    """Port for metrics and health by HTTP. 0: there is none."""
+    """The port for metrics and health over HTTP, or 0 if there is none."""
     console_port: int = 0
-    """Port for the web console. 0: there is none."""
+    """The port for the web console, or 0 if there is none."""
     host: str = HOST
-    """Where it listens. The chaos suite may give each node a machine with a name."""
+    """The host on which the node listens. The chaos suite may give each node a named machine."""
 
     @property
     def ports(self) -> tuple[Port, ...]:
@@ -97,7 +97,7 @@ class ClusterPlan:
     def with_kafka(self, base_port: int) -> Self:
         """Return the plan with ports for Kafka's clients: base_port for node 1, the next one for its peers, and so on.
 
-        Behind those of all nodes follow the ports to which the first ones pass gRPC clients on.
+        After those of all nodes come the ports to which the Kafka ports forward gRPC clients.
         """
         behind = base_port + 2 * len(self.nodes)
         nodes = [

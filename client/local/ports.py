@@ -10,7 +10,7 @@ from penstock import _system
 Port: TypeAlias = int
 
 _FIRST, _LAST = 20_000, 32_000
-"""Below Linux's range for outgoing connections, so that none of these can take a port that was found free."""
+"""This range is below Linux's ports for outgoing connections, so none of those can take a port that was found free."""
 _ATTEMPTS = 1_000
 _MOST_RESERVED = 200
 _reserved: dict[Port, int] = {}

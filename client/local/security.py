@@ -16,9 +16,9 @@ from penstock.client.security.credentials import credentials_from
 
 FOLDER = "certificates"
 KAFKA_SETTINGS = "kafka.properties"
-"""For Kafka's command line tools, which want a certificate and its key in one file."""
+"""The settings file for Kafka's command line tools, which want a certificate and its key in one file."""
 LIFETIME = timedelta(days=365)
-"""Each start of a node renews the certificates."""
+"""The lifetime of the certificates. Each start of a node renews them."""
 AUTHORITY_LIFETIME = timedelta(days=3650)
 
 
@@ -48,7 +48,7 @@ def _kafka_settings(folder: Path) -> str:
 
 
 def settings_of(home: Path, node_id: int) -> str:
-    """Return what a node's configuration file has for this, in TOML."""
+    """Return the security sections of a node's configuration file, in TOML."""
     return node_settings((home / FOLDER).absolute(), node_id)
 
 

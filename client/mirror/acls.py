@@ -20,7 +20,7 @@ from penstock.protocol.printable import command_line, printable, shell_word
 
 ACLS_IN_REQUEST = 200
 NAMED = 10
-"""Of the principals or resources in one note."""
+"""One note names at most this many principals or resources."""
 ANY, ANYONE = "*", "User:*"
 _COMMON_NAME = re.compile(r'User:CN=([^,+=\\"*]+)')
 _IMPLIED_BY = {"describe": {"read", "write", "delete", "alter"}, "describe_configs": {"alter_configs"}}
@@ -31,7 +31,7 @@ class AclCopy:
     """What copying the ACLs did, or would do."""
 
     added: int
-    """ACLs that are new here. One of the source may become several."""
+    """The number of ACLs that are new in the target. One ACL of the source may become several."""
     present: int
     """ACLs that were here already."""
     left_out: int
@@ -51,7 +51,7 @@ class AclPlan(NamedTuple):
 async def copy_acls(source: MirrorSource, target: Admin, names: Mapping[str, str], *, validate_only: bool) -> AclCopy:
     """Add the source's ACLs. It may be repeated. Raises MirrorError and PenstockError.
 
-    `names`: the mirrored topics of the source, and their names here. With `validate_only` nothing is changed.
+    `names` maps the source's mirrored topics to their names here. With `validate_only` nothing is changed.
     """
     found, without_equal = await source.acls()
     here = set(await target.list_acls())
@@ -94,7 +94,8 @@ def plan_acls(
 ) -> AclPlan:
     """Return the ACLs that give everybody the same rights to the mirrored topics under their names here.
 
-    `present` and `here`: the topics and the ACLs of the target. A pattern that it has stays, and needs its limits.
+    `present` and `here` are the target's topics and ACLs. A pattern that the target has stays, and needs the denials
+    that limit it.
     """
     source, renaming = sorted(set(found), key=astuple), TopicRenaming(names)
     withheld = {acl: why for acl in source if not acl.denies and (why := _why_not_allowed(acl))}
@@ -128,17 +129,17 @@ def plan_acls(
 
 
 class TopicRenaming:
-    """What ACLs become under the names that the mirrored topics have here."""
+    """Translates the source's ACLs to the names that the mirrored topics have in the target."""
 
     def __init__(self, names: Mapping[str, str]) -> None:
         self._names = names
         self._names_here = set(names.values())
         prefixes = {here.removesuffix(name) if here.endswith(name) else None for name, here in names.items()}
         self.prefix = prefixes.pop() if len(prefixes) == 1 else None
-        """What all names get in front, which may be nothing. None: they are renamed in other ways."""
+        """The prefix that all names get, which may be empty. None if the topics are renamed in other ways."""
 
     def allowing(self, acl: Acl) -> list[Acl]:
-        """Return the ACLs that concern those mirrored topics here which this one concerns at the source."""
+        """Translate an ACL that allows: return ACLs for the copies of the mirrored topics that it covers."""
         if acl.resource_type != "topic":
             return [acl]
         if not _is_pattern(acl):
@@ -157,7 +158,7 @@ class TopicRenaming:
         return [replace(acl, resource_name=here, prefixed=False) for here in meant]
 
     def denying(self, acl: Acl, allowed: Collection[Acl]) -> list[Acl]:
-        """Return the same, and what limits the `allowed` patterns, which also concern topics that are not mirrored."""
+        """Translate an ACL that denies. Also limit the `allowed` patterns, which cover unmirrored topics too."""
         made, whole = self.allowing(acl), self._with_prefix(acl)
         is_replaced = not _is_pattern(acl) and (
             acl.resource_name in self._names or whole.resource_name in self._names_here
@@ -188,7 +189,7 @@ def _topics_met(acls: Iterable[Acl], topics: Collection[str]) -> set[str]:
 
 
 def _limits(denying: Acl, allowing: Acl) -> bool:
-    """Whether the first may deny somebody something that the second allows. Any user may be in a role or a group."""
+    """Whether `denying` may deny somebody what `allowing` allows. Any user may be in a role or a group."""
     principals = {denying.principal, allowing.principal} - {ANYONE}
     are_others = len(principals) > 1 and all(one.startswith("User:") for one in principals)
     if denying.resource_type != allowing.resource_type or are_others:
@@ -228,14 +229,14 @@ def _problem(acl: Acl) -> str | None:
 
 
 def _for_certificates(acl: Acl) -> Iterator[Acl]:
-    """Kafka calls the owner of the certificate `CN=alice` so; here it is `alice`, unless rules say otherwise."""
+    """Yield the ACL, and for Kafka's certificate principal `CN=alice` one for `alice`, its default name here."""
     yield acl
     if (named := _COMMON_NAME.fullmatch(acl.principal)) and named[1] != "ANONYMOUS":
         yield replace(acl, principal=f"User:{named[1]}")
 
 
 def _fence_notes(copied: Mapping[Acl, Sequence[Acl]], names: Mapping[str, str]) -> Iterator[str]:
-    """Before a promotion, producers are denied at the source. No ACL says whether it was made for that."""
+    """Warn of denials that may only fence producers at the source before a promotion. An ACL does not tell."""
     for acl, made in copied.items():
         is_fence = acl.denies and acl.resource_type == "topic" and acl.operation in {"write", "all"}
         if is_fence and any(_concerns(acl, name) for name in names):

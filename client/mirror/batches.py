@@ -11,7 +11,7 @@ from penstock.protocol.payload import check_payload, record_batch_of
 from penstock.v1 import record_pb2
 
 RUN_BATCHES = 2_000
-"""A node appends those of one request in one step of its event loop."""
+"""The most batches in one request. A node appends them all in one step of its event loop."""
 BATCH_OVERHEAD_BYTES = 600
 """The memory that a batch takes besides its payload."""
 

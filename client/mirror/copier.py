@@ -34,12 +34,12 @@ from penstock.v1 import mirror_service_pb2 as pb
 
 DEFAULT_MEMORY_BYTES = 256 * 1024 * 1024
 COPIES = 4
-"""A batch on its way is in memory so often: in the queue, in its request, serialized, and in gRPC."""
+"""A batch in flight is in memory this many times: in the queue, in its request, serialized, and in gRPC."""
 LEAST_FETCH_BYTES, MOST_FETCH_BYTES = 64 * 1024, 4 * 1024 * 1024
 REQUEST_BYTES = 4 * 1024 * 1024
 FETCH_WAIT_MS = 250
 SHORT_WAIT_MS = 10
-"""Of a fetch that leaves out a partition which will soon want more."""
+"""The wait of a fetch that leaves out a partition which will soon want more records."""
 GATHER_MS = 20
 """The pause after a small fetch, so that a trickle of records does not cost a request for each."""
 RETRY_MS = 250
@@ -61,7 +61,7 @@ class CopyOptions:
     """The operator's choices about records."""
 
     memory_bytes: int = DEFAULT_MEMORY_BYTES
-    """For records on their way. A larger batch passes all the same."""
+    """The memory for records in flight. A larger batch is copied all the same."""
     accepts_gap: bool = False
     """A partition goes on from the source's start if that has passed the end of its copy."""
 
@@ -99,16 +99,16 @@ class RecordCopier:
         tasks: BackgroundTasks,
     ) -> None:
         self.topics: dict[str, HeldTopic] = {}
-        """By their names here."""
+        """The held topics, by their names in the target."""
         self.copied_bytes = 0
         self.on_doubt: Callable[[], None] = lambda: None
         """Called when a topic is no longer held, or the source does not know one."""
         self.coverage: MirrorCoverage | None = None
-        """It is set before the first topic is held."""
+        """This is set before the first topic is held."""
         self.sampling = asyncio.Event()
         """Set whenever the source's ends are asked for."""
         self.outlasts_refusals = False
-        """Of the schemas' MirrorErrors, only the final ones end the tasks."""
+        """If True, of the errors from copying schemas only FINAL_ERRORS end the tasks."""
         self._source = source
         self._target = target
         self._schemas = schemas
@@ -117,7 +117,7 @@ class RecordCopier:
         self._clock = target.clock
         self._fetchers: set[int] = set()
         self._due: dict[HeldPartition, None] = {}
-        """Those that may have a request for the target."""
+        """The partitions that may have a request for the target."""
         self._has_due = asyncio.Event()
         self._answered = asyncio.Event()
         """Set and replaced whenever the target has answered."""
@@ -133,7 +133,7 @@ class RecordCopier:
     def hold(self, present: TargetTopic, source: SourceTopic | None, stop: PartitionStop | None = None) -> None:
         """Copy a topic with the token that it has, or go on with its new partitions and settings.
 
-        `stop`: why there is no `source`. No two topics may be copies of the same one.
+        If there is no `source`, `stop` says why. No two topics may be copies of the same one.
         """
         setting, topic = present.setting, self.topics.get(present.name)
         if topic is None or (topic.present.topic_id, topic.token) != (present.topic_id, setting.token):
@@ -157,7 +157,7 @@ class RecordCopier:
                 partition.core.tombstone_retention_ms = tombstone_retention_ms(last_known)
 
     def drop(self, name: str) -> None:
-        """Copy a topic no longer."""
+        """Stop copying a topic."""
         if (topic := self.topics.pop(name, None)) is not None:
             topic.is_held = False
 
@@ -403,7 +403,7 @@ def _portions(items: Sequence[T]) -> Iterator[Sequence[T]]:
 def _by_size(
     requests: Sequence[tuple[HeldPartition, AppendBatches]],
 ) -> Iterator[Sequence[tuple[HeldPartition, AppendBatches]]]:
-    """Split the requests for one leader. Questions for the end go apart: they may take long, and records must not."""
+    """Split the requests for one leader. Queries for the log end go separately, as they may be slow."""
     yield from _portions([one for one in requests if not one[1].batches])
     portion: list[tuple[HeldPartition, AppendBatches]] = []
     size = 0

@@ -28,10 +28,10 @@ class PartitionCopy(NamedTuple):
     end: int
     """The high watermark here."""
     bounds: SourceBounds | None
-    """The source's. None: it could not show that it continues the copy, and `fault` says why."""
+    """The source's bounds. None if it could not show that its log continues the copy; `fault` then says why."""
     fault: SourceFault | None
     position: SourcePosition
-    """What the source was asked."""
+    """The position about which the source was asked."""
     has_caught_up: bool
 
 
@@ -70,7 +70,7 @@ async def compare_partitions(
 async def source_logs(
     source: MirrorSource, cluster: SourceCluster, names: Iterable[str]
 ) -> dict[TopicPartition, range | None]:
-    """Return the offsets that the partitions of these topics have at the source. None: its leader does not tell."""
+    """Return the offsets of these topics' partitions at the source, with None where the leader does not answer."""
     positions = [
         SourcePosition(TopicPartition(name, index), cluster.topics[name].topic_id, 0, None)
         for name in names
@@ -110,20 +110,20 @@ class OutputBarrier:
         selection: TopicSelection | None = None,
         ignored: Collection[str] = (),
     ) -> None:
-        """Topics count before they are here if `selection` or a mirror wants them. `ignored`: complete copies."""
+        """Topics that are not here yet count if `selection` or a mirror wants them. `ignored` has complete copies."""
         self.copies: dict[TopicPartition, PartitionCopy] = {}
-        """Those of `own`, at the last look."""
+        """The partitions of the `own` topics, as of the last `look`."""
         self._source = source
         self._target = target
         self._selections = [selection] if selection else []
         self._ignored = ignored
         self._ends: dict[TopicPartition, int] = {}
-        """By the names here: the first high watermark that the source has told."""
+        """The first high watermark that the source has reported for each partition, by its name in the target."""
 
     async def look(self, own: Collection[TargetTopic] = ()) -> str:
-        """Return what is not here yet. Empty: the barrier is passed. Raises the errors of both clusters.
+        """Return what is not here yet. If that is nothing, the barrier is passed. Raises both clusters' errors.
 
-        `own`: the caller's topics, with its tokens.
+        `own` has the caller's topics, with its tokens.
         """
         present = await self._target.topics()
         mirrored = {name: one for name, one in present.items() if one.mirror and name not in self._ignored}

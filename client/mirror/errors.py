@@ -24,7 +24,7 @@ class SchemaConflictError(MirrorError):
 
 
 FINAL_ERRORS = (MirrorReplacedError, OtherClusterError, SchemaConflictError)
-"""Only these end a mirror that has started. Every other refusal may be mended while it runs."""
+"""Only these errors end a mirror that has started. The cause of any other can be fixed while it runs."""
 
 
 class PromotionRefusedError(MirrorError):

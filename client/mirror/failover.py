@@ -32,17 +32,18 @@ class ForcedPartition:
 
     partition: TopicPartition
     end: int | None
-    """Records of the source from this offset on are not here. None: the partition has no leader that can tell."""
+    """The source's records from this offset on are missing. None if the partition has no leader that can tell."""
     source_end: int | None
-    """When the source last answered the mirror. None, here and below: the mirror has never reported."""
+    """The source's end when it last answered. This and the following fields are None if the mirror has never
+    reported."""
     complete_ms: int | None
-    """All that the source had committed so long ago is here. None also if the first copy was not complete."""
+    """All that the source had committed this long ago is here. It is also None if the first copy was not complete."""
     problem: str = ""
-    """Why it was stopped or delayed."""
+    """Why the partition was stopped or delayed."""
     may_lack_tombstones: bool = False
     skipped_below: int = 0
     offsets_ms: int | None = None
-    """The offsets that groups had so long ago are here. None: they have never caught up, or that was not reported."""
+    """The offsets that groups had this long ago are here. None if they never caught up, or that was not reported."""
     left_out: str = ""
     """See MirrorProgress.left_out."""
 
@@ -68,7 +69,7 @@ class ForcedPromotionJob:
 
     def __init__(self, target: MirrorTarget, patience_ms: int, tell: Callable[[str], None]) -> None:
         self.result = ForcedPromotion()
-        """It also shows what was done before an error."""
+        """The result. After an error, it shows what was done until then."""
         self._target = target
         self._patience_ms = patience_ms
         self._tell = tell

@@ -26,7 +26,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.v1.group_service_pb2 import OFFSET_ORIGIN_FINAL
 
 RENEW_MS = 600_000
-"""An offset that has not changed is copied again after so long, or it would expire here."""
+"""An offset that has not changed is copied again after this long, or it would expire here."""
 TOLERATED_ROUNDS = 3
 RUNS_TWICE = (
     "it has moved or committed here, but has members or other offsets at the source. "
@@ -49,7 +49,7 @@ class GroupOffsetFollower:
         self, source: MirrorSource, target: MirrorTarget, topics: TopicSelection, groups: GroupSelection
     ) -> None:
         self.complete_ms = NEVER_MS
-        """The offsets that groups had then are here, but for those in `left_out`."""
+        """The offsets that groups had at this time are here, except for the groups in `left_out`."""
         self.left_out: list[str] = []
         """Why groups are not followed."""
         self.moved: list[str] = []
@@ -62,14 +62,14 @@ class GroupOffsetFollower:
         self._tokens: set[str] = set()
         self._waiting: _Waiting | None = None
         self._stopped: dict[str, dict[TopicPartition, int]] = {}
-        """Where groups stood at the source when they were moved, or first seen to have committed here."""
+        """The offsets of groups at the source when they were moved, or first seen to have committed here."""
         self._renew_ms = NEVER_MS
         self._failed_rounds = 0
 
     async def follow(self, topics: Collection[TargetTopic]) -> str:
         """Copy the offsets that have changed. Return what those of an earlier call still wait for.
 
-        Raises the errors of both clusters, and a refusal that may pass if it has not for some calls.
+        Raises the errors of both clusters, and a temporary refusal that has lasted for several calls.
         """
         now_ms, tokens = self._target.clock.monotonic_ms(), {topic.setting.token for topic in topics}
         renews = now_ms >= self._renew_ms

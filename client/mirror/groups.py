@@ -32,7 +32,7 @@ from penstock.v1.group_service_pb2 import (
 
 GROUPS_AT_ONCE = 16
 COPIED_GROUPS = MAX_GROUPS * 9 // 10
-"""With so many groups here, the others get room only from `move-group`, and from their own consumers."""
+"""Once the target has this many groups, further ones are created only by `move-group` or their own consumers."""
 NAMED_GROUPS = 10
 OLD_NODES = "until all nodes here are upgraded, offsets that the source deletes stay, and moved groups are not compared"
 KEPT_ORIGINS = frozenset({OFFSET_ORIGIN_HERE, OFFSET_ORIGIN_FINAL})
@@ -65,7 +65,7 @@ class TargetOffsets:
         return {group_id: by_origin(self._known[group_id], origins) for group_id in chosen}
 
     def forget(self, group_id: str) -> None:
-        """The group's offsets may change."""
+        """Forget a group's offsets, because they may change."""
         self._known.pop(group_id, None)
 
 
@@ -81,7 +81,7 @@ def by_origin(offsets: Iterable[GroupOffset], origins: Mapping[bytes, str]) -> O
 
 
 def with_deletions(group: SourceGroup, here: Offsets, *, final: bool = False) -> SourceGroup:
-    """Give the group NO_OFFSET where only a copy of an offset is left. `final`: also where that is from a move."""
+    """Give the group NO_OFFSET where only a copy of an offset is left. With `final`, also if a move made the copy."""
     origins = {OFFSET_ORIGIN_COPIED, OFFSET_ORIGIN_FINAL} if final else {OFFSET_ORIGIN_COPIED}
     gone = {at: NO_OFFSET for at, one in here.items() if one.origin in origins and group.is_settled}
     return replace(group, offsets={**gone, **group.offsets})
@@ -98,7 +98,7 @@ async def read_groups(
     """Return the chosen groups with their offsets in these topics, deletions included. `here` was read before.
 
     The list of all groups lacks those that the user may not see, so a deletion counts only for a group that was asked
-    for by its id. `exact`: all are asked for so, which shows whether they are settled.
+    for by its id. With `exact`, all groups are asked for by id, which shows whether they are settled.
     """
     names = set(origins_of(topics).values())
 
@@ -135,7 +135,7 @@ def fitting(groups: Sequence[SourceGroup], here: Collection[str], room: int) -> 
 
 
 def rises(group: SourceGroup, here: Offsets) -> bool:
-    """Return whether a copy would raise one of the group's offsets."""
+    """Return whether copying would raise one of the group's offsets."""
     return any(
         at not in here or (here[at].origin not in KEPT_ORIGINS and one.offset > here[at].offset)
         for at, one in group.offsets.items()
@@ -182,10 +182,10 @@ class GroupOffsetCopy:
 
     group_id: str
     partition: TopicPartition
-    """With the topic's name here."""
+    """The partition, with the topic's name in the target."""
     source: SourceOffset
     offset: int
-    """What was sent: that of the source, or the end of the copy if that is lower."""
+    """The offset that was sent: that of the source, or the end of the copy if that is lower."""
     is_kept: bool = False
     """The offset here stays, because the group has moved already."""
     error: PenstockError | None = None
@@ -216,7 +216,7 @@ async def copy_group(
 
 
 def _clamped(partition: TopicPartition, committed: SourceOffset, copy: PartitionCopy) -> pb.CopiedOffset:
-    """The metadata belongs to the offset, and does not go with a lower one."""
+    """Limit an offset to the end of the copy. Its metadata is dropped if the offset is lowered."""
     offset, metadata = committed if committed.offset <= copy.end else SourceOffset(copy.end)
     return pb.CopiedOffset(
         topic_id=copy.topic.topic_id, partition=partition.partition, token=copy.token, offset=offset, metadata=metadata
@@ -226,7 +226,7 @@ def _clamped(partition: TopicPartition, committed: SourceOffset, copy: Partition
 async def copy_groups(
     target: MirrorTarget, groups: Iterable[SourceGroup], copies: dict[TopicPartition, PartitionCopy], *, final: bool
 ) -> list[GroupOffsetCopy]:
-    """Do the same for several groups."""
+    """Like `copy_group`, for several groups."""
     results: list[GroupOffsetCopy] = []
 
     async def copy(group: SourceGroup) -> None:

@@ -8,7 +8,7 @@ from collections import deque
 from typing import NamedTuple
 
 SAMPLES = 64
-"""Beyond so many, every second one is dropped."""
+"""Beyond this many samples, every second one is dropped."""
 
 
 class _EndSample(NamedTuple):
@@ -21,14 +21,15 @@ class MirrorLagTracker:
 
     def __init__(self, since_ms: int, *, has_caught_up: bool, doubt_ms: int = 0) -> None:
         self.since_ms = since_ms
-        """All that the source had committed then is copied. Before `has_caught_up`: when the copy began."""
+        """All that the source had committed at this time is copied. Until `has_caught_up`, it is when the copy
+        began."""
         self.has_caught_up = has_caught_up
         self.doubt_ms = doubt_ms
-        """So much earlier the true `since_ms` may be, while it is still taken from another process's report."""
+        """How much earlier the true `since_ms` may be, while it is still taken from another process's report."""
         self._samples: deque[_EndSample] = deque()
 
     def on_source_end(self, asked_ms: int, end: int) -> None:
-        """The source had this high watermark, at `asked_ms` or later."""
+        """Note that the source had this high watermark at `asked_ms` or later."""
         if self._samples and self._samples[-1].end >= end:
             self._samples.pop()
         if len(self._samples) >= SAMPLES:
@@ -36,7 +37,7 @@ class MirrorLagTracker:
         self._samples.append(_EndSample(asked_ms, end))
 
     def on_copied(self, end: int) -> None:
-        """The target has committed all below this offset."""
+        """Note that the target has committed everything below this offset."""
         while self._samples and self._samples[0].end <= end:
             self.since_ms, self.has_caught_up = max(self.since_ms, self._samples.popleft().asked_ms), True
             self.doubt_ms = 0

@@ -29,7 +29,7 @@ class MovedGroup:
     other_topics: Sequence[str]
     """It also has offsets in these topics of the source, which are not mirrored, or no longer."""
     uncopied_topics: Sequence[str] = ()
-    """Those of them that were never copied."""
+    """Those of `other_topics` that were never copied."""
 
 
 class _NotYetError(Exception):

@@ -22,11 +22,11 @@ from penstock.v1 import mirror_service_pb2 as pb
 APPEND_BYTES = 4 * 1024 * 1024
 """Runs are joined up to this size."""
 STATE_TIMEOUT_MS = 10_000
-"""For so long a state is sent again. Its report may be as old when it arrives, and its age counts only from then."""
+"""How long the same state is resent. A report may be this old on arrival, and its age counts only from then."""
 PROBLEM_CHARACTERS = 1_000
 NEVER_MS = -(2**62)
 CAUSE_CHARACTERS = 500
-"""Of what the source has said, so that the next step is not cut off."""
+"""The source's error text is cut to this length, so that the next step after it is not cut off."""
 _START_OVER = "Delete the topic here to copy it anew, or keep what is here with `penstock mirror promote --force`"
 _NEXT_STEPS = {
     pb.MIRROR_STOP_CAUSE_DIVERGED: _START_OVER,
@@ -67,9 +67,9 @@ class MirrorCoverage:
     left_out: str = ""
     """See MirrorProgress.left_out."""
     topics_ms: int = NEVER_MS
-    """Each wanted partition that the source had then is here, or is named in `left_out`."""
+    """Each wanted partition that the source had at this time is here, or is named in `left_out`."""
     offsets_ms: int | None = None
-    """The offsets that groups had then are here. None: they are not copied."""
+    """The offsets that groups had at this time are here. None if offsets are not copied."""
 
 
 class AppendBatches(NamedTuple):
@@ -81,7 +81,7 @@ class AppendBatches(NamedTuple):
 
 
 class SaveState(NamedTuple):
-    """A request to store the partition's state in the target. None: only to read it."""
+    """A request to store the partition's state in the target. With None, it only reads the state."""
 
     state: pb.MirrorPartitionState | None
 
@@ -97,38 +97,40 @@ class PartitionMirrorCore:
     ) -> None:
         self.source = source
         self.coverage: MirrorCoverage | None = None
-        """None: this process is no running mirror, and reports on what the last one has reported."""
+        """None if this process is not a running mirror. It then repeats what the last mirror has reported."""
         self._former = MirrorCoverage()
         self._had_offsets = False
         """An earlier process has reported that the offsets of groups have caught up."""
         self._held_ms = 0
         self.tombstone_retention_ms: int | None = None
-        """The source's delete.retention.ms. None: it does not compact."""
+        """The source's delete.retention.ms, or None if it does not compact."""
         self.topic_stop: PartitionStop | None = None
         """Set while the source does not have the topic."""
         self.start = self.end = 0
-        """Of the target's log, as last answered. The end is committed (rule 64)."""
+        """The start and end of the target's log, as last answered. The end is committed (rule 64)."""
         self.source_start = self.source_end = 0
         """The start of the source's log and its high watermark, at the last answer."""
         self._undecided: tuple[int, str] | None = None
-        """Where the first open transaction began at the last sample, and what it holds up if it did so before too."""
+        """The first open transaction's offset at the last sample, and what it holds up if it was open at the one before
+        too."""
         self.queued_bytes = 0
         self.skipped_below = 0
         self.may_lack_tombstones = False
         self.schema_trouble = self.offsets_trouble = self.settings_trouble = ""
         """Why schemas, the offsets of groups, and the topic's settings are not copied now."""
         self.failed_fetches = self.failed_appends = 0
-        """In a row. Questions for an end may succeed while records cannot be read or written, and do not count."""
+        """The numbers of consecutive failures. Queries for the end do not count: they may succeed while copying
+        fails."""
         self._source_trouble = self._target_trouble = ""
         self._source_topic_id = source_topic_id
         self._accepts_gap = accepts_gap
         self._knows_end = False
         self._lag: MirrorLagTracker | None = None
-        """None: the stored state has not been read yet."""
+        """None until the stored state has been read."""
         self._stored = pb.MirrorPartitionState()
         self._stop: PartitionStop | None = None
         self._former_stop: PartitionStop | None = None
-        """What an earlier process has reported. It is reported on until the source answers."""
+        """The stop that an earlier process has reported. It is reported again until the source answers."""
         self._offset = 0
         """Where the queue ends."""
         self._epoch = NO_EPOCH
@@ -140,7 +142,7 @@ class PartitionMirrorCore:
         """The target has the schemas of the records below this offset."""
         self._queue: deque[EpochRun] = deque()
         self._sent_runs: int | None = None
-        """How many runs of the queue are in the request that is on its way. None: there is no request."""
+        """How many runs of the queue are in the request in flight, or None if there is no request."""
         self._sent_ms = 0
 
     # ---- state
@@ -152,7 +154,7 @@ class PartitionMirrorCore:
 
     @property
     def trouble(self) -> str:
-        """What delays the copy now. Empty: nothing."""
+        """What delays the copy now, or "" if nothing does."""
         transaction = "" if self._undecided is None else self._undecided[1]
         return self._target_trouble or self._source_trouble or self.schema_trouble or transaction
 
@@ -171,7 +173,7 @@ class PartitionMirrorCore:
         return is_idle and self.end >= bounds.stable_end and self.start >= bounds.start
 
     def state(self, now_ms: int, interval_ms: int) -> pb.MirrorPartitionState | None:
-        """Return what the target may store at any time. None: its present state has not been read yet."""
+        """Return a state that the target may store at any time, or None until its current state has been read."""
         if self._lag is None:
             return None
         stop = self.stop or self._former_stop
@@ -202,7 +204,7 @@ class PartitionMirrorCore:
 
     @property
     def position(self) -> SourcePosition | None:
-        """Where to read on. None: that is not known now, or the partition is stopped."""
+        """Return where to read next, or None if that is not known now or the partition is stopped."""
         if not self._knows_end or self._lag is None or self.topic_stop or self._stop:
             return None
         is_after_gap = self.skipped_below > 0 and max(self._offset, self._read_end) <= self.skipped_below
@@ -222,7 +224,7 @@ class PartitionMirrorCore:
         return last.last_offset >= self._schemas_end or last.leader_epoch > self._epoch
 
     def on_schemas_copied(self, read: SourceRead) -> None:
-        """Schemas were copied after this answer had arrived."""
+        """Note that schemas were copied after this answer had arrived."""
         self.schema_trouble = ""
         if read.bounds is not None:
             self._schemas_end = read.bounds.stable_end
@@ -311,7 +313,7 @@ class PartitionMirrorCore:
         return newer.base_offset if newer is not None and newer.base_offset < self._read_end else None
 
     def _on_start_passed(self, start: int) -> None:
-        """The source's log starts above the position (rule 60). A first copy begins where retention deletes next."""
+        """Handle a source log that starts above the position (rule 60). A first copy skips ahead with retention."""
         has_begun = self._epoch != NO_EPOCH or self.has_caught_up
         if has_begun and start > self.skipped_below:
             if self.has_caught_up and not self._accepts_gap:
@@ -377,7 +379,7 @@ class PartitionMirrorCore:
         )
 
     def on_appended(self, end: int, start: int) -> None:
-        """The target has answered AppendBatches."""
+        """Take the target's answer to AppendBatches."""
         for _ in range(self._sent_runs or 0):
             self.queued_bytes -= self._queue.popleft().size_bytes
         if self._sent_runs:
@@ -392,7 +394,7 @@ class PartitionMirrorCore:
             self._lag.on_copied(end)
 
     def on_saved(self, state: pb.MirrorPartitionState) -> None:
-        """The target has answered SaveState."""
+        """Take the target's answer to SaveState."""
         self._sent_runs = None
         self._end_troubles(of_target=True)
         self._stored.CopyFrom(state)
@@ -415,7 +417,7 @@ class PartitionMirrorCore:
             self._former_stop = PartitionStop(progress.stop_cause, progress.problem)
 
     def on_failed(self, why: str) -> None:
-        """A request to the target has failed. It may have had an effect, or may still have one."""
+        """Note that a request to the target has failed. It may have had an effect, or may still have one."""
         self.failed_appends += bool(self._queue)
         self._sent_runs, self._knows_end = None, False
         self._target_trouble = f"this cluster cannot be written to: {why}"

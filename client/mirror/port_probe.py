@@ -8,7 +8,7 @@ from penstock.protocol.address import host_of
 TIMEOUT_S = 2.0
 _CORRELATION = struct.pack(">i", 1)
 _API_VERSIONS = struct.pack(">ihh", 10, 18, 0) + _CORRELATION + struct.pack(">h", -1)
-"""Version 0, without a client id. Kafka answers it before any login."""
+"""An ApiVersions request of version 0, without a client id. Kafka answers it before any login."""
 _HTTP2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"
 """The preface and empty settings (RFC 9113, 3.4)."""
 
@@ -20,7 +20,7 @@ async def speaks_only_kafka(address: str) -> bool:
 
 
 async def _answer(address: str, request: bytes) -> bytes | None:
-    """Return the first 8 bytes. Empty: the connection was closed. None: nobody listens, or there is no answer."""
+    """Return the first 8 bytes of the answer, b"" if the connection was closed, or None if there was no answer."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host_of(address), int(address.rpartition(":")[2]))
@@ -31,5 +31,5 @@ async def _answer(address: str, request: bytes) -> bytes | None:
                 return b""
             finally:
                 writer.close()
-    except (OSError, ValueError):  # a TimeoutError is the first; a name that no host can have, the second
+    except (OSError, ValueError):  # OSError includes TimeoutError; ValueError is for an invalid host name
         return None

@@ -46,7 +46,7 @@ class SchemaPlanner(Protocol):
     """A copier of schemas that can tell what it would do."""
 
     async def plan(self) -> SchemaPlan:
-        """Change nothing. Raises MirrorError and PenstockError."""
+        """Return what copying would do, without changing anything. Raises MirrorError and PenstockError."""
         ...
 
 
@@ -55,29 +55,29 @@ class TopicPreview:
     """What is left to copy of a topic."""
 
     name: str
-    """Here."""
+    """The topic's name in the target."""
     source_name: str
     is_new: bool
     partitions: int
     replication_factor: int
     records: int
-    """Offsets, so aborted and compacted records count too."""
+    """The number of offsets, so aborted and compacted records count too."""
     size_bytes: int | None
-    """Of one replica, estimated from the source's logs. None: the source does not tell."""
+    """The size of one replica, estimated from the source's logs. None if the source does not report it."""
 
 
 @dataclass(slots=True)
 class MirrorPreview:
-    """The result of a dry run. None: that was not asked for, or could not be found out."""
+    """The result of a dry run. A field is None if it was not asked for, or could not be determined."""
 
     source_cluster: str
     topics: list[TopicPreview] = field(default_factory=list)
     free_bytes: int | None = None
     groups: list[str] | None = None
-    """Those with offsets in the topics, and their queues."""
+    """The groups with offsets in the topics, and the topics' queues."""
     schemas: SchemaPlan | None = None
     acls: int | None = None
-    """How many would be added."""
+    """How many ACLs would be added."""
     notes: list[str] = field(default_factory=list)
     """A sentence for each thing that does not move, or not as it is."""
     obstacles: list[str] = field(default_factory=list)
@@ -85,12 +85,12 @@ class MirrorPreview:
 
     @property
     def size_bytes(self) -> int:
-        """Of one replica of the topics whose size is known."""
+        """The size of one replica of the topics whose size is known."""
         return sum(one.size_bytes or 0 for one in self.topics)
 
     @property
     def stored_bytes(self) -> int:
-        """The same for all replicas."""
+        """The size of all their replicas."""
         return sum((one.size_bytes or 0) * one.replication_factor for one in self.topics)
 
 
@@ -120,7 +120,7 @@ async def preview_mirror(
 
 
 class _PreviewJob:
-    """The steps of a dry run. What one cannot find out becomes a sentence, and the others go on."""
+    """The steps of a dry run. If one cannot find something out, it adds a note, and the others go on."""
 
     def __init__(
         self, source: MirrorSource, target: MirrorTarget, options: MirrorOptions, cluster: SourceCluster
@@ -154,7 +154,7 @@ class _PreviewJob:
         await self._validate([one for one in self.result.topics if one.is_new])
 
     async def _inspect(self, copied: Sequence[tuple[TopicPlan, SourceTopic]]) -> dict[TopicPartition, SourceRead]:
-        """Ask the source about the places at which the mirror would go on."""
+        """Ask the source about the positions at which the mirror would resume."""
         continued = [plan.present for plan, _ in copied if plan.present is not None]
         ends = await self._target.log_ends(continued) if continued else {}
         mirrors = await self._target.list_mirrors(include_partitions=True) if continued else []
@@ -311,7 +311,7 @@ def left_of(bounds: SourceBounds | None, end: int, size_bytes: int | None) -> tu
 
 
 def free_bytes(brokers: Iterable[BrokerDescription], usages: Iterable[BrokerUsage]) -> int | None:
-    """Return how much more the nodes' stores take. None: a node does not tell.
+    """Return the free capacity of the nodes' stores, or None if a node does not report it.
 
     Nodes of one machine whose disks have about the same free space are taken to share one.
     """

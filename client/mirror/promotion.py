@@ -61,7 +61,7 @@ POLL_MS = 50
 LOOK_MS = 1_000
 TOPICS_AT_ONCE = 8
 Ends = dict[TopicPartition, SourceBounds]
-"""By the names at the source."""
+"""The source's bounds of each partition, by the topic's name at the source."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +69,7 @@ class PromotionOptions:
     """The operator's choices."""
 
     quiet_ms: int = QUIET_MS
-    """For so long the source must not grow."""
+    """The source must not grow for this long."""
     patience_ms: int = 30_000
     """How long to wait for a cluster that does not answer, or for a copy that makes no progress."""
     records: CopyOptions = field(default_factory=CopyOptions)
@@ -88,7 +88,7 @@ class Promotion:
     not_mirrored: list[str] = field(default_factory=list)
     """Topics that were writable already."""
     groups: list[str] = field(default_factory=list)
-    """Their offsets were copied."""
+    """The groups whose offsets were copied."""
     notes: list[str] = field(default_factory=list)
     late: list[str] = field(default_factory=list)
     """A sentence for each topic that has records at the source which are not here, or may have."""
@@ -130,7 +130,7 @@ class PromotionJob:
         schemas: SchemaCopier | None = None,
     ) -> None:
         self.result = Promotion()
-        """It also shows what was done before an error."""
+        """The result. After an error, it shows what was done until then."""
         self._source = source
         self._target = target
         self._options = options
@@ -139,9 +139,9 @@ class PromotionJob:
         self._queues = QueueFollower(source, target, options.groups)
         self._schemas = None if schemas is None else SchemaBarrier(schemas, target.clock)
         self._topics: dict[str, TargetTopic] = {}
-        """Those that are not promoted yet."""
+        """The topics that are not promoted yet."""
         self._taken: dict[str, None] = {}
-        """Those of them to give back."""
+        """The topics to give back to the mirror if the promotion fails."""
         self._expiring: list[str] = []
         """The notes on retention, which a later look replaces."""
         self._positions: list[SourcePosition] = []
@@ -222,7 +222,7 @@ class PromotionJob:
         await self._persist(self._find_expiry, "what retention deletes is not known", "Try again")
 
     async def _find_expiry(self) -> str:
-        """Refuse if retention would delete what a group has not read. Return what has failed for now."""
+        """Refuse if retention would delete what a group has not read. Return the temporary failures."""
         topics, selection = self._topics.values(), self._options.groups
         names = {one.setting.origin.topic: one.name for one in topics}
         origins = {name: origin for origin, name in names.items()}
@@ -371,7 +371,7 @@ class PromotionJob:
             self.result.notes += [one for one in notes if one not in self.result.notes]
 
     async def _copy_groups(self, ends: Ends) -> str:
-        """Return what has failed for now. The offsets are not final: the mirror goes on with them after a refusal."""
+        """Copy groups' offsets, and return the temporary failures. After a refusal, the mirror still updates them."""
         source, target, topics = self._source, self._target, self._topics.values()
         try:
             groups, here = await self._read_groups()
@@ -417,7 +417,7 @@ class PromotionJob:
         return groups, here
 
     async def _raise_offsets(self) -> str:
-        """Return what has failed for now."""
+        """Raise copied offsets to the log starts. Return the temporary failures."""
         starts = await self._target.log_starts(self._topics.values())
         if len(starts) < sum(topic.partitions for topic in self._topics.values()):
             return "a leader here does not tell where its log starts"
@@ -450,7 +450,7 @@ class PromotionJob:
         self.result.ends[topic.name] = reached
 
     async def _give_back(self) -> None:
-        """If this fails, the topics stay closed until the next promotion."""
+        """Give the topics back to the mirror. If this fails, they stay closed until the next promotion."""
 
         async def give_back(name: str) -> None:
             topic = self._topics[name]
@@ -472,7 +472,7 @@ class PromotionJob:
             self.result.late = [f"the source could not be asked for late records: {error}"]
 
     async def _look_for_divergence(self) -> str:
-        """A log may have been cut, and have grown to the same end (rule 61). Return what has failed for now."""
+        """Check for a log that was cut and has grown to the same end (rule 61). Return the temporary failures."""
         late: dict[str, str] = {}
         for position, _, bounds, fault in await self._source.inspect(self._positions):
             name = partition_name(position.partition)
@@ -565,7 +565,7 @@ def _differs(group: SourceGroup, here: Mapping[str, Offsets]) -> bool:
 
 
 def _gone_on(groups: Sequence[SourceGroup], here: Mapping[str, Offsets]) -> Iterator[str]:
-    """A group may have gone on at the source after it has moved. To take those offsets could make it skip."""
+    """Report groups that went on at the source after their move. Taking those offsets could make them skip."""
     for group in groups:
         kept = {at: one.offset for at, one in here.get(group.group_id, {}).items() if one.origin in KEPT_ORIGINS}
         if again := sum(max(0, one.offset - kept[at]) for at, one in group.offsets.items() if at in kept):

@@ -35,7 +35,7 @@ Queues = dict[str, Progress]
 
 
 async def read_queues(admin: BackupAdmin, selection: GroupSelection, origins: Names) -> tuple[Listing, Queues]:
-    """Return the chosen queues, and their progress in some topics. `origins`: the names of these at the source."""
+    """Return the chosen queues, and their progress in the topics that `origins` names as at the source."""
     listed, found = Listing(), Queues()
 
     async def read(name: str) -> None:
@@ -113,9 +113,9 @@ class QueueFollower:
     def __init__(
         self, source: MirrorSource, target: MirrorTarget, own: GroupSelection, topics: TopicSelection | None = None
     ) -> None:
-        """`topics`: those of a running mirror. Without them it copies for a promotion, and so all open jobs."""
+        """`topics` are those of a running mirror. Without them it copies for a promotion, and so all open jobs."""
         self.complete_ms = NEVER_MS
-        """The jobs that were finished then are finished here, but for the queues in `left_out`."""
+        """The jobs that were finished at this time are finished here, except for the queues in `left_out`."""
         self.left_out, self.there = list[str](), Queues()
         self.working: list[str] = []
         """Queues that have workers at the source."""
@@ -143,7 +143,7 @@ class QueueFollower:
         return "".join(self._troubles[:1])
 
     async def _is_target(self) -> bool:
-        """Within one cluster, a queue would follow itself."""
+        """Return whether the source is the target cluster, in which a queue would follow itself."""
         here = await self._target.describe_cluster()
         return (await self._source.outline(lambda _: False)).cluster_id == f"{here.cluster_id}/{here.cluster_uuid}"
 
@@ -201,9 +201,9 @@ class QueueFollower:
     async def _copy(
         self, queue: QueueSummary, here: QueueSummary | None, progress: Progress, names: Names, *, is_live: bool
     ) -> None:
-        """The progress comes first: a queue that is in use here refuses it, and a new one must not begin at the end.
+        """Copy a queue, its progress first: a queue in use here refuses that, and a new one must not begin at the end.
 
-        `is_live`: it reads a promoted topic too, so its settings are this cluster's.
+        `is_live` means that it reads a promoted topic too, so its settings are this cluster's.
         """
         name, letters, only = queue.name, queue.settings.dead_letter_topic or "", not self._tokens
         settings = replace(queue.settings, dead_letter_topic=names.get(letters, letters) or None)

@@ -17,7 +17,8 @@ from penstock.client.mirror.topics import TargetTopic
 from penstock.client.records import TopicPartition
 
 HEAD_START_MS = 600_000
-"""Programs need time to start. What retention deletes in so long counts too, but at most a tenth of its time."""
+"""Programs need time to start, so what retention deletes within this time, or a tenth of its own if less, counts
+too."""
 NAMED_GROUPS = 3
 KEEP_UNREAD = "To keep them, raise the retention at the source, or with --config of `run`; else use --exclude-group"
 
@@ -26,9 +27,9 @@ class RetentionFindings(NamedTuple):
     """Sentences for the operator."""
 
     deleted: list[str]
-    """One for each topic."""
+    """A sentence for each topic that would lose records."""
     unread: list[str]
-    """One for each topic of which a group would miss records."""
+    """A sentence for each topic of which a group would miss records."""
 
 
 async def expiring_offsets(
@@ -54,7 +55,7 @@ async def expiring_offsets(
 
 
 async def expiring_here(target: MirrorTarget, topics: Collection[TargetTopic]) -> dict[TopicPartition, range]:
-    """Return the same for copies, by their names here. Records without a time age from when they were copied."""
+    """Like `expiring_offsets`, for copies by their names here. Records without a time age from their copying."""
     copies = PenstockSource(target)
     try:
         cluster = await copies.describe({one.name for one in topics}.__contains__)
@@ -81,7 +82,7 @@ def retention_findings(
     readers: Mapping[str, Mapping[TopicPartition, int]],
     names: Mapping[str, str],
 ) -> RetentionFindings:
-    """`readers`: the offsets at which groups go on here. `names`: those of the topics here, where they differ."""
+    """Describe the deletions. `readers` has the groups' offsets here, and `names` the names of renamed topics."""
     deleted, unread = Counter[str](), dict[str, Counter[str]]()
     for at, offsets in expiring.items():
         deleted[names.get(at.topic, at.topic)] += len(offsets)

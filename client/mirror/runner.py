@@ -38,16 +38,16 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import topic_service_pb2
 
 TOPICS_MS = 30_000
-"""Between two looks at the topics of both clusters."""
+"""The time between two comparisons of the topics of both clusters."""
 TOPICS_SOON_MS = 3_000
-"""The same after a failure, and while a promotion has a topic."""
+"""Replaces TOPICS_MS after a failure, and while a promotion has a topic."""
 OFFSETS_MS = 5_000
 WATCH_MS = 1_000
 TOLD_TROUBLE_MS = 10_000
-"""What delays a topic is told when it has lasted for so long."""
+"""What delays a topic is reported when it has lasted this long."""
 TOPICS_AT_ONCE = 8
 OUTLINE_PAUSES = 10
-"""Between two questions for new topics, the pause is so many times the duration of the quickest one."""
+"""The pause between two queries for new topics is this many times the duration of the quickest query."""
 _NOT_COPIED = frozenset({TopicAction.SKIP, TopicAction.TAKEN, TopicAction.WAIT})
 _LEFT_OUT = frozenset({TopicAction.TAKEN, TopicAction.WAIT})
 _OVERTAKEN = frozenset({Reason.MIRROR_FENCED, Reason.TOPIC_EXISTS, Reason.UNKNOWN_TOPIC})
@@ -69,7 +69,7 @@ class TopicProgress:
 
     name: str
     copied_records: int
-    """Of those that the source has."""
+    """How many of the records that the source has are copied."""
     behind_records: int
     behind_ms: int
     has_caught_up: bool
@@ -98,7 +98,7 @@ class _OperatorMessages:
         self._told: dict[tuple[str, str], str] = {}
 
     def say(self, kind: str, name: str, text: str) -> None:
-        """Empty: the subject is in order again."""
+        """Tell the operator about a subject. An empty text means that the subject is in order again."""
         if text and self._told.get((kind, name)) != text:
             self._tell(text)
             self._told[kind, name] = text
@@ -131,20 +131,20 @@ class MirrorRunner:
         self._prefix = target.unique() + "-"
         self._tokens: Iterator[str] = (f"{self._prefix}{number}" for number in count(1))
         self._untaken: set[str] | None = None
-        """The topics of the start that it has not had yet. Their tokens do not tell whether a process is later: the
-        first answer may be old, and the request of a killed process may still take effect."""
+        """The topics found at the start that this process has not held yet. Their tokens do not tell whether a process
+        is later: the first answer may be old, and the request of a killed process may still take effect."""
         self._configs: dict[bytes, topic_service_pb2.TopicConfig] = {}
-        """By topic id: the settings that this process has given."""
+        """The settings that this process has applied, by topic id."""
         self._troubled_ms: dict[str, int] = {}
         self._look_trouble = ""
         """Why the last look at topics and schemas has failed."""
         self._problems: dict[str, str] = {}
-        """By the names here: why a topic's settings do not follow."""
+        """Why a topic's settings do not follow the source, by its name here."""
         self._coverage = MirrorCoverage(offsets_ms=NEVER_MS if options.with_groups else None)
         self._partitions: dict[str, int] = {}
-        """By the names at the source: how many partitions the wanted topics had at the last complete look."""
+        """The partition count of each wanted topic at the last complete look, by its name at the source."""
         self._left_out: dict[str, Sequence[str]] = {}
-        """Sentences, by the kind of thing."""
+        """Sentences about what is not copied, by the kind of thing."""
 
     def progress(self) -> list[TopicProgress]:
         """Return how far the topics are that this process copies."""
@@ -243,7 +243,7 @@ class MirrorRunner:
         return not passing and all(plan.action is not TopicAction.PROMOTING for plan in plans)
 
     async def _watch_promoted(self, cluster: SourceCluster, plans: Sequence[TopicPlan]) -> None:
-        """Nothing copies what the source still takes for a topic that was promoted, as in a drill."""
+        """Warn if the source still gets records for a promoted topic, as in a drill. Nothing copies them."""
         ends = {
             one.source.name: offsets
             for one in plans
@@ -331,7 +331,7 @@ class MirrorRunner:
             self._untaken.discard(topic.name)
 
     async def _take(self, copier: RecordCopier, topic: TargetTopic) -> TargetTopic:
-        """Each hold has a token of its own, so that what an earlier one has sent is refused."""
+        """Take a topic with a new token, so that requests sent under an earlier token are refused."""
         held, setting = copier.topics.get(topic.name), topic.setting
         if held is not None and held.token == setting.token:
             return topic

@@ -6,11 +6,11 @@ from penstock.client.clock import Clock
 from penstock.client.mirror.source import SchemaCopier
 
 PAUSE_MS = 100
-"""From the beginning of one copy of the schemas to that of the next."""
+"""The minimum time between the starts of two copies of the schemas."""
 
 
 class SchemaBarrier:
-    """The calls of a SchemaCopier, which all who wait at the same time share."""
+    """A wrapper of a SchemaCopier that lets all concurrent waiters share one call."""
 
     def __init__(self, copier: SchemaCopier, clock: Clock) -> None:
         self._copier = copier

@@ -23,7 +23,7 @@ class SourceTopic:
 
     name: str
     topic_id: bytes
-    """Empty: the source has no ids of topics."""
+    """Empty if the source has no topic ids."""
     partitions: int
     replication_factor: int
     config: TopicConfig
@@ -33,7 +33,7 @@ class SourceTopic:
     problem: str = ""
     """Why its settings cannot be read, as a part of a sentence. `config` then tells nothing."""
     is_of_service: bool = False
-    """It has the state of a service that belongs to the source, and is copied only on request."""
+    """The topic holds the state of a service that belongs to the source, and is copied only on request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,12 +41,12 @@ class SourceCluster:
     """The source's identity and topics."""
 
     cluster_id: str
-    """It differs from that of every other cluster, and never changes."""
+    """An id that differs from that of every other cluster, and never changes."""
     topics: Mapping[str, SourceTopic]
 
 
 class SourcePosition(NamedTuple):
-    """The place in a partition from which on the mirror needs records."""
+    """The position in a partition from which the mirror needs records."""
 
     partition: TopicPartition
     topic_id: bytes
@@ -68,19 +68,20 @@ class SourceFaultKind(Enum):
     """Why a partition cannot be read at a position."""
 
     UNAVAILABLE = auto()
-    """For now: no leader, no answer, no permission, a wrong CRC, or an offset above the end without divergence."""
+    """A temporary fault: no leader, answer or permission, a wrong CRC, or an offset above the end without
+    divergence."""
     UNKNOWN_TOPIC = auto()
     """The broker does not know the topic's id. `describe` tells whether it is gone."""
     BELOW_START = auto()
-    """It comes with bounds, and only if the log has not diverged."""
+    """The position is below the log start. This comes with bounds, and only if the log has not diverged."""
     DIVERGED = auto()
-    """Only a leader whose own epoch is at least that of the position can show this."""
+    """The log has diverged. Only a leader whose own epoch is at least that of the position can show this."""
     UNREADABLE = auto()
     """The next batch has a format or a size that cannot be copied. Batches before it were returned first."""
 
 
 class SourceFault(NamedTuple):
-    """A fault of one partition. `message`: what the source said, as a part of a sentence."""
+    """A fault of one partition. `message` is what the source said, as a part of a sentence."""
 
     kind: SourceFaultKind
     message: str
@@ -91,7 +92,7 @@ class SourceRead(NamedTuple):
 
     position: SourcePosition
     batches: Sequence[StoredBatch] = ()
-    """Committed ones in order, from the first that ends at the position or above; that one may begin below it.
+    """Committed batches in order, from the first that ends at the position or above; that one may begin below it.
 
     Their CRCs were checked, they belong to no producer, and they have the source's leader epochs. Markers and aborted
     batches are empty ones. There are gaps only where the source has nothing. The caller may change them.
@@ -108,7 +109,7 @@ class SourceOffset(NamedTuple):
 
 
 NO_OFFSET = SourceOffset(-1)
-"""Copying it deletes the offset here."""
+"""A marker for no offset. Copying it deletes the group's offset here."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +118,7 @@ class SourceGroup:
 
     group_id: str
     members: int
-    """Counted before the offsets were read."""
+    """The number of members, counted before the offsets were read."""
     offsets: Mapping[TopicPartition, SourceOffset]
     is_settled: bool = True
     """No undecided transaction has offsets for the group, and `offsets` are all. If not, some may be left out.
@@ -138,7 +139,7 @@ class MirrorSource(Protocol):
         ...
 
     async def outline(self, is_wanted: Callable[[str], bool]) -> SourceCluster:
-        """Do the same more cheaply: the topics' settings may be left out."""
+        """Like `describe`, but cheaper: the topics' settings may be left out."""
         ...
 
     def leader_of(self, partition: TopicPartition) -> int | None:
@@ -164,7 +165,7 @@ class MirrorSource(Protocol):
         ...
 
     async def groups(self, group_ids: Collection[str] | None) -> list[SourceGroup]:
-        """Return those of these consumer groups that exist. None: all. Fails rather than leave one out."""
+        """Return those of these consumer groups that exist, or all for None. Fails rather than leave one out."""
         ...
 
     async def sizes(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:

@@ -28,7 +28,7 @@ from penstock.v1.queue_service_pb2 import CopyQueueStateRequest, CopyQueueStateR
 COPY_METHOD = "/penstock.v1.MirrorService/CopyBatches"
 COPY_TIMEOUT_MS = 10_000
 REQUEST_ITEMS = 1_000
-"""Partitions or offsets in one request."""
+"""The most partitions or offsets in one request."""
 
 
 class MirrorTarget(BackupAdmin):
@@ -87,7 +87,7 @@ class MirrorTarget(BackupAdmin):
         return TargetTopic.of(answer.topic)
 
     async def set_mirror(self, topic: TargetTopic, setting: MirrorSetting | None) -> TargetTopic:
-        """Replace the setting if it is still that of `topic`; else raise MIRROR_FENCED. None: promote it."""
+        """Replace the setting if it is still that of `topic`, or else raise MIRROR_FENCED. None promotes the topic."""
         wanted = "" if setting is None else str(setting)
         request = topic_pb.AlterTopicRequest(name=topic.name, expected_mirror=topic.mirror)
         if wanted:
@@ -121,7 +121,7 @@ class MirrorTarget(BackupAdmin):
         return TargetTopic.of(answer.topic)
 
     async def grow(self, topic: TargetTopic, partitions: int) -> TargetTopic:
-        """Give a mirrored topic at least so many partitions."""
+        """Give a mirrored topic at least this many partitions."""
         if partitions <= topic.partitions:
             return topic
         request = topic_pb.AddPartitionsRequest(name=topic.name, partitions=partitions, expected_mirror=topic.mirror)
@@ -137,7 +137,7 @@ class MirrorTarget(BackupAdmin):
         self._caller.open_session().metadata.want(topics)
 
     def leader_address(self, topic: TargetTopic, partition: int) -> str | None:
-        """Return the address of a partition's leader, for a topic that is watched. None: ask again soon."""
+        """Return the address of the leader of a watched topic's partition, or None if it is not known yet."""
         metadata = self._caller.open_session().metadata
         known = metadata.catalog.topics.get(topic.name)
         address = None
@@ -148,7 +148,7 @@ class MirrorTarget(BackupAdmin):
         return address
 
     def refresh_leaders(self) -> None:
-        """A leader has failed: look for its successor."""
+        """Look for the successor of a leader that has failed."""
         self._caller.open_session().metadata.refresh_soon()
 
     async def copy_batches(
@@ -166,7 +166,7 @@ class MirrorTarget(BackupAdmin):
         return await self._offsets(topics, "latest")
 
     async def log_starts(self, topics: Collection[TargetTopic]) -> dict[TopicPartition, int]:
-        """Return the log starts of the same."""
+        """Return the log starts of the partitions whose leaders answer now."""
         return await self._offsets(topics, "earliest")
 
     async def _offsets(

@@ -31,15 +31,15 @@ _OF_TIERS = tuple(setting.field for setting in TIER_SETTINGS)
 _COMPACTING = frozenset({common_pb2.CLEANUP_POLICY_COMPACT, common_pb2.CLEANUP_POLICY_COMPACT_AND_DELETE})
 _WILDCARDS = frozenset("*?[")
 ORIGIN_CHARACTERS = 450
-"""A promoted topic keeps so much of the text that names its origin. A longer choice of topics is not kept."""
+"""A promoted topic keeps this many characters of the text that names its origin. A longer selection is not kept."""
 
 
 @dataclass(frozen=True, slots=True)
 class GroupSelection:
-    """The operator's choice of groups and queues, by patterns as a shell's."""
+    """The operator's choice of groups and queues, by shell patterns."""
 
     patterns: Sequence[str] = ()
-    """Empty: all."""
+    """Without patterns, all are chosen."""
     excluded: Sequence[str] = ()
 
     def wants(self, name: str) -> bool:
@@ -57,17 +57,17 @@ class TopicSelection:
     """The operator's choice of topics, by their names at the source, and of what differs in the copies."""
 
     patterns: Sequence[str] = ()
-    """As a shell's. Empty: all."""
+    """Shell patterns of topic names. Without any, all topics are chosen."""
     excluded: Sequence[str] = ()
     renames: Mapping[str, str] = field(default_factory=dict)
-    """Names here. These topics are wanted whatever the patterns say."""
+    """The new names of topics. These topics are wanted whatever the patterns say."""
     config: Mapping[str, ConfigValue] = field(default_factory=dict)
     """Settings that replace those of the source."""
     replication_factor: int | None = None
-    """None: the source's, or as many as this cluster can have."""
+    """With None, copies get the source's factor, or as many replicas as this cluster can have."""
 
     def __post_init__(self) -> None:
-        """Raises MirrorError and InvalidRequestError."""
+        """Check the selection. Raises MirrorError and InvalidRequestError."""
         changed = config_message(self.config)
         if own := [name for name in _OWN_SETTINGS if getattr(changed, name)]:
             raise MirrorError(f"the setting {own[0]} cannot be chosen")
@@ -77,7 +77,7 @@ class TopicSelection:
 
     @property
     def entry(self) -> str:
-        """The entry of TopicConfig.explicit by which copies remember the choice. Empty: it is too long."""
+        """The entry of TopicConfig.explicit by which copies remember the selection, or "" if it is too long."""
         chosen = json.dumps([self.patterns, self.excluded, [*self.renames]])
         return CHOSEN_TOPICS + chosen if len(chosen) <= ORIGIN_CHARACTERS else ""
 
@@ -86,7 +86,7 @@ class TopicSelection:
         return name in self.renames or _is_chosen(name, self.patterns, self.excluded)
 
     def asks_for(self, name: str) -> bool:
-        """Return whether a topic is wanted by more than a pattern for all: by one that begins as its name does."""
+        """Return whether a topic is wanted specifically: by a pattern that begins as its name does, not by `*`."""
         return name in self.renames or any(one[:1] == name[:1] and fnmatchcase(name, one) for one in self.patterns)
 
     def name_here(self, name: str) -> str:
@@ -103,7 +103,7 @@ class TargetTopic:
     partitions: int
     replication_factor: int
     mirror: str
-    """The setting as it is stored. Empty: the topic is not mirrored."""
+    """The setting `mirror` as it is stored. Empty if the topic is not mirrored."""
     explicit: Sequence[str] = ()
     """See TopicConfig.explicit."""
     config: pb.TopicConfig = field(default_factory=pb.TopicConfig, compare=False, repr=False)
@@ -124,7 +124,7 @@ class TargetTopic:
 
     @property
     def setting(self) -> MirrorSetting:
-        """Raises ValueError if the topic is not mirrored."""
+        """The parsed setting `mirror`. Raises ValueError if the topic is not mirrored."""
         return MirrorSetting.parse(self.mirror)
 
     @property
@@ -153,13 +153,13 @@ class TopicAction(Enum):
     CREATE = auto()
     CONTINUE = auto()
     PROMOTING = auto()
-    """A promotion has it."""
+    """A promotion holds the topic."""
     SKIP = auto()
-    """It was promoted, or it is a service's."""
+    """The topic was promoted, or belongs to a service of the source."""
     TAKEN = auto()
     """Another topic has its name here."""
     WAIT = auto()
-    """It is created when the source tells its settings."""
+    """The topic is created once the source reports its settings."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,9 +168,9 @@ class TopicPlan:
 
     action: TopicAction
     name: str
-    """Here."""
+    """The topic's name in the target."""
     source: SourceTopic | None
-    """None: the source no longer has the topic that was copied."""
+    """None if the source no longer has the topic that was copied."""
     present: TargetTopic | None = None
     stop: PartitionStop | None = None
     """Set if `source` is None."""
@@ -322,7 +322,7 @@ def resets_for(config: pb.TopicConfig, present: TargetTopic) -> Iterator[str]:
 
 
 def deletes_sooner(here: TopicConfig, there: TopicConfig) -> str:
-    """Return the setting by which retention would delete records here that the source keeps. Empty: there is none."""
+    """Return the setting by which retention would delete records here that the source keeps, or ""."""
     if "delete" not in here.cleanup_policy:
         return ""
     for name in ("retention_ms", "retention_bytes"):
@@ -334,7 +334,7 @@ def deletes_sooner(here: TopicConfig, there: TopicConfig) -> str:
 
 
 def tombstone_retention_ms(source: SourceTopic) -> int | None:
-    """Return how long the source keeps a tombstone at least. None: it does not compact."""
+    """Return the minimum time for which the source keeps a tombstone, or None if it does not compact."""
     config = source.config
     if config.cleanup_policy not in _COMPACTING:
         return None

@@ -52,7 +52,7 @@ class BackgroundTasks:
         with cancelled_afterwards():
             while self._tasks:
                 await end_tasks(self._tasks)
-                await asyncio.sleep(0)  # their callbacks
+                await asyncio.sleep(0)  # let their callbacks run
 
 
 @contextlib.asynccontextmanager

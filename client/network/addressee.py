@@ -1,4 +1,4 @@
-"""Whom the client's calls are for. An address may lead to another node by now, also to one of another cluster.
+"""Binds the client's calls to its cluster. An address may lead to another node by now, even of another cluster.
 
 A client stays with its cluster until that is gone. Then it starts afresh: producer ids, offsets and versions mean
 nothing in another one, nor in one that went back in time. A client that cannot drop all of them stays for good.
@@ -40,10 +40,10 @@ from penstock.protocol.reasons import Reason
 from penstock.v1.cluster_service_pb2 import ClusterMetadata, GetMetadataResponse
 
 GONE_AFTER_S = 15.0
-"""The cluster counts as gone when another one has had most bootstrap addresses for so long, and it has not answered.
+"""The cluster counts as gone when another one has had most bootstrap addresses for this long, and it has not answered.
 Half of an admin call's default timeout, so that the call can still be served."""
 LONGEST_GAP_S = 10.0
-"""A longer time between two refusals does not count. A call needs less to try some addresses where nobody answers."""
+"""A gap longer than this between two refusals does not count. A call needs less to try some dead addresses."""
 FOR_ONE_NODE = frozenset(
     f"/penstock.v1.{method}"
     for method in (
@@ -70,17 +70,17 @@ class ClusterGoneError(UnavailableError):
 
 
 def is_wrong_addressee(error: PenstockError) -> bool:
-    """Whether a call has reached somebody else. It had no effect."""
+    """Whether a call has reached another node or cluster than it was meant for. It then had no effect."""
     return error.metadata.get(WRONG_ADDRESSEE) in {OTHER_CLUSTER, OTHER_NODE}
 
 
 def for_node(node_id: int, rpc: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Return `rpc` with calls that only this node serves. For those that a node answers about itself."""
+    """Wrap `rpc` so that only this node serves its calls. This is for calls that a node answers about itself."""
     return lambda connection: partial(rpc(connection), node_id=node_id)
 
 
 def forwarded(rpc: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Return the result of `for_node` with calls that any other node passes on to that one."""
+    """Wrap the result of `for_node` so that any other node forwards its calls to that node."""
     return lambda connection: partial(rpc(connection), metadata=((FORWARD_KEY, "true"),))
 
 
@@ -91,20 +91,21 @@ class ClusterIdentityGuard:
         self.address_of = address_of
         self.cluster_id = ""
         self.cluster_uuid = ""
-        """Empty, UPGRADED, or complete."""
+        """The cluster's UUID. It is empty, UPGRADED, or a complete UUID."""
         self.addresses: tuple[str, ...] = ()
-        """Of its nodes, in the last metadata."""
+        """The addresses of the cluster's nodes, in the last metadata."""
         self.named: CallMetadata = ((CLUSTER_UUID_KEY, ASKING),)
-        """What calls say. Other threads may read it."""
+        """The call metadata that names the cluster. Other threads may read it."""
         self.on_gone: list[Callable[[PenstockError], None]] = []
-        """Each drops what it has of the former cluster. It gets the error for what was under way."""
+        """Callbacks that drop their state of the former cluster. Each gets the error for what was in progress."""
         self.may_start_afresh = True
         self._bootstrap = tuple(bootstrap)
         self.fresh_starts = 0
         self._went_back = False  # that was the cause of the last fresh start
         self._successors: set[str] = set()
         self._strangers: dict[str, tuple[float, float]] = {}
-        """For how long another cluster was seen at an address, and when last, since this one has answered anywhere."""
+        """For each address, how long and until when another cluster was seen there, since this one last answered
+        anywhere."""
 
     @property
     def is_missed(self) -> bool:
@@ -132,7 +133,7 @@ class ClusterIdentityGuard:
         return not shorter or (is_same and self.cluster_id == other.cluster_id)
 
     def has_answered(self) -> None:
-        """Note that one of its nodes has answered, be it with an error."""
+        """Note that one of the cluster's nodes has answered, even if with an error."""
         self._strangers.clear()
 
     def is_not_at(self, address: str, now_s: float) -> None:
@@ -164,7 +165,7 @@ class ClusterIdentityGuard:
         self._start_afresh()
 
     def note_rollback(self, fresh_starts: int, *, is_proved: bool) -> None:
-        """Start afresh if the cluster is proved to have lost what it told this client after so many fresh starts."""
+        """Start afresh if the cluster has provably lost data, unless the client has done so since `fresh_starts`."""
         if is_proved and fresh_starts == self.fresh_starts:
             self._went_back = True
             _LOG.error("%s", self._gone().message)
@@ -216,14 +217,15 @@ class ClusterIdentityGuard:
 
 
 class ClusterBoundChannel:
-    """A gRPC channel whose calls say whom they are for. Has what the client uses of grpc.aio.Channel."""
+    """A gRPC channel whose calls name their cluster and node. It has what the client uses of grpc.aio.Channel."""
 
     def __init__(
         self, channel: grpc.aio.Channel, address: str, cluster: ClusterIdentityGuard, node: Callable[[], int | None]
     ) -> None:
         """`node` returns the id of the node that has the address, if that is known."""
         self.is_misled = False
-        """It has reached somebody else. gRPC stays there: it looks a name up only when it cannot connect."""
+        """The channel has reached the wrong node. gRPC stays there, as it resolves a name only when it cannot
+        connect."""
         self.wrong_node = ""
         """What another node of the cluster has said, if it was reached instead."""
         self._channel = channel
@@ -231,7 +233,7 @@ class ClusterBoundChannel:
         self._cluster = cluster
         self._node = node
         self._calls: set[int] = set()
-        """The identities of those that have not ended."""
+        """The identities of the calls that have not ended."""
         self._idle = asyncio.Event()
 
     def __getattr__(self, name: str) -> Any:
@@ -302,7 +304,7 @@ class ClusterBoundChannel:
         return answer
 
     def _take_trailers(self, said: dict[str, Any]) -> None:
-        """The client may have learned more during the call than the node knew when it began."""
+        """Check a call's trailers. The client may have learned more during the call than the node knew at its start."""
         cluster_id, cluster_uuid = said.get(CLUSTER_ID_KEY, b"").decode(errors="replace"), said.get(CLUSTER_UUID_KEY)
         if cluster_uuid and not (cluster_uuid == UPGRADED and self._cluster.cluster_uuid.startswith(UPGRADED)):
             self._learn(cluster_id, cluster_uuid)

@@ -14,7 +14,7 @@ from penstock.protocol.reasons import Reason
 SAY_AFTER_S = 2.0
 """A warning is logged when an address has not been reached for this long. A broker that restarts may be faster."""
 PATIENCE = 5
-"""Where the addresses of other nodes work, one is blamed in the log only after so many times SAY_AFTER_S. More likely
+"""Where the addresses of other nodes work, one is blamed in the log only after this many times SAY_AFTER_S. More likely
 its node has just died, and a cluster that has lost its controller needs some seconds to notice."""
 
 SHARED_ADDRESS = (
@@ -41,7 +41,7 @@ class AdvertisedBroker(NamedTuple):
 
 
 def outage(address: str, node: AdvertisedBroker, *, was_reached: bool, others_answer: bool) -> UnavailableError | None:
-    """Make the error of a node that is down. None: nothing says so, and the address may be the cause."""
+    """Make the error of a node that is down, or return None if nothing says so and the address may be the cause."""
     if was_reached or node.is_fenced:
         state = "is down"
     elif not others_answer:
@@ -57,9 +57,9 @@ def outage(address: str, node: AdvertisedBroker, *, was_reached: bool, others_an
 def unreachable(
     address: str, node_id: int, mapped: str | None, why: str, only_reached: str | None = None
 ) -> UnavailableError:
-    """Make the error. It says what to change. `mapped`: what address_map replaces the address with.
+    """Make an error that says what to change. `mapped` is what address_map replaces the address with.
 
-    `only_reached`: the client's way in, if no address of a node works.
+    `only_reached` is the address by which the client reached the cluster, if no address of a node works.
     """
     if mapped is None:
         text = (

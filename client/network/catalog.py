@@ -62,7 +62,7 @@ class MetadataCatalog:
         self._described: dict[str, topic_service_pb2.Topic] = {}
         """The last description of each of `topics`, which has the in-sync replicas."""
         self._racks: dict[int, str] = {}
-        """Of the brokers that are neither fenced nor about to stop, and have an address for this client."""
+        """The racks of the brokers that are neither fenced nor about to stop, and have an address for this client."""
 
     def clear(self) -> None:
         """Forget the cluster: versions and epochs of the next one begin anew."""
@@ -74,7 +74,7 @@ class MetadataCatalog:
         self.changes += 1
 
     def is_contradicted_by(self, metadata: cluster_service_pb2.ClusterMetadata) -> bool:
-        """Whether metadata that is no older tells another history: the cluster went back in time, and on again.
+        """Whether metadata that is no older shows another history, because the cluster was rolled back and went on.
 
         It has a lower leader epoch, or a registration at a version at which this client saw none.
         """
@@ -89,7 +89,7 @@ class MetadataCatalog:
         return metadata.metadata_version >= self.version and (is_rewritten or is_lower)
 
     def learn(self, metadata: cluster_service_pb2.ClusterMetadata, names: Iterable[str] | None) -> bool:
-        """Take the metadata of the topics in `names` (None: all topics). Return False if it is outdated."""
+        """Take the metadata of the topics in `names`, or of all topics for None. Return False if it is outdated."""
         if metadata.metadata_version < self.version:
             return False
         self.version, self._last = metadata.metadata_version, metadata
@@ -163,7 +163,7 @@ class MetadataCatalog:
         return {address for address, nodes in Counter(self.live).items() if nodes > 1}
 
     def check_own_addresses(self) -> None:
-        """Raise that error, if there is one."""
+        """Raise the error of `one_address_error`, if there is one."""
         if (error := self.one_address_error()) is not None:
             raise error
 
@@ -174,7 +174,7 @@ class MetadataCatalog:
         return next((node_id for node_id, advertised in self.brokers.items() if advertised == address), None)
 
     def addressee_at(self, address: str) -> int | None:
-        """Return the node that has this address. None: no node, or several. Fenced ones yield it to others."""
+        """Return the node that has this address, or None if none or several do. Live nodes go before fenced ones."""
         nodes = [node_id for node_id, advertised in self.brokers.items() if advertised == address]
         nodes = [node_id for node_id in nodes if node_id not in self._fenced] or nodes
         return nodes[0] if len(nodes) == 1 else None

@@ -77,7 +77,7 @@ REPLACEMENT_CONNECT_S = 0.25
 REPLACE_MISLED_AFTER_S = RESOLVE_AGAIN_MS / 1000
 """A channel that has reached the wrong node is replaced at this age, so that the name is looked up again."""
 SAY_AFTER_WRONG_NODES = 3
-"""A warning is logged when so many channels in a row have reached the wrong node. Names change slowly."""
+"""A warning is logged when this many channels in a row have reached the wrong node. DNS names change slowly."""
 LAST_CALLS_S = 60.0
 """How long a channel stays open after it was replaced: a broker that stops finishes its calls."""
 
@@ -93,7 +93,7 @@ _OPTIONS = (
 )
 
 _BROKERS_ONLY = cluster_service_pb2.GetMetadataRequest(topics=cluster_service_pb2.TopicSelection(names=("",)))
-"""No topic has this name."""
+"""A request for only the brokers: it names a topic that cannot exist."""
 _CONNECTING = (grpc.ChannelConnectivity.IDLE, grpc.ChannelConnectivity.CONNECTING)
 _IN_VAIN = (grpc.ChannelConnectivity.CONNECTING, grpc.ChannelConnectivity.TRANSIENT_FAILURE)
 
@@ -106,14 +106,14 @@ class BrokerConnection:
         self.was_reached = False
         self.made_at_s = asyncio.get_running_loop().time()
         self.is_in_doubt = False
-        """It replaces a channel that could not connect, and has not been used yet."""
+        """This channel replaces one that could not connect, and has not been used yet."""
         self.wrong_nodes = 0
-        """So many of the channels that it replaces have reached another node, each soon after the one before."""
+        """How many of this channel's predecessors have reached the wrong node, each soon after the one before."""
         self.way = way
         """How the channel was made."""
         self.addressed = channel
         self.channel = cast("grpc.aio.Channel", channel)
-        """The same, as the type that stubs take."""
+        """The same channel, as the type that stubs take."""
         self.cluster = cluster_service_pb2_grpc.ClusterServiceStub(self.channel)
         self.topics = topic_service_pb2_grpc.TopicServiceStub(self.channel)
         self.producer = producer_service_pb2_grpc.ProducerServiceStub(self.channel)
@@ -131,7 +131,7 @@ class BrokerConnection:
 
     @property
     def may_miss_a_new_address(self) -> bool:
-        """Whether it cannot connect to a host name, and may not look that up for long."""
+        """Whether the channel cannot connect to a host name, and gRPC may not resolve it again for a long time."""
         return (
             self.channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE
             and asyncio.get_running_loop().time() >= self.made_at_s + REPLACE_AFTER_S
@@ -140,7 +140,7 @@ class BrokerConnection:
 
     @property
     def is_due_to_leave(self) -> bool:
-        """Whether it has reached the wrong node, and the name may be looked up again."""
+        """Whether the channel has reached the wrong node, and the name may be resolved again."""
         return self.addressed.is_misled and asyncio.get_running_loop().time() >= self.made_at_s + REPLACE_MISLED_AFTER_S
 
     async def ready(self) -> None:
@@ -159,7 +159,7 @@ class BrokerConnection:
             raise unconnected(self.address, self.way.proxy, "")
 
     async def greet(self, node_id: int | None = None) -> None:
-        """Ask who is there, and for the cluster's addresses. Raises PenstockError, also if it is somebody else."""
+        """Ask the node for its identity and the cluster's addresses. Raises PenstockError, also for a wrong node."""
         ask: Any = self.cluster.GetMetadata
         try:
             await ask(_BROKERS_ONLY, timeout=GREET_TIMEOUT_S, node_id=node_id)
@@ -184,14 +184,14 @@ class BrokerConnection:
         raise unconnected(self.address, self.way.proxy, why)
 
     async def tls_error(self) -> TlsError | None:
-        """Say what keeps an encrypted channel from connecting. None: another reason, or the broker answers now."""
+        """Return the TLS error that keeps the channel from connecting, or None if there is none."""
         if self.way.credentials is None or self.channel.get_state() in _CONNECTING:
             return None
         details = await self._failure()
         return None if details is None else await refused_by_tls(self.address, self.way, details)
 
     async def reason(self) -> str | None:
-        """Say in a few words why the channel cannot connect. None: the broker answers after all, or a proxy failed."""
+        """Say briefly why the channel cannot connect. Return None if the broker does answer, or a proxy failed."""
         if self.way.proxy is not None:
             return None
         if self.channel.get_state() in _CONNECTING:  # it was given CONNECT_TIMEOUT_MS
@@ -231,18 +231,18 @@ class BrokerConnectionPool:
         *,
         waits_for_start: bool = False,
     ) -> None:
-        """`waits_for_start`: the cluster may not be running yet, and calls wait for it until their timeout."""
+        """With `waits_for_start`, the cluster may not be running yet, and calls wait for it until their timeout."""
         self._credentials = credentials
         self._dial = dial
         self._address_map = {canonical(key): value for key, value in (address_map or {}).items()}
         self._open: dict[str, BrokerConnection] = {}
         self._former: dict[BrokerConnection, asyncio.Task[None]] = {}
-        """Those that were replaced, and the tasks that will close them. A call may still use them."""
+        """Replaced connections, with the tasks that will close them. A call may still use them."""
         self.is_closed = False
         self.is_disowned = False
         """This is a forked process, and the channels are its parent's."""
         self.client_id = ""
-        """How the application calls itself, for the brokers. gRPC sends it with each call, if it is printable ASCII."""
+        """The application's name, for the brokers. gRPC sends it with each call, if it is printable ASCII."""
         self.needs_each_node = True
         """The client has streams to leaders or coordinators. A detour for its other calls would only hide a fault."""
         self._waits_for_start = waits_for_start
@@ -255,7 +255,7 @@ class BrokerConnectionPool:
         self.cluster = ClusterIdentityGuard()
         self.uses_tls: Callable[[str], Awaitable[bool]] = uses_tls
         self._failing_since_s: dict[str, float] = {}
-        """For advertised addresses that cannot be reached. Infinite: that was logged."""
+        """Since when each advertised address has been unreachable. The value is infinite once that was logged."""
 
     def gives_up(self, error: RefusedError) -> bool:
         """Whether calls fail soon when all brokers refuse connections like this.
@@ -306,7 +306,7 @@ class BrokerConnectionPool:
         return fresh
 
     async def _close_later(self, connection: BrokerConnection) -> None:
-        """One in doubt has only the calls that ask why it cannot connect. A wrong node serves those for any node."""
+        """Close a replaced connection later. That is soon if it never connected, or has reached the wrong node."""
         is_misled = connection.addressed.is_misled
         await asyncio.sleep(2 * CONNECT_TIMEOUT_MS / 1000 if connection.is_in_doubt or is_misled else LAST_CALLS_S)
         if is_misled:

@@ -1,4 +1,4 @@
-"""Explains why a connection to a broker fails: a proxy in between, TLS, or nobody who listens."""
+"""Explains why a connection to a broker fails: a proxy in between, TLS, or no listener."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from ipaddress import ip_address, ip_network
@@ -21,9 +21,9 @@ from penstock.protocol.reasons import Reason
 # (`http_proxy_mapper.cc` in gRPC's source). One rule is ours: brokers on this machine are always reached directly.
 
 VARIABLES = ("grpc_proxy", "https_proxy", "http_proxy")
-"""The first that is set counts, even if it is empty: then there is no proxy."""
+"""The variables that name a proxy. The first that is set counts; if it is empty, there is no proxy."""
 EXCEPTIONS = ("no_grpc_proxy", "no_proxy")
-"""Hosts, domains and networks without a proxy. Here too, only the first that is set counts."""
+"""The variables that list hosts, domains and networks without a proxy. Only the first that is set counts."""
 DIRECT = ("grpc.enable_http_proxy", 0)
 """The channel option that forbids a proxy."""
 
@@ -39,7 +39,7 @@ class HttpProxy(NamedTuple):
     """The environment variable that lists hosts without a proxy."""
 
     def explain(self, why: str) -> str:
-        """Say what stands between, and how to connect directly. `why` may be empty."""
+        """Name the proxy, and say how to connect directly. `why` may be empty."""
         proxy = f"the HTTP proxy {self.address}, which {self.variable} names"
         return (
             f"cannot connect to {self.broker} through {proxy}{why and f': {why}'}; "
@@ -53,7 +53,7 @@ def is_local(address: str) -> bool:
 
 
 def proxy_for(address: str, environment: Mapping[str, str]) -> HttpProxy | None:
-    """Return the proxy through which gRPC connects to "host:port". None: it connects directly."""
+    """Return the proxy through which gRPC connects to "host:port", or None if it connects directly."""
     variable = next((name for name in VARIABLES if name in environment), None)
     if variable is None or is_local(address):
         return None
@@ -84,10 +84,10 @@ class ConnectionPath(NamedTuple):
     """The address, proxy and TLS settings by which a client connects to a broker."""
 
     address: str
-    """Not always the one that the broker advertises."""
+    """The address to dial, which is not always the one that the broker advertises."""
     proxy: HttpProxy | None = None
     credentials: grpc.ChannelCredentials | None = None
-    """None: it is not encrypted."""
+    """None if the connection is not encrypted."""
     uses_tls: Callable[[str], Awaitable[bool]] = uses_tls
     """Asks whether a broker uses TLS."""
 
@@ -117,7 +117,7 @@ def unconnected(address: str, proxy: HttpProxy | None, why: str) -> UnavailableE
 
 
 async def refused_by_tls(address: str, way: ConnectionPath, details: str) -> TlsError | None:
-    """Make the error if TLS is the cause. `details`: what gRPC says. None: it is another one.
+    """Make the error if TLS is the cause, or else return None. `details` is gRPC's message.
 
     A broker that wants TLS, or refuses a client's certificate, only closes the connection. So does a forwarded port
     whose broker is starting, but it does not answer with TLS.

@@ -56,10 +56,10 @@ class ClientDependencies:
     uses_tls: Callable[[str], Awaitable[bool]] = uses_tls
     """Asks whether a broker uses TLS."""
     watchdog: StartWatchdog | None = HeartbeatThread
-    """None: there is no such thread."""
+    """Starts the heartbeat thread. With None, there is no such thread."""
     watches_exit: bool = True
     """A producer that is open when its event loop or its process ends is closed then."""
     environment: Mapping[str, str] = field(default_factory=lambda: os.environ)
-    """Names the certificates of clients that are given none."""
+    """The environment variables, which name the certificates of clients that are given none."""
     address_of: NodeAddressOf = as_advertised
-    """A client inside a node calls the others by their ids."""
+    """Returns the address at which a node is called. A client inside a node calls the others by their ids."""

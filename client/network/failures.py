@@ -21,7 +21,7 @@ _BY_CODE = {
 }
 """Codes that gRPC itself, or a gateway, returns before a handler runs. So the call had no effect."""
 _BREAKS = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED}
-"""Codes, without a reason from the server, of a broken connection or a server that stops."""
+"""Codes that, without a reason from the server, mean a broken connection or a server that is stopping."""
 T = TypeVar("T")
 STATUS_TIMEOUT_S = 1.0
 """How long a failed read waits for the status, which usually is there before."""
@@ -32,7 +32,7 @@ class UnknownCallError(PenstockError):
 
 
 def fault_of_stream(failure: grpc.aio.AioRpcError) -> PenstockError | None:
-    """Make the error of a failed stream if the next stream would probably fail too. None: the connection broke."""
+    """Make the error of a failed stream if the next one would probably fail too, or None if the connection broke."""
     status = status_of(failure)
     if status is not None and status.details:
         error = error_of(status)
@@ -94,7 +94,7 @@ class StreamEndStatus:
 
 
 def failure_of(call: Any) -> AioRpcError | None:
-    """Return the status of a call that has ended. None: it has ended well."""
+    """Return the status of a call that has ended, or None if it succeeded."""
     code = _present(call.code())
     if code is grpc.StatusCode.OK:
         return None

@@ -20,11 +20,11 @@ from penstock.client.errors import ClientClosedError
 from penstock.protocol.reasons import Reason
 
 GRPC_THREADS = ("event_engine", "grpc_global_tim", "lifeguard")
-"""How gRPC names its own threads, which Python does not know."""
+"""The names of gRPC's own threads, which Python does not know of."""
 OWN_THREADS = _system.OWN_THREADS
-"""On Linux."""
+"""The folder that lists this process's threads on Linux."""
 AIO_THREAD = "_poll_wrapper"
-"""In the name of the thread that grpc.aio has while it runs."""
+"""A part of the name of the thread that grpc.aio has while it runs."""
 END_S = 0.5
 """How long a fork waits for gRPC to end."""
 
@@ -44,7 +44,7 @@ class _ForkState:
         self.has_closed = False
         """A client has closed since the last fork, so gRPC may be about to end."""
         self.ran_grpc = False
-        """At the last fork."""
+        """Whether gRPC was running at the last fork."""
         self.parent: int | None = None
         """The process that ran gRPC when it forked this one."""
 
@@ -55,12 +55,12 @@ _noticing = threading.RLock()
 
 
 def in_child(hook: Callable[[], object]) -> None:
-    """Call this in each forked process: at once, or at its first `notice` if the fork was made without Python."""
+    """Register a hook for each forked child. It runs at once, or at the first `notice` if Python missed the fork."""
     _in_child.append(hook)
 
 
 def notice() -> None:
-    """Catch up on a fork that Python was not told of, as uWSGI makes them."""
+    """Run the fork hooks after a fork that Python was not told of, as uWSGI makes them."""
     if _process.pid != os.getpid():
         with _noticing:
             if _process.pid != os.getpid():

@@ -30,7 +30,7 @@ class HeartbeatSnapshot:
 
     alive_ms: int
     address: str
-    """The coordinator's address. Empty: send no heartbeats."""
+    """The coordinator's address. If it is empty, no heartbeats are sent."""
     interval_ms: int
     request: bytes
     """A serialized HeartbeatRequest."""
@@ -49,7 +49,7 @@ class HeartbeatThread:
         self._dial = dial
         self._beat = HeartbeatSnapshot(0, "", 1_000, b"")
         self._goes_on = green.native_lock()
-        """Held until `close`."""
+        """A lock that is held until `close`."""
         self._goes_on.acquire()
         self._channel: tuple[str, grpc.Channel] | None = None
         make = threading.Thread if green.library() is None else green.NativeThread

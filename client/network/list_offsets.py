@@ -111,7 +111,7 @@ async def refresh_leaders(session: ClientSession, left_ms: float) -> None:
 def by_leader(
     session: ClientSession, partitions: Iterable[TopicPartition]
 ) -> dict[str, list[PartitionWithLeaderEpoch]]:
-    """Group partitions by their leader's address. Otherwise as `by_leader_node`."""
+    """Like `by_leader_node`, but group the partitions by their leader's address alone."""
     groups: dict[str, list[PartitionWithLeaderEpoch]] = {}
     for (_, address), group in by_leader_node(session, partitions).items():
         groups.setdefault(address, []).extend(group)
@@ -194,7 +194,7 @@ async def find_places(
     isolation: str,
     timeout_ms: int,
 ) -> dict[TopicPartition, PartitionOffset]:
-    """Return the offset of each place, also of BeforeEnd, which leaders do not know. Raises as `list_offsets` does."""
+    """Return the offset of each position, even of BeforeEnd, which leaders do not know. Raises as `list_offsets`."""
     deadline = session.clock.monotonic_ms() + timeout_ms
     ask: dict[TopicPartition, Literal["earliest", "latest"] | Timestamp] = {
         partition: "latest" if isinstance(at, BeforeEnd) else at for partition, at in wanted.items()

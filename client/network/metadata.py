@@ -35,7 +35,7 @@ _LOG = logging.getLogger("penstock.client")
 
 
 async def user_of(caller: RetryingCaller, timeout_ms: int) -> str:
-    """Return who the client is to the cluster. Raises PenstockError."""
+    """Return the user name under which the cluster knows the client. Raises PenstockError."""
     request, policy = access_service_pb2.GetIdentityRequest(), CallRetryPolicy(timeout_ms)
     return (await caller.call(_identity, request, access_service_pb2.GetIdentityResponse, policy)).user
 
@@ -57,11 +57,11 @@ class MetadataUpdater:
         self.catalog = MetadataCatalog(connections.cluster.address_of)
         self.listeners: list[Callable[[], None]] = []
         self.operation = "DESCRIBE"
-        """What the client does with topics. Errors name it, so that one new right is enough."""
+        """The operation that the client does on topics. Errors name it, so that one new ACL is enough."""
         self.refresh_interval_ms = REFRESH_INTERVAL_MS
-        """How often it asks although the watch is silent and nothing has failed."""
+        """How often the metadata is refreshed although the watch is silent and nothing has failed."""
         self._user = ""
-        """Who the client is. It asks for that when it may not see a topic."""
+        """The client's user name. It is fetched when access to a topic is denied."""
         self.refusal: PenstockError | None = None
         """Why the cluster tells this client nothing, if it has refused at least two refreshes in a row."""
         self._bootstrap = tuple(bootstrap)
@@ -107,14 +107,14 @@ class MetadataUpdater:
         return tuple(sorted(every, key=self._connections.is_out_of_reach))
 
     def _informants(self) -> tuple[str, ...]:
-        """Return whom to ask for metadata. If most brokers are fenced, the rest may be cut off, and know no better."""
+        """Return the brokers to ask for metadata. If most are fenced, the rest may be cut off and have stale data."""
         usual, every = self.addresses(), tuple(self.catalog.brokers.values())
         if 2 * len(self.catalog.live) > len(every) or not every:
             return usual
         return tuple(dict.fromkeys((self._rng.choice(every), *usual)))
 
     def _start_afresh(self, _: PenstockError) -> None:
-        """Listeners hear of it with the next cluster's metadata."""
+        """Forget the former cluster. Listeners are called when the next cluster's metadata arrives."""
         self.catalog.clear()
         self._user, self.refusal = "", None
         self.refresh_soon()
@@ -171,7 +171,7 @@ class MetadataUpdater:
         return known
 
     def denial(self, name: str) -> AccessDeniedError | None:
-        """Return the error of a topic that the user may not see. None: it may, or nobody has asked."""
+        """Return the error of a topic that the user may not see, or None if no denial is known."""
         return access_denied(self._user, self.operation, name) if name in self.catalog.denied else None
 
     def missing(self, name: str, why: str = "was deleted") -> PenstockError:

@@ -38,7 +38,7 @@ T = TypeVar("T")
 INITIAL_BACKOFF_MS = 25
 MAX_BACKOFF_MS = 1_000
 MAX_ERRORS_SHOWN = 5
-"""An error names the problems of so many brokers."""
+"""An error names the problems of at most this many brokers."""
 REFUSED_TIMEOUT_MS = 1_000
 """How long a call tries again while all brokers refuse connections and none was ever reached."""
 
@@ -68,7 +68,7 @@ class CallRetryPolicy:
     """The timeouts of a unary call, and whether it may be repeated."""
 
     timeout_ms: int
-    """For the whole call, including all attempts and waits."""
+    """The timeout of the whole call, including all attempts and waits."""
     attempt_timeout_ms: int = 10_000
     write: bool = False
     """The call changes something. So without an answer its outcome is unknown."""
@@ -93,7 +93,7 @@ class _ConnectionRefusalTimer:
 
 
 class RetryingCaller:
-    """The maker of unary calls, which tries one broker after another until one answers."""
+    """Makes unary calls, and tries one broker after another until one answers."""
 
     def __init__(
         self,
@@ -110,7 +110,7 @@ class RetryingCaller:
     async def call(
         self, rpc: Callable[[BrokerConnection], Any], request: object, returns: type[T], policy: CallRetryPolicy
     ) -> T:
-        """Make the call and return its answer, a `returns`. Raises PenstockError."""
+        """Make the call and return its answer, which has the type `returns`. Raises PenstockError."""
         deadline = self._clock.monotonic_ms() + policy.timeout_ms
         backoff, refusals = Backoff(self._rng), _ConnectionRefusalTimer()
         last: PenstockError | None = None
@@ -160,7 +160,7 @@ class RetryingCaller:
     ) -> T:
         """Make a call to one broker. Raises PenstockError.
 
-        It is repeated only if it has reached somebody else, and once: the name may give the right address by now.
+        It is repeated once, and only if it has reached the wrong node: the name may give the right address by now.
         """
         rpc = self._connections.cluster.only_here(rpc)
         for _ in range(2):
@@ -234,7 +234,7 @@ def _is_worth_another(error: PenstockError, policy: CallRetryPolicy) -> bool:
 def _hopeless(
     errors: Mapping[str, PenstockError], addresses: Sequence[str], patience_ms: float
 ) -> PenstockError | None:
-    """Return the error of a call that every broker was asked, if asking again would not help."""
+    """Return the error of a call that has tried every broker, if trying again would not help."""
     if patience_ms <= 0:
         return next(filter(is_explained, errors.values()), None) or refused(addresses)
     return next((error for error in errors.values() if isinstance(error, UnknownCallError)), None)
@@ -252,7 +252,7 @@ def _final(error: PenstockError, *, unknown: bool) -> PenstockError:
 def _given_up(
     last: PenstockError | None, policy: CallRetryPolicy, errors: Mapping[str, PenstockError], *, unknown: bool
 ) -> PenstockError:
-    """Return the error of a call that no broker served in time. `errors`: the last one of each broker."""
+    """Return the error of a call that no broker served in time. `errors` has the last error of each broker."""
     if unknown:
         return OutcomeUnknownError(
             Reason.OUTCOME_UNKNOWN, f"no answer within {policy.timeout_ms} ms; {_why(last, errors)}"

@@ -54,7 +54,7 @@ class ClientSession:
         *,
         waits_for_start: bool = False,
     ) -> None:
-        """Without credentials, the environment decides. `waits_for_start`: see BrokerConnectionPool.
+        """Without credentials, the environment decides. For `waits_for_start`, see BrokerConnectionPool.
 
         Raises ClientClosedError where a fork made clients impossible, and InvalidRequestError if the environment names
         certificates that cannot be used, or if an address and the credentials disagree about TLS.

@@ -31,7 +31,7 @@ BATCH_OVERHEAD = 128
 """The most bytes that a batch needs on the wire, without its records."""
 
 Waiter: TypeAlias = Any
-"""Who gets the delivery: a future, a callback, or None. The accumulator only stores it."""
+"""The receiver of a delivery: a future, a callback, or None. The accumulator only stores it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class EncodedBatch(NamedTuple):
 
     header: BatchHeader
     records: bytes
-    """Compressed as the header says."""
+    """The records, compressed as the header says."""
 
 
 class PendingBatch(BatchColumns):
@@ -80,7 +80,7 @@ class PendingBatch(BatchColumns):
         self.sealed: EncodedBatch
         """Set when the batch is closed."""
         self.full_bytes = self.room = lane.full_bytes
-        """`full_bytes`: the batch is full at this size. `room`: what is left of it."""
+        """The batch is full at `full_bytes`. `room` is how much of that is left."""
         self.due = False
         self.values = []
         self.keys = None
@@ -106,7 +106,7 @@ class PendingBatch(BatchColumns):
 
     @property
     def memory_bytes(self) -> int:
-        """What it takes of the buffer."""
+        """The batch's share of the buffer's memory."""
         return self.full_bytes - self.room + len(self.waiters) * RECORD_MEMORY
 
     @property
@@ -224,7 +224,7 @@ class RecordAccumulator(BufferMemory):
         timestamp_ms: int,
         size: int,
     ) -> tuple[PendingBatch, bytes | None, bytes | None]:
-        """Check a record that differs from the one before it. Return the batch for it, its key and its value."""
+        """Check a record that differs from the one before it. Return its batch, its key and its value."""
         batch = lane.open
         if batch is not None and size > batch.room:
             batch = None

@@ -1,7 +1,7 @@
 """The records of an open batch as columns, and the memory that all batches share.
 
 `add` runs for each record that is sent. So both classes are compiled too, from compiled_collected.c, and the
-accumulator uses those where they were built. They behave alike. Both have no constructor: who makes one sets all
+accumulator uses those where they were built. They behave alike. Both have no constructor: the caller sets all
 attributes.
 """
 
@@ -10,7 +10,7 @@ from typing import Any
 RECORD_OVERHEAD = 26
 """The most bytes that a record needs on the wire, without its key, value and headers."""
 RECORD_MEMORY = 128
-"""Bytes of memory for each record, without its content: for its place in the batch and for its delivery."""
+"""Bytes of memory for each record, without its content: for its entry in the batch and for its delivery."""
 
 
 class BufferMemory:
@@ -42,7 +42,7 @@ class BatchColumns:
     """At least one waiter is not None."""
 
     def add(self, key: bytes | None, value: bytes | None, timestamp_ms: int, waiter: object, /) -> bool:
-        """Add a record if it needs nothing special: there is room, and it is like the one before it. Return whether."""
+        """Add a record if there is room and it is like the one before it. Return whether it was added."""
         keys, memory = self.keys, self.memory
         if type(value) is not bytes or timestamp_ms != self.timestamp_ms or type(timestamp_ms) is not int:
             return False

@@ -31,7 +31,7 @@ _DURABILITY = {
 }
 _new_delivery = tuple.__new__  # as Delivery() without keyword arguments, in half the time
 _RAISED = (Exception, SystemExit, KeyboardInterrupt)
-"""By the application's callbacks. It must not keep the other records from their results."""
+"""The exceptions that are caught from callbacks, so that the other records still get their results."""
 _NOT_ANSWERED = pb.BatchAppended(base_offset=NO_OFFSET, leader_epoch=NO_LEADER_EPOCH)
 
 
@@ -54,9 +54,9 @@ class UnreportedFailures:
         self._for_flush: PenstockError | None = None
         self._for_flush_records = 0
         self._plain = _FailedRecordCount()
-        """Records without a future or callback."""
+        """The failed records without a future or callback."""
         self._unasked = _FailedRecordCount()
-        """Records whose futures are not kept any more."""
+        """The failed records whose futures are not kept any more."""
         self._futures: list[tuple[asyncio.Future[object] | ObservableDeliveryFuture, PenstockError]] = []
         self._timer: asyncio.TimerHandle | None = None
 
@@ -73,7 +73,7 @@ class UnreportedFailures:
         self._warn_later()
 
     def watch(self, future: "asyncio.Future[object] | ObservableDeliveryFuture", error: PenstockError) -> None:
-        """Note the failure of a record that has a future. That may have been cancelled."""
+        """Note the failure of a record that has a future. The future may have been cancelled."""
         if len(self._futures) >= MAX_FUTURES:
             self._count_futures()
         self._futures.append((future, error))
@@ -88,7 +88,7 @@ class UnreportedFailures:
         return error
 
     def warn(self, occasion: str = "", unsettled: int = 0) -> None:
-        """Log one warning, if there is anything to say. `unsettled`: more records, which will never get a result."""
+        """Log one warning if there is anything to report. `unsettled` counts records that will never get a result."""
         if self._timer is not None:
             self._timer.cancel()
         self._count_futures()
@@ -161,9 +161,9 @@ class DeliveryReporter:
     def __init__(
         self, on_batch: OnBatch | None, raised: Callable[[BaseException], None], *, are_observed: bool = False
     ) -> None:
-        """`raised`: called with the exceptions of callbacks.
+        """`raised` is called with the exceptions of callbacks.
 
-        `are_observed`: the end of the transaction reports all failures, so nobody needs to look at the others.
+        `are_observed` means that the end of the transaction reports all failures, so no warnings are needed.
         """
         self._on_batch = on_batch
         self._raised = raised

@@ -53,7 +53,7 @@ class ProducerIdRequester:
     ) -> None:
         self.present: tuple[int, int] | None = None
         self.is_denied = False
-        """The user may write to no topic, so it got no id the last time."""
+        """The last request for an id was denied, because the user may write to no topic."""
         self._session = session
         self._on_change = on_change
         self._on_refusal = on_refusal
@@ -62,7 +62,7 @@ class ProducerIdRequester:
 
     @property
     def is_renewing(self) -> bool:
-        """The client is waiting for a new id."""
+        """Whether the client is waiting for a new id."""
         return self._task is not None and not self._task.done()
 
     def renew(self) -> None:
@@ -177,7 +177,7 @@ class BatchDispatcher:
             self.is_window_full, session.clock.monotonic_ms, lambda error: self.refuse(None, error)
         )
         self._windows: dict[str, SendWindow] = {}
-        """By address, as the streams."""
+        """The send window of each broker, by address like the streams."""
         self._full_at_bytes = sys.maxsize
         """With more than this in the buffer, a window is full. Estimated at each review."""
         self._config = config
@@ -195,7 +195,7 @@ class BatchDispatcher:
         self._retrying: dict[PartitionSendQueue, None] = {}
         self._waits = BufferAndFlushWaiters()
         self._waits_of_held = BufferAndFlushWaiters()
-        """Of records that are held, and found no room when their topic was known."""
+        """The waits of held records that found no room when their topic became known."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at_ms = 0.0
         self._next_expiry_ms = 0.0
@@ -261,7 +261,7 @@ class BatchDispatcher:
             self._flush_lanes([route.lane_of(key, None, None)])
 
     def is_window_full(self) -> bool:
-        """Whether more waits for a node that asks the producer to slow down than it answers soon. For any thread."""
+        """Whether a node that throttles the producer has more waiting for it than it will answer soon. Thread-safe."""
         return self._accumulator.used_bytes > self._full_at_bytes
 
     def wait_for_window(self, take: Callable[[], None]) -> "asyncio.Future[None]":
@@ -314,7 +314,7 @@ class BatchDispatcher:
         return next((error.message for error in errors if error is not None), "")
 
     def disown(self) -> None:
-        """Send nothing any more, and tell nobody: this is a forked process, and the records are its parent's."""
+        """Stop sending, without reporting results. This is a forked child, and the records belong to its parent."""
         self._session.restarts.close()
         self._session.connections.is_disowned = self.held.is_closed = True
         for stream in self._streams.values():
@@ -455,7 +455,7 @@ class BatchDispatcher:
             self._fail(fenced)
 
     def _callback_raised(self, error: BaseException) -> None:
-        """In a transaction this counts like an exception in the block: something may not have been sent."""
+        """Handle a callback's exception. In a transaction it counts like one in the block: a record may be unsent."""
         if self.transaction is not None:
             self.transaction.fail(callback_failure(error))
 
@@ -469,7 +469,7 @@ class BatchDispatcher:
         self._waits_of_held.has_room()
 
     def _start_afresh(self, error: PenstockError) -> None:
-        """In the next cluster another producer may have this one's id, and its batches would count as duplicates."""
+        """Drop the former cluster's state. In the next one, this producer id may be in use and cause duplicates."""
         self.held.refuse_all(error)
         for route in list(self._known.values()):
             self._abort(route, error)
@@ -570,7 +570,7 @@ class BatchDispatcher:
     # -- leaders
 
     def _await_leader(self, lane: PartitionSendQueue) -> None:
-        """The lane has no leader that can be reached. Only the metadata can name another one."""
+        """Handle a lane without a reachable leader. Only new metadata can name another one."""
         refusal = self._session.metadata.refusal
         if refusal is not None:
             self._abort_lane(lane, refusal)
@@ -668,7 +668,7 @@ class BatchDispatcher:
         stream.interrupted()
 
     def _without_id(self, error: PenstockError) -> None:
-        """The cluster refuses a producer id. Who may write to no topic yet gets one with the first right."""
+        """Handle the refusal of a producer id. A user who may write to no topic yet gets one with the first ACL."""
         if not self._ids.is_denied:
             self._fail(error)
             return

@@ -24,7 +24,7 @@ RECORD_MEMORY = 512
 """Bytes of memory for each held record, without its content."""
 
 Held: TypeAlias = tuple[bytes | None, bytes | None, Headers, int, int | None, Waiter]
-"""Value, key, headers, timestamp, partition, waiter."""
+"""A held record: value, key, headers, timestamp, partition and waiter."""
 
 
 class MetadataWaitQueueOwner(Protocol):
@@ -70,7 +70,7 @@ class MetadataWaitQueue:
         self._limit_bytes = limit_bytes
         self._timeout_ms = timeout_ms
         self._records: dict[str, deque[tuple[Held, int]]] = {}
-        """The held records of each topic, with their deadlines. The time in this module counts."""
+        """The held records of each topic, with their delivery deadlines. The time spent here counts towards those."""
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._awaited: set[str] = set()
         """Topics whose records do not linger, because a caller waits for one of them."""

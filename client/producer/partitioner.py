@@ -27,7 +27,7 @@ def partition_of_key(key: bytes, partitions: int) -> int:
 def next_sticky(rng: random.Random, partitions: int, present: int | None) -> int:
     """Choose the next partition for records without a key: not the `present` one, if the topic has others.
 
-    All that may be chosen have the same chance. None: no partition is left out.
+    All that may be chosen have the same chance. If `present` is None, no partition is left out.
     """
     if partitions < 2:
         return 0

@@ -40,14 +40,14 @@ On an idle cluster the answer arrives before the next batch is due. On a busy on
 instead of more. There is a limit because an answer may be slow, or wait for the replicas of a single partition.
 """
 LIMIT_MEMORY_MS = 10_000
-"""For so long after a pause, a batch that was not sent in time has waited because of the limit."""
+"""For this long after a throttling pause, the quota is blamed for a batch that was not sent in time."""
 UNANSWERED_GRACE_MS = 2_000
 """How long the client waits beyond the server's timeout before it gives the stream up."""
 IN_LINE_MS = 2_000
-"""For so long after a busy server has said that a request waits for its turn, that explains why answers are late."""
+"""For this long after a busy server has reported a request as queued, that explains why answers are late."""
 _LIMITED = "the limit %s of this user or client slows it down: `penstock quota list` shows its value"
 _SOME_QUOTA = "producer_byte_rate or request_percentage"
-"""Older nodes do not say which."""
+"""The text for a quota whose name is unknown, because older nodes do not report it."""
 _LOG = logging.getLogger("penstock.client")
 
 
@@ -83,9 +83,9 @@ def open_call(channel: grpc.aio.Channel) -> Any:
 
 
 def last_read(error: PenstockError, *, was_served: bool) -> int | None:
-    """Return the `batch_number` of the last batch that the leader may have read, or None: it may have read all.
+    """Return the `batch_number` of the last batch that the leader may have read, or None if it may have read all.
 
-    `error`: with which the stream ended. `was_served`: something had arrived on it before. Later batches have higher
+    `error` ended the stream. `was_served` says whether something had arrived on it before. Later batches have higher
     numbers.
     """
     if "stream" in error.metadata:  # it was accepted, and ended later
@@ -110,19 +110,19 @@ class ProduceStreamListener(Protocol):
     """The dispatcher, as a Produce stream sees it: it supplies the attempts and gets their results."""
 
     def answered(self, lane: PartitionSendQueue, attempt: int, result: pb.BatchResult) -> None:
-        """A result has arrived."""
+        """Note that an attempt's result has arrived."""
 
     def written(self, lane: PartitionSendQueue, attempt: int) -> None:
-        """The batch was sent with acks none, so there will be no answer."""
+        """Note that the batch was sent with acks none, so there will be no answer."""
 
     def lost(self, lanes: Iterable[PartitionSendQueue], error: PenstockError, last_read: int | None) -> None:
-        """The attempts of these lanes on this stream will get no answer. `last_read`: see unread.last_read."""
+        """Note that these lanes' attempts on this stream will get no answer. For `last_read`, see the function."""
 
     def told_to_wait(self, address: str, wait_ms: int) -> None:
-        """The broker is overloaded, or throttles this client."""
+        """Note that the broker is overloaded, or throttles this client."""
 
     def unreachable(self) -> None:
-        """The broker cannot be reached."""
+        """Note that the broker cannot be reached."""
 
     def next_attempt(self) -> int:
         """Return a new number for an attempt."""
@@ -156,12 +156,12 @@ class LeaderProduceStream:
         self._unanswered = 0
         """The number of unanswered attempts in the last request."""
         self._reads_on_ms = -math.inf
-        """Until when the server does not read, because this client is above a limit."""
+        """The time until which the server does not read, because this client exceeds a quota."""
         self._quota = _SOME_QUOTA
         self._heard_ms = -math.inf
-        """When the server has sent something last. A busy one does so while requests wait for their turn."""
+        """When the server last sent anything. A busy server keeps doing so while requests are queued."""
         self._in_line_ms = -math.inf
-        """When it has said last that a request waits."""
+        """When the server last reported that a request is queued."""
         self._served = False
         """The server has sent something on the present call."""
         self._hold: asyncio.TimerHandle | None = None
@@ -195,7 +195,7 @@ class LeaderProduceStream:
         return 0.0 if oldest_ms is None else self._clock.monotonic_ms() - max(oldest_ms, self._heard_ms)
 
     def is_stuck(self, late_ms: int) -> bool:
-        """Return whether an answer is so late, and the server has not said why. Then others are asked who leads.
+        """Return whether an answer is `late_ms` late without an explanation. Then other brokers are asked who leads.
 
         If a busy server were doubted too, each of its producers would add a call every second to its load.
         """
@@ -308,7 +308,7 @@ class LeaderProduceStream:
                     self._owner.answered(lane, result.batch_number, result)
 
     def _take(self, attempt: int) -> PartitionSendQueue | None:
-        """Remove an attempt and return its lane. None: it was removed before."""
+        """Remove an attempt and return its lane, or None if it was removed before."""
         lane, _, request = self._attempts.pop(attempt, (None, 0, 0))
         if lane is None:
             return None

@@ -68,20 +68,20 @@ class Producer(RecordSender[V, K]):
     - `linger_ms`: how long a batch that is not full waits for more records.
     - `batch_bytes`: a batch is full at this size.
     - `buffer_bytes`: memory for records that are not acknowledged yet.
-    - `max_in_flight`: batches of one partition sent and not answered, at most; 1 without idempotence.
-    - `idempotence`: a retry never duplicates a record. Needs acks "all"; None: on with acks "all".
-    - `delivery_timeout_ms`: a record that is neither acknowledged nor refused by then fails. None: 120,000, but only
-      about 1,000 while the cluster refuses connections and was never reached.
+    - `max_in_flight`: the most unanswered batches of one partition; 1 without idempotence.
+    - `idempotence`: a retry never duplicates a record. Needs acks "all", and is the default then.
+    - `delivery_timeout_ms`: a record that is neither acknowledged nor refused by then fails. The default is 120,000,
+      but only about 1,000 while the cluster refuses connections and was never reached.
     - `request_timeout_ms`: how long the leader may wait for its replicas before it answers that the outcome is unknown.
     - `on_batch`: called on the event loop once for each batch, with its delivery or error.
-    - `credentials`: for TLS, as `tls` makes them; None: the environment decides (docs/client.md).
+    - `credentials`: for TLS, as `tls` makes them; by default the environment decides (docs/client.md).
     - `address_map`: addresses ("host:port") to connect to instead of those that brokers advertise, for tunnels, NAT
       and proxies.
     - `transactional_id`: write in transactions only (see `transaction`). Names the program across its restarts; one
       running instance may use it. The one that was opened last keeps it, and the transaction of the former is aborted.
     - `transaction_timeout_ms`: a transaction that is open for longer is aborted. At most the nodes'
       `transaction_max_timeout_ms`, by default 900,000.
-    - `client_id`: how the program calls itself. Limits can be set for this name (docs/security.md).
+    - `client_id`: the program's name. Limits can be set for this name (docs/security.md).
     - `tracing`: make a span of OpenTelemetry for each record (docs/tracing.md).
     - `value_schema`, `key_schema`: what values and keys are, instead of bytes: a dataclass, a pydantic model, a
       generated protobuf class, or a `Schema`. It is registered with the first record of a topic.
@@ -138,7 +138,7 @@ class Producer(RecordSender[V, K]):
         self._routes = {}
         self._transactional_id: TransactionManager | None = None
         self._held: exits.ProducerExitHooks | None = None
-        """Until its warning was given. None in a blocking producer, which has its own."""
+        """The exit hooks, which are set until the warning was given. None in a blocking producer, which has its own."""
         self._loop_end: LoopShutdownTask | None = None
 
     async def __aenter__(self) -> Self:
@@ -212,7 +212,7 @@ class Producer(RecordSender[V, K]):
         return self._writing is not None
 
     def connect(self, writing: RecordSerializer) -> None:
-        """Let it use the connections of this producer. For the blocking producer, which encodes by itself."""
+        """Give a serializer this producer's connections. The blocking producer needs this, as it serializes itself."""
         writing.open(self._session, self.config.delivery_timeout_ms)
 
     def transaction(self, *consumers: TransactionalConsumer) -> Transaction[V, K]:
@@ -295,7 +295,7 @@ class Producer(RecordSender[V, K]):
     # -- closing. The blocking producer calls the steps itself: it has records of its own in between.
 
     async def _close(self, timeout_s: float | None, occasion: str, *, raises: bool = False) -> None:
-        """`timeout_s`: None does not flush. `raises`: else the warning also counts the records that have no future."""
+        """Close, without a flush if `timeout_s` is None. A failure without a future is raised if `raises`."""
         self._drop_orphan()
         if not self._is_open:
             return
@@ -312,7 +312,7 @@ class Producer(RecordSender[V, K]):
                 exits.closed(held)
 
     async def _flush_and_end(self, timeout_s: float | None, occasion: str, spent_s: float = 0.0) -> str:
-        """Return the occasion, and why records were left. `spent_s`: how much of the timeout is over."""
+        """Flush and end. Return the occasion, and why records were left. `spent_s` of the timeout are already used."""
         if timeout_s is not None and self._transactional_id is None:
             self._dispatcher.waiting_sends.take_all()
         self._refuse_more()
@@ -383,7 +383,7 @@ class Producer(RecordSender[V, K]):
         return has_transaction or self._dispatcher.unsettled_records() > 0
 
     def _give_up(self, why: str, queued: int = 0) -> None:
-        """Warn without the event loop. `queued`: records that a blocking producer has not passed on."""
+        """Warn without the event loop. `queued` counts the records that a blocking producer has not passed on."""
         self._refuse_more()
         self._refusal = other_loop("producer", has_ended=True)
         self._dispatcher.disown()

@@ -1,4 +1,4 @@
-"""The methods that take records. A Producer has them, and each Transaction of one.
+"""The methods that take records, which Producer and Transaction share.
 
 A shell around the accumulator and the routes, which are pure. The dispatcher does the rest.
 """
@@ -32,9 +32,9 @@ class RecordSender(Generic[V, K]):
     _loop: asyncio.AbstractEventLoop
     _wall_ms: Callable[[], int]
     _routes: Mapping[str, TopicPartitioner]
-    """Empty while no records are taken."""
+    """The routes by topic. It is empty while no records are accepted."""
     _refusal: PenstockError | None
-    """Why no records are taken."""
+    """The error with which further records are refused."""
     _writing: RecordSerializer | None = None
     """Makes bytes of keys and values that have schemas. Then `_routes` is always empty, so that records without schemas
     need no check."""

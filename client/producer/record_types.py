@@ -26,7 +26,7 @@ def check_record(
 def wrong_type(
     topic: object, value: object, key: object = None, headers: object = (), partition: object = None
 ) -> WrongTypeError | None:
-    """Make the error of the first field that has the wrong type. None: all types are right."""
+    """Make the error of the first field that has the wrong type, or return None if all types are right."""
     problem = next(_problems(topic, value, key, headers, partition), None)
     return None if problem is None else WrongTypeError(Reason.INVALID_ARGUMENT, problem)
 

@@ -10,11 +10,11 @@ import math
 
 DRAIN_MS = 5_000
 TIMEOUT_SHARE = 8
-"""A producer with a short delivery timeout aims at this part of it instead."""
+"""A producer with a short delivery timeout uses the timeout divided by this number in place of DRAIN_MS."""
 LEAST_BYTES = 512 * 1024
-"""Keeps batches large, and lets the window grow from nothing."""
+"""The smallest window. It keeps batches large, and lets the window grow from nothing."""
 MEMORY_MS = 10_000
-"""The window holds for so long after the last wait that a node has told: the buffer must not fill between two."""
+"""The window applies for this long after a node last asked for a wait, so that the buffer does not fill between two."""
 
 
 class SendWindow:
@@ -22,19 +22,19 @@ class SendWindow:
 
     def __init__(self, delivery_timeout_ms: int) -> None:
         self.answered_bytes = 0
-        """Since the last review. The dispatcher adds to it."""
+        """The bytes answered since the last review. The dispatcher adds to it."""
         self._drain_ms = min(DRAIN_MS, delivery_timeout_ms / TIMEOUT_SHARE)
         self._until_ms = -math.inf
         self._recent_bytes = 0.0
-        """What was answered, weighted by its age: at a steady rate, as much as in `_drain_ms`."""
+        """The answered bytes, weighted by age. At a steady rate, this equals what is answered in `_drain_ms`."""
         self._reviewed_ms = -math.inf
 
     def on_wait(self, now_ms: float, wait_ms: int) -> None:
-        """The node has said that this producer's requests wait for so long."""
+        """Note that the node has said that this producer's requests wait for `wait_ms`."""
         self._until_ms = max(self._until_ms, now_ms + wait_ms + MEMORY_MS)
 
     def review(self, now_ms: float) -> int | None:
-        """Return the size of the window in bytes. None: there is no limit."""
+        """Return the size of the window in bytes, or None if there is no limit."""
         decay = math.exp((self._reviewed_ms - now_ms) / self._drain_ms)
         self._recent_bytes = self._recent_bytes * decay + self.answered_bytes
         self.answered_bytes, self._reviewed_ms = 0, now_ms

@@ -73,7 +73,7 @@ class InFlightBatch(Generic[B]):
         self.attempt: int | None = None
         """The number of the unanswered attempt."""
         self.uncertain = False
-        """No answer to an attempt says whether the batch was appended."""
+        """An attempt has ended without showing whether the batch was appended."""
         self.error: PenstockError | None = None
         """The error of the last attempt."""
 
@@ -116,27 +116,27 @@ class InFlightBatchWindow(Generic[B, A]):
 
     @property
     def needs_producer(self) -> bool:
-        """The window needs a producer id before it can send."""
+        """Whether the window needs a producer id before it can send."""
         return self._idempotent and self._producer is None
 
     @property
     def has_room(self) -> bool:
-        """The window can take another batch now."""
+        """Whether the window can take another batch now."""
         return not self._draining and len(self.flights) < self._max_in_flight
 
     @property
     def waits_to_retry(self) -> bool:
-        """There is something to retry at `retry_at_ms`."""
+        """Whether there is something to retry at `retry_at_ms`."""
         return self._draining and bool(self.flights) and not self.under_way
 
     @property
     def under_way(self) -> bool:
-        """There is an unanswered attempt."""
+        """Whether there is an unanswered attempt."""
         return any(flight.attempt is not None for flight in self.flights)
 
     @property
     def is_empty(self) -> bool:
-        """No batch is in the window or waits to enter it."""
+        """Whether no batch is in the window or waits to enter it."""
         return not self.flights and not self._closed
 
     def adopt(self, producer_id: int, producer_epoch: int) -> None:
@@ -204,7 +204,7 @@ class InFlightBatchWindow(Generic[B, A]):
     def lost(self, error: PenstockError, now_ms: float, last_read: int | None = None) -> list[BatchSendResult[B, A]]:
         """Note that the unanswered attempts will get no answer, or that it would not count. Return the results.
 
-        Those above `last_read` had no effect: the leader has not read them. None: it may have read all.
+        The leader has not read the attempts above `last_read`, so they had no effect. With None, it may have read all.
         """
         settled: list[BatchSendResult[B, A]] = []
         for flight, attempt in [(flight, flight.attempt) for flight in self.flights if flight.attempt is not None]:
@@ -225,7 +225,7 @@ class InFlightBatchWindow(Generic[B, A]):
         self._backoff.reset()
 
     def expire(self, now_ms: float, trouble: PenstockError | None = None) -> list[BatchSendResult[B, A]]:
-        """Give up the batches whose deadline is over. Return the results. `trouble`: why nothing can be sent now."""
+        """Give up the batches whose deadline is over. Return the results. `trouble` says why nothing can be sent."""
         settled = []
         for flight in [flight for flight in self.flights if flight.batch.deadline_ms <= now_ms]:
             settled.append(
@@ -273,7 +273,7 @@ class InFlightBatchWindow(Generic[B, A]):
         return [] if self._idempotent else [self._given_up(flight, error)]
 
     def _out_of_sequence(self, flight: InFlightBatch[B], now_ms: float) -> list[BatchSendResult[B, A]]:
-        """The leader expects another sequence number.
+        """Handle the error that the leader expects another sequence number.
 
         If an earlier batch has no result yet, this one must wait for it. Else the leader has forgotten the producer.
         """

@@ -29,7 +29,7 @@ class ProducerTransactionDependencies(NamedTuple):
     transactional_id: TransactionManager
     wall_ms: Callable[[], int]
     writing: RecordSerializer | None = None
-    """Of a producer with schemas."""
+    """The serializer, if the producer has schemas."""
 
 
 class Transaction(RecordSender[V, K]):

@@ -102,9 +102,9 @@ class TransactionManager:
         self._request.timeout.FromMilliseconds(config.transaction_timeout_ms)
         self._caller = RetryingCaller(session.connections, self._coordinator_first, session.clock, session.rng)
         self._coordinator = -1
-        """The node that answered last. -1: none has."""
+        """The node that answered last, or -1 if none has."""
         self._identity: ProducerIdAndEpoch | None = None
-        """For the next transaction. None: it must be asked for."""
+        """The identity of the next transaction, or None if it must be requested."""
         self._to_abort: OngoingTransaction | None = None
         """A transaction whose abort was not answered yet."""
         self._stopped: PenstockError | None = None
@@ -113,10 +113,10 @@ class TransactionManager:
         self._ending: asyncio.Task[None] | None = None
         """The last attempt to end a transaction."""
         self._pauses = Backoff(session.rng)
-        """Between attempts to abort."""
+        """The pauses between attempts to abort."""
         self.cluster = session.connections.cluster
-        self.cluster.may_start_afresh = False  # in another one, its identity may be somebody else's
-        self.cluster.on_gone.append(self._stop)  # so only one that went back in time calls this
+        self.cluster.may_start_afresh = False  # another cluster may have given its id to another producer
+        self.cluster.on_gone.append(self._stop)  # so only a rolled-back cluster calls this
 
     def _stop(self, why: PenstockError) -> None:
         self._stopped = why
@@ -188,7 +188,7 @@ class TransactionManager:
         return after_failure(failure, cause) if self._stopped is None else self._refusal()
 
     async def close(self, timeout_s: float) -> None:
-        """Wait for the end of the last transaction for so long. Without it the cluster ends it after its timeout."""
+        """Wait up to `timeout_s` for the end of the last transaction. Otherwise the cluster ends it at its timeout."""
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
@@ -291,7 +291,7 @@ class TransactionManager:
         self._to_abort = None
 
     async def _cause(self) -> str:
-        """Ask why the transaction was aborted. Empty: not known."""
+        """Ask why the transaction was aborted. Return "" if that is not known."""
         request = pb.DescribeTransactionRequest(transactional_id=self._name)
         try:
             call = self._session.caller.call

@@ -30,7 +30,7 @@ class TransactionOffsets(Protocol):
         """Take part in a transaction. Until `leave` the application cannot commit offsets in another way."""
 
     def leave(self) -> None:
-        """The block of the transaction has ended."""
+        """Note that the block of the transaction has ended."""
 
     def to_stage(self, offsets: Offsets | None) -> Mapping[TopicPartition, CommitPoint]:
         """Return what to stage: these offsets, or those after all records that were handed out.
@@ -52,7 +52,7 @@ class TransactionalConsumer(Protocol):
     """A `Consumer` in a group."""
 
     def staged_offsets(self) -> TransactionOffsets:
-        """Return its part in transactions."""
+        """Return the consumer's part in transactions."""
 
 
 class ConsumerRewindTracker:
@@ -69,12 +69,12 @@ class ConsumerRewindTracker:
         """How many aborts there had been when a consumer was last at its committed offsets."""
 
     def aborted(self, parts: Iterable[TransactionOffsets]) -> None:
-        """A transaction was aborted, and these consumers were rewound."""
+        """Note that a transaction was aborted, and these consumers were rewound."""
         self._aborts += 1
         self.committed(parts)
 
     def committed(self, parts: Iterable[TransactionOffsets]) -> None:
-        """The offsets of these consumers were committed."""
+        """Note that the offsets of these consumers were committed."""
         for part in parts:
             self._seen[part] = self._aborts
 

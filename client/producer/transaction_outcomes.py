@@ -19,7 +19,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 NOT_TOLD_WHY = frozenset({Reason.TRANSACTION_OVER, Reason.PRODUCER_FENCED})
-"""A partition or a group says so when the transaction has ended. Only the coordinator knows why."""
+"""The reasons with which a partition or a group reports an ended transaction. Only the coordinator knows why."""
 _PASSES = NOT_TOLD_WHY | {Reason.TRANSACTION_ABORTED, Reason.OUT_OF_ORDER_SEQUENCE, Reason.UNKNOWN_PRODUCER}
 
 
@@ -31,7 +31,7 @@ class ProducerIdAndEpoch(NamedTuple):
 
 
 def after_failure(failure: PenstockError, cause: str = "") -> PenstockError:
-    """Return the error for an application whose transaction was aborted after this failure. `cause`: as told later."""
+    """Return the application's error for a transaction aborted after this failure. `cause` is the coordinator's."""
     if isinstance(failure, TransactionAbortedError):
         return failure
     why = cause or failure.message

@@ -15,14 +15,14 @@ from typing import Any
 from penstock.client.errors import BufferFullError
 
 PATIENCE_MS = 10_000
-"""Then a record is taken anyway: calls that never wait may keep the window full."""
+"""After this long a record is taken anyway, because calls that never wait may keep the window full."""
 
 
 class _PendingSend(asyncio.Future[None]):
     """The future that a call of `send` waits for."""
 
     is_withdrawn = False
-    """The program has cancelled it. The end of the loop does that while the loop does not run."""
+    """The program has cancelled the call. A cancellation by the loop's shutdown does not count."""
 
     def cancel(self, msg: Any = None) -> bool:
         if not self.done():
@@ -36,10 +36,10 @@ class WaitingSends(OrderedDict[_PendingSend, tuple[Callable[[], None], float]]):
     def __init__(
         self, is_full: Callable[[], bool], now_ms: Callable[[], int], lose: Callable[[BufferFullError], None]
     ) -> None:
-        """`lose`: told of each record for which there is no memory at the end of the loop."""
+        """`lose` is called for each record for which there is no memory when the loop ends."""
         super().__init__()
         self.is_loop_ending: Callable[[], bool] = lambda: False
-        """The end of the loop cancels all calls. The program has not withdrawn their records, so they are taken."""
+        """Tells whether the loop is ending. That cancels all calls, but their records are still taken."""
         self._is_full = is_full
         self._now_ms = now_ms
         self._lose = lose
@@ -54,7 +54,7 @@ class WaitingSends(OrderedDict[_PendingSend, tuple[Callable[[], None], float]]):
         return taken
 
     def resume(self) -> None:
-        """Soon take what may be taken. To be called when the window may have room, and as time passes."""
+        """Schedule taking the records that fit. Call this when the window may have room, and as time passes."""
         if self and not self._is_due:
             self._is_due = True
             next(iter(self)).get_loop().call_soon(self._take_due)

@@ -19,7 +19,8 @@ _RECORDS = ("record", "error")
 _INSIDE = {"array": "items", "map": "values"}
 _WRONG_SHAPE = (ValueError, LookupError, TypeError, AttributeError)
 _UNCHANGED = {"type": "enum", "name": "(default)", "symbols": []}
-"""fastavro reads a union's default by the first branch. This one matches no writer, and leaves the default as it is."""
+"""A type that matches no writer, and so leaves a default as it is. fastavro reads a union's default by its first
+branch."""
 
 
 def parse(schema: SchemaText, defaults_for: Literal["writing", "reading"] | None = None) -> Any:
@@ -37,7 +38,7 @@ def parse(schema: SchemaText, defaults_for: Literal["writing", "reading"] | None
 
 
 def set_defaults(schema: Any) -> None:
-    """Give the defaults in a record that fastavro has parsed the values that it reads."""
+    """Convert the defaults in a record that fastavro has parsed to the values that it would read."""
     schema.update(parse(SchemaText("avro", json.dumps(schema)), "reading"))
 
 
@@ -156,7 +157,7 @@ def _without_invalid_decimal(form: dict[str, Any]) -> dict[str, Any]:
 # ---- The codec.
 
 SHOWN = 80
-"""Characters of a wrong value that an error shows."""
+"""How many characters of an invalid value an error shows."""
 
 
 class AvroCodec:
@@ -168,7 +169,7 @@ class AvroCodec:
         dump: Callable[[Any], Any] | None = None,
         load: Callable[[Any], Any] | None = None,
     ) -> None:
-        """`dump` makes fastavro's values of objects, `load` does the opposite. Raises InvalidSchemaError."""
+        """`dump` converts objects to fastavro's values, and `load` does the opposite. Raises InvalidSchemaError."""
         self._avro = library("fastavro", "Avro")
         self._validate = library("fastavro.validation", "Avro").validate
         self.schema = schema
@@ -201,7 +202,7 @@ class AvroCodec:
 
 
 def decoder(writer: Any, reader: Any, load: Callable[[Any], Any] | None) -> Decode:
-    """Return what reads data of the writer's schema. `reader` None: as it was written."""
+    """Return a function that reads data of the writer's schema. Without a `reader`, it is read as written."""
     read = library("fastavro", "Avro").schemaless_reader
     is_checked = needs_check(writer)
 
@@ -221,7 +222,7 @@ def decoder(writer: Any, reader: Any, load: Callable[[Any], Any] | None) -> Deco
 
 
 def _explained(error: Exception) -> str:
-    """Name the fields."""
+    """Reword a validation error so that it names the fields."""
     problems = getattr(error, "errors", None) or ()
     told = (f"{one.field or 'the value'} is {_cut(repr(one.datum))}, not {_cut(_name(one.schema))}" for one in problems)
     return "; ".join(told) or str(error) or type(error).__name__

@@ -10,7 +10,7 @@ from typing import Any
 from penstock.client.schemas.codec import MAX_VALUE_DEPTH, NotFramedError, TooDeepError, read_varint
 
 MAX_EMPTY_ITEMS = 10_000
-"""The items that take no bytes, in all arrays of a value."""
+"""The most items that take no bytes, in all arrays of a value together."""
 _SIZES = {"null": 0, "boolean": 1, "float": 4, "double": 8}
 _NESTED = ("record", "error", "array", "map")
 

@@ -42,13 +42,13 @@ class ModelField(NamedTuple):
     """A field of a dataclass or a pydantic model."""
 
     name: str
-    """In the schema."""
+    """The field's name in the schema."""
     attribute: str
-    """In Python."""
+    """The field's name in Python."""
     kind: Any
     """Its type, as the class names it."""
     default: Any
-    """NO_DEFAULT: there is none, or a new one for each object."""
+    """The default. It is NO_DEFAULT if there is none, or each object gets a new one."""
 
 
 def is_model(kind: Any) -> bool:
@@ -80,7 +80,7 @@ def fields_of(model: type) -> list[ModelField]:
 
 
 def maker_of(model: type) -> Callable[[Mapping[str, Any]], Any]:
-    """Return what makes an object of the values of its attributes."""
+    """Return a function that makes an object from the values of its attributes."""
     if not is_pydantic(model):
         return lambda values: model(**values)
     validate: Callable[..., Any] = model.model_validate  # type: ignore[attr-defined]  # of pydantic
@@ -97,7 +97,7 @@ def _of_pydantic(fields: Mapping[str, Any]) -> Iterator[ModelField]:
 
 
 def _default(default: Any, factory: Any, missing: Any) -> Any:
-    """Return the default that all objects share. A new id or time for each object is none."""
+    """Return the default that all objects share. A new id or time for each object does not count as one."""
     if default is not missing:
         return default
     if factory is missing or factory is None:
@@ -113,7 +113,7 @@ def _default(default: Any, factory: Any, missing: Any) -> Any:
 
 Convert: TypeAlias = Callable[[Any], Any]
 SHOWN = 60
-"""Characters of a wrong value that an error shows."""
+"""How many characters of an invalid value an error shows."""
 _DEFAULTS = {"null": type(None), "boolean": bool, "long": int, "double": float, "string": str, "bytes": bytes}
 """The classes of default values, which choose the type in a union."""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -130,9 +130,9 @@ class AvroTypeMapping(NamedTuple):
     kinds: tuple[type, ...]
     """The classes of its values."""
     dump: Convert | None = None
-    """Makes fastavro's value of a value. None: it is the same."""
+    """Converts a value to fastavro's form. None if no conversion is needed."""
     load: Convert | None = None
-    """The opposite."""
+    """Converts fastavro's form to a value."""
 
 
 class AvroRecordConverter:
@@ -175,7 +175,7 @@ class AvroUnionConverter:
     """A converter of the values of a union. fastavro has pairs of name and dictionary for records in unions."""
 
     def __init__(self, branches: Sequence[AvroTypeMapping], records: Mapping[str, AvroTypeMapping]) -> None:
-        """`records`: those of the branches that are records, by their full names."""
+        """`records` has the branches that are records, by their full names."""
         self._branches = branches
         self._records = records
         self._names = {id(branch): name for name, branch in records.items()}
@@ -219,12 +219,12 @@ def _read_as(branch: AvroTypeMapping) -> tuple[type, ...]:
 
 
 def of_optional(dump: Convert | None) -> Convert | None:
-    """Return the same, but None stays None."""
+    """Wrap `dump` so that None stays None."""
     return None if dump is None else lambda value: None if value is None else dump(value)
 
 
 def to_optional(load: Convert | None) -> Convert:
-    """Return the same for what fastavro returns from a union."""
+    """Wrap `load` so that None stays None, for what fastavro returns from a union."""
 
     def convert(value: Any) -> Any:
         if value is None:
@@ -244,7 +244,7 @@ def each(make: Convert, convert: Convert | None) -> Convert:
 
 
 def listed(dump: Convert | None) -> Convert:
-    """Make a list of the items of a collection. Text is none."""
+    """Make a list of the items of a collection. Text does not count as a collection."""
 
     def convert(items: Any) -> list[Any]:
         if isinstance(items, (str, bytes, Mapping)):
@@ -260,7 +260,7 @@ def values(convert: Convert | None) -> Convert | None:
 
 
 def lookup(known: Mapping[Any, Any], what: str) -> Convert:
-    """Return what belongs to a value. Others are refused."""
+    """Return a converter that looks values up in `known`, and refuses others."""
 
     def convert(value: Any) -> Any:
         try:
@@ -349,7 +349,7 @@ def shown(value: Any) -> str:
 
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 PRECISION, SCALE = 38, 9
-"""Of a Decimal without limits of its own: the digits in all, and those behind the point."""
+"""The precision and scale of a Decimal without limits of its own: all digits, and those after the point."""
 _PLAIN: dict[Any, Any] = {
     bool: "boolean",
     int: "long",
@@ -369,7 +369,7 @@ _OF_PYDANTIC: dict[str, Any] = {
     "PastDate": date,
     "FutureDate": date,
 }
-"""Types by their names whose values are those of another type."""
+"""pydantic's types, by name, whose values are those of another type."""
 _ARRAYS: dict[Any, Any] = {
     list: list, Sequence: list, MutableSequence: list, Collection: list, tuple: tuple,
     set: set, MutableSet: set, frozenset: frozenset, Set: frozenset,
@@ -378,7 +378,7 @@ _MAPS = (dict, Mapping, MutableMapping)
 
 
 def mapped(kind: Any, namespace: str | None = None) -> AvroTypeMapping:
-    """Return how Avro has values of a type. `namespace` is that of its named types.
+    """Return the Avro mapping of a Python type. `namespace` is that of its named types.
 
     Raises TypeError for a type that has no schema. The message names the field.
     """
@@ -391,12 +391,12 @@ class _AvroTypeMapper:
     def __init__(self, namespace: str | None) -> None:
         self._namespace = namespace
         self._known: dict[Any, AvroTypeMapping] = {}
-        """Records and enums by their Python type. The schema is the name."""
+        """The mappings of records and enums by their Python type. Their schema is only the name."""
         self._named: dict[str, Any] = {}
-        """The same by their full names, with all of the schema."""
+        """The complete schemas of records and enums, by their full names."""
 
     def of(self, kind: Any, place: str) -> AvroTypeMapping:
-        """Map a type. `place`: where it stands, as `Order.items`."""
+        """Map a type. `place` says where it is used, such as `Order.items`."""
         kind, limits = _bare(kind)
         if kind in self._known:
             return self._known[kind]

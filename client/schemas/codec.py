@@ -14,7 +14,7 @@ from penstock.client.errors import InvalidRequestError
 Format: TypeAlias = Literal["avro", "json", "protobuf"]
 FORMATS: tuple[Format, ...] = ("avro", "json", "protobuf")
 Decode: TypeAlias = Callable[[bytes], Any]
-"""Makes an object of framed data. Raises any exception if it cannot."""
+"""A function that makes an object from framed data. It may raise any exception if it cannot."""
 
 
 class EncodingError(InvalidRequestError):
@@ -27,7 +27,7 @@ class SchemaText:
 
     format: Format
     text: str
-    """Of Protobuf: a FileDescriptorProto in base64."""
+    """The schema's text. For Protobuf, it is a FileDescriptorProto in base64."""
     uses: "Mapping[str, SchemaText]" = field(default_factory=dict)
     """The schemas that it refers to, by the name that they have in the text."""
 
@@ -37,19 +37,19 @@ class SchemaCodec(Protocol):
 
     @property
     def schema(self) -> SchemaText:
-        """What is registered."""
+        """The schema that is registered."""
 
     def encode(self, value: Any) -> bytes:
         """Return what comes after the id. Raises EncodingError."""
 
     def decoder(self, written: SchemaText) -> Decode:
-        """Return what reads data that was written with this schema. Raises ValueError if nothing can."""
+        """Return a function that reads data written with this schema. Raises ValueError if that is impossible."""
 
 
 # ---- Limits how deeply a value is nested, because libraries follow it by recursion.
 
 MAX_VALUE_DEPTH = 200
-"""Each record, array and map is a level."""
+"""The deepest nesting of a value. Each record, array and map is a level."""
 
 
 class TooDeepError(ValueError):
@@ -83,7 +83,7 @@ MAGIC = 0
 HEAD_BYTES = 5
 MAX_ID = (1 << 32) - 1
 MAX_STEPS = 100
-"""Types in Protobuf are not nested more deeply."""
+"""The longest path to a message type. Protobuf types are not nested more deeply."""
 MAX_VARINT_BYTES = 10
 
 
@@ -138,7 +138,7 @@ def _varint(number: int) -> bytes:
 
 
 def read_varint(data: bytes, at: int) -> tuple[int, int]:
-    """Read a zigzag varint. Return it and the place behind it. Raises NotFramedError."""
+    """Read a zigzag varint. Return it and the position after it. Raises NotFramedError."""
     number = 0
     for index, byte in enumerate(data[at : at + MAX_VARINT_BYTES]):
         number |= (byte & 0x7F) << 7 * index

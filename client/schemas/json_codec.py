@@ -89,7 +89,7 @@ def _generator() -> Any:
 
 
 def validator(schema: SchemaText) -> Callable[[Any], Any]:
-    """Return what finds the problems of a value. Raises InvalidSchemaError."""
+    """Return a function that finds the problems of a value. Raises InvalidSchemaError."""
     jsonschema = library("jsonschema", "JSON Schema")
     referencing = library("referencing", "JSON Schema")
     try:

@@ -13,7 +13,7 @@ from penstock.client.schemas.codec import HEAD_BYTES, Decode, EncodingError, Sch
 from penstock.protocol.reasons import Reason
 
 BUILT_IN = ("google/protobuf/", "google/type/", "confluent/")
-"""Files that everybody has. They are no references."""
+"""The well-known files, which every reader has. They are not registered as references."""
 OPTIONS = "confluent/meta.proto"
 _BUILT_IN_NAME = re.compile(r"(google/(?:protobuf|type)/[a-z_]+)\.proto")
 _CONFLUENT = {
@@ -97,7 +97,7 @@ def schema_of(file: Any) -> SchemaText:
 
 
 def written_decoder(written: SchemaText) -> Decode:
-    """Return what reads messages as they were written, without a generated class. Raises ValueError."""
+    """Return a function that reads messages as written, without a generated class. Raises ValueError."""
     pool = descriptor_pool.DescriptorPool()
     file = _file(written.text)
     file.name = file.name or "written.proto"

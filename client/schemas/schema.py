@@ -60,7 +60,7 @@ _JSON_WORDS = frozenset(
 _JSON_TYPES = frozenset(("object", "integer", "number"))
 _JSON_BEGINS = ("{", "[", '"')
 _SIGNS_OF_PROTO = (";", "{", "\n")
-"""A .proto text has one of these, and the path of a file none."""
+"""A .proto text has one of these characters, and the path of a file has none."""
 _AVRO_TYPES = frozenset(("null", "boolean", "int", "long", "float", "double", "bytes", "string"))
 
 
@@ -72,8 +72,8 @@ class Schema(Generic[V]):
     `json` would make of text; Avro also has bytes, datetime, Decimal and others.
 
     - `format`: "avro" or "json". Default: "avro" for classes; for schemas, what they look like.
-    - `register`: register the schema with the first record of a topic. False: it must be registered.
-    - `namespace`: of the types in Avro, as in "com.example".
+    - `register`: register the schema with the first record of a topic. If False, it must be registered already.
+    - `namespace`: the namespace of the types in Avro, as in "com.example".
     """
 
     keeps_others = False
@@ -119,7 +119,7 @@ class Schema(Generic[V]):
         return _WriterSchema()
 
     def codec(self, format: Format) -> SchemaCodec:  # noqa: A002
-        """Return what writes and reads this format. Raises ValueError if there is none."""
+        """Return the codec for this format. Raises ValueError if there is none."""
         make = self._codecs.get(format)
         if make is None:
             raise ValueError(
@@ -128,7 +128,7 @@ class Schema(Generic[V]):
         return make()
 
     def decoder(self, written: SchemaText) -> Decode:
-        """Return what reads data of the writer's schema. Raises ValueError."""
+        """Return a function that reads data of the writer's schema. Raises ValueError."""
         return self.codec(written.format).decoder(written)
 
 
@@ -170,7 +170,7 @@ def schema_of(given: Any) -> Schema[Any]:
 
 
 def _codecs_of(of: Any, wanted: Format | None, namespace: str | None) -> dict[Format, Callable[[], SchemaCodec]]:
-    """Return what makes each format that is possible. Each is made once, when it is needed."""
+    """Return a factory for the codec of each possible format. Each codec is made once, when it is needed."""
     if isinstance(of, (Mapping, str, Path)) or type(of) is list:
         text = text_of(of, wanted)
         if text.format == "protobuf":

@@ -35,13 +35,13 @@ from penstock.protocol.reasons import Reason
 # caller waits for room, and tries again.
 
 MAX_TOPICS = 10_000
-"""So many topics are remembered."""
+"""At most this many topics are remembered."""
 FAILURE_MS = 1_000
 """How long records of a topic get the error of the last attempt, before there is another one."""
 
 
 class _SchemaIdPrefixes(NamedTuple):
-    """The bytes before the keys and the values of a topic, which name their schemas. None: there is no schema."""
+    """The bytes before a topic's keys and values, which name their schemas. None where there is no schema."""
 
     key: bytes | None
     value: bytes | None
@@ -70,11 +70,11 @@ class RecordSerializer:
         self._registry: SchemaRegistryClient | None = None
 
     def open(self, session: ClientSession, timeout_ms: int) -> None:
-        """Use this session. `timeout_ms`: for the registration of a schema."""
+        """Use this session. `timeout_ms` applies to the registration of a schema."""
         self._registry = SchemaRegistryClient(session, timeout_ms)
         session.connections.cluster.may_start_afresh = False  # records that wait have its schema ids in them
         self._failed.clear()
-        self._running.clear()  # of the process that has forked this one
+        self._running.clear()  # tasks of the parent process, after a fork
 
     async def close(self) -> None:
         """End all tasks."""
@@ -161,7 +161,7 @@ class NotRegisteredError(BufferFullError):
 
 
 def serializer_of(key: Any, value: Any) -> RecordSerializer | None:
-    """Return what encodes for a producer with these schemas. None: there are none, and nothing is encoded."""
+    """Return the serializer for a producer with these schemas, or None if there are none."""
     if key is None and value is None:
         return None
     return RecordSerializer(None if key is None else schema_of(key), None if value is None else schema_of(value))
@@ -192,7 +192,7 @@ def _encoded(codec: SchemaCodec | None, topic: str, part: str, value: Any) -> by
 OnUndecodable: TypeAlias = Literal["error", "skip", "raw"]
 CHOICES = ("error", "skip", "raw")
 MAX_SCHEMAS = 1_000
-"""So many schemas are remembered."""
+"""At most this many schemas are remembered."""
 _LOG = logging.getLogger("penstock.client")
 
 
@@ -237,7 +237,7 @@ class RecordDeserializer:
         await end_tasks(list(self._tasks.values()))
 
     def decode(self, record: Record) -> Record[Any, Any] | None:
-        """Return a record with objects. None: it cannot be decoded, and is to be skipped.
+        """Return a record with decoded objects, or None if it cannot be decoded and is to be skipped.
 
         Raises MissingSchemaError and UndecodableRecordError.
         """
@@ -256,7 +256,7 @@ class RecordDeserializer:
         raise failure
 
     async def decoded(self, record: Record) -> Record[Any, Any] | None:
-        """Return the same. Wait for a schema that is missing."""
+        """Like `decode`, but wait for a schema that is missing."""
         while True:
             try:
                 return self.decode(record)
@@ -303,7 +303,7 @@ class _KeyOrValueDeserializer:
         self._schema = schema
         self._is_raw = is_raw
         self._known: dict[bytes, Decode] = {}
-        """By the first bytes of the data."""
+        """The decoders, by the first bytes of the data."""
         self._told: set[int | None] = set()
         """The ids of the schemas of which data has stayed bytes. None stands for data without a schema."""
 

@@ -33,7 +33,7 @@ from penstock.protocol.text_files import FileError, read_pem, read_text
 
 
 def system_authorities() -> bytes | None:
-    """Return their certificates in PEM. None: none were found, and gRPC uses its own list. Raises OSError."""
+    """Return the system's CA certificates in PEM, or None to let gRPC use its own list. Raises OSError."""
     paths = ssl.get_default_verify_paths()
     if paths.cafile:
         return Path(paths.cafile).read_bytes()
@@ -62,8 +62,8 @@ def tls(
 ) -> grpc.ChannelCredentials:
     """Make credentials for a client: `Producer(bootstrap, credentials=tls("ca.pem"))`.
 
-    - `ca`: the authorities that may have signed the brokers' certificates. None: those that this machine trusts.
-    - `certificate`, `key`: who the client is. Without `key`, it is in the file of the certificate.
+    - `ca`: the authorities that may have signed the brokers' certificates. By default, those that this machine trusts.
+    - `certificate`, `key`: the client's identity. Without `key`, it is in the file of the certificate.
     - `key_password`: for an encrypted key. This needs the library `cryptography`.
     - `token`, or `token_file`, which is read again for each call: sent with each call, and only encrypted.
 
@@ -88,7 +88,7 @@ def renewed(credentials: grpc.ChannelCredentials | None) -> grpc.ChannelCredenti
 
 
 def presented_by(credentials: grpc.ChannelCredentials | None) -> ClientTlsSummary | None:
-    """Return what a client with these credentials uses for TLS. None: it does not use it."""
+    """Summarize what a client with these credentials uses for TLS. Return None if it does not use TLS."""
     if isinstance(credentials, FileCredentials):
         return credentials.presented
     return None if credentials is None else OTHERS

@@ -1,4 +1,4 @@
-"""Why TLS keeps a client and a broker apart, in words that say what to change. No IO.
+"""Explains why TLS fails between a client and a broker, in words that say what to change. No IO.
 
 gRPC says what its library for TLS says, and its versions differ. A broker that refuses a client says nothing.
 """
@@ -17,16 +17,16 @@ class ClientTlsSummary(NamedTuple):
     ca: str
     """The file with the CAs, or "system"."""
     certificate: str
-    """The file of the client's certificate. Empty: there is none."""
+    """The file of the client's certificate, or empty if there is none."""
     valid_until: str
     shown: Certificate | None = None
 
 
 OTHERS = ClientTlsSummary("the credentials", "the client's certificate", "")
-"""For credentials that the application has made with gRPC."""
+"""The summary for credentials that the application has made with gRPC itself."""
 NAME_THE_CA = "Name the CA that signed its certificate: PENSTOCK_TLS_CA=FILE, --tls-ca FILE, or credentials=tls(FILE)"
 _CLOSES = "it closes the connection after the handshake of TLS. Probably"
-"""A proxy whose brokers are down does the same."""
+"""The symptom of a refused client. A proxy whose brokers are down shows it too."""
 _CLOSED = re.compile(r"socket closed|reset by peer|broken pipe", re.IGNORECASE)
 _UNLOADED = re.compile(r"security handshaker|empty address list", re.IGNORECASE)
 _TLS = re.compile(
@@ -40,7 +40,7 @@ def was_closed(text: str) -> bool:
 
 
 def tls_failure(details: str, host: str, presented: ClientTlsSummary) -> str | None:
-    """Explain what gRPC says about a connection to `host` that failed. None: it says nothing about TLS."""
+    """Explain gRPC's message about a failed connection to `host`. Return None if it says nothing about TLS."""
     if not _TLS.search(details):
         return None
     if not _UNLOADED.search(details):
@@ -51,7 +51,7 @@ def tls_failure(details: str, host: str, presented: ClientTlsSummary) -> str | N
 
 
 def refused_client(presented: ClientTlsSummary | None) -> str:
-    """Explain why a broker with TLS closes the connections of a client. `presented`: None without TLS."""
+    """Explain why a broker with TLS closes a client's connections. `presented` is None if the client has no TLS."""
     if presented is None:
         return f"it uses TLS, and this client does not. {NAME_THE_CA}"
     if not presented.certificate:

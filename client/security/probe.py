@@ -17,7 +17,7 @@ NOBODY_LISTENS = re.compile("connection refused|unreachable|no route to host|can
 
 
 async def uses_tls(address: str) -> bool:
-    """Return whether somebody at "host:port" answers with TLS. Sends nothing else, so it does not matter who.
+    """Return whether "host:port" answers with TLS. Nothing else is sent, so the peer's identity does not matter.
 
     It leaves before the handshake's end, or the broker would log a client without a certificate.
     """
@@ -31,12 +31,12 @@ async def uses_tls(address: str) -> bool:
             with contextlib.closing(writer):
                 writer.write(hello.read())
                 return await reader.read(1) == _HANDSHAKE
-    except (OSError, ValueError):  # a TimeoutError is the first, and a host that can be no name the second
+    except (OSError, ValueError):  # OSError includes TimeoutError; ValueError is for an invalid host name
         return False
 
 
 async def failure_where_it_listens(address: str, credentials: grpc.ChannelCredentials | None) -> str:
-    """Return what gRPC says of the first address of a host at which somebody listens. Empty: it works, or none does.
+    """Return gRPC's error for the host's first address that has a listener, or "" if it works or there is none.
 
     Of a host with several addresses, gRPC tells only the last failure. `localhost` has two, and most brokers one.
     """

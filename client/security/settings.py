@@ -7,22 +7,22 @@ from penstock.client.checks import invalid
 from penstock.protocol.bearer import MAX_TOKEN
 
 SYSTEM = "system"
-"""In place of a file: the authorities that this machine trusts."""
+"""A value in place of a file name, which selects the authorities that this machine trusts."""
 
 
 @dataclass(frozen=True, slots=True)
 class CredentialSettings:
-    """Names of files in PEM, and a token. Empty: not given."""
+    """The names of PEM files, and a token. Settings that are not given are empty."""
 
     ca: str = SYSTEM
     """The authorities that may have signed the certificates of brokers."""
     certificate: str = ""
-    """Says who this client is."""
+    """The certificate that identifies this client."""
     key: str = ""
-    """Empty: it is in the file of the certificate."""
+    """The private key's file. If it is empty, the key is in the file of the certificate."""
     token: str = field(default="", repr=False)
     token_file: str = ""
-    """Is read again for each call, because tokens expire."""
+    """A file with the token. It is read again for each call, because tokens expire."""
     key_password: str = field(default="", repr=False)
 
     def __post_init__(self) -> None:
@@ -49,7 +49,7 @@ VARIABLES = {
 
 
 def settings_from(environment: Mapping[str, str]) -> CredentialSettings | None:
-    """Return the settings in an environment. None: it has none, so connections are not encrypted."""
+    """Return the settings in an environment, or None if it has none and connections are not encrypted."""
     given = {field: environment[name] for name, field in VARIABLES.items() if environment.get(name)}
     return CredentialSettings(**given) if given else None
 

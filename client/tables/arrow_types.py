@@ -17,11 +17,11 @@ from pyarrow import types
 MAX_DEPTH = 20
 """What is nested more deeply becomes JSON text. Readers of Arrow refuse 64 levels, and a map takes two."""
 MAX_SCHEMA_FIELDS = 10_000
-"""The fields of a schema on all levels. Each use of a named type counts."""
+"""The most fields of a schema, on all levels. Each use of a named type counts."""
 MAX_DECIMAL_DIGITS = 38
 """DuckDB, Polars and Delta have no larger decimals."""
 SLICE_VALUES = 1_000
-"""The objects of so many values stay in the processor's cache until they are in an array, which saves much time."""
+"""Values are decoded this many at a time. Their objects then stay in the processor's cache, which saves much time."""
 TEXT = pa.string()
 _UNITS = ("s", "ms", "us", "ns")
 

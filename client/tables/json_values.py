@@ -25,7 +25,7 @@ from penstock.client.tables.arrow_types import MAX_DEPTH, TEXT, FieldCounter, fi
 MAX_INFERRED_FIELDS = 500
 """Objects with more different names than this, on all their levels, become JSON text. Such names are usually data."""
 SAMPLE_VALUES = 100
-"""So many values are looked at before Arrow's parser is tried."""
+"""This many values are examined before Arrow's parser is tried."""
 _NULL = pa.null()
 _DECLARED = {"null": _NULL, "boolean": pa.bool_(), "integer": pa.int64(), "number": pa.float64(), "string": TEXT}
 _FORMATS = {"date-time": pa.timestamp("us", "UTC"), "date": pa.date32()}

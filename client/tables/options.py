@@ -42,7 +42,7 @@ class TableOptions(TypedDict, total=False):
 
 @dataclass(frozen=True, slots=True)
 class TableConfig:
-    """The same settings with their defaults."""
+    """The settings of TableOptions with their defaults."""
 
     since: Bound = "earliest"
     until: Bound = "latest"

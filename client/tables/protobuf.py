@@ -66,7 +66,7 @@ class ProtobufDecoder:
         self.type = self._array([]).type
 
     def is_type(self, name: str | None) -> bool:
-        """Return whether the message type has this full name. None: whether it is the only one in its file."""
+        """Return whether the message type has this full name, or for None, whether it is the only one in its file."""
         return bool(self.descriptor.full_name == name if name else len(self.descriptor.file.message_types_by_name) == 1)
 
     def decode(self, values: list[bytes]) -> pa.Array:

@@ -43,7 +43,7 @@ def read_table(bootstrap: Bootstrap, topic: str, **options: Unpack[TableOptions]
       with a zone, a text like "-2h", "2026-01-31" or "-100", or a mapping from partitions to offsets. Times are
       compared with the timestamp of each record.
     - `latest`: only the last record of each key in the range, unless that is a tombstone.
-    - `partitions`: only these. None: all.
+    - `partitions`: the partitions to read, by default all.
     - `value_format`, `key_format`: "schema", "json", "text" or "bytes". With "auto", values have a schema or are JSON
       objects, and keys have a schema if the subject `TOPIC-key` exists, or else are text.
     - `on_deleted`: when records are deleted before they are read, raise OffsetOutOfRangeError ("error"), or "skip"

@@ -28,7 +28,7 @@ from penstock.protocol.printable import printable
 from penstock.protocol.reasons import Reason
 
 MAX_UNKNOWN_SCHEMAS = 1_000
-"""After so many ids that it does not know, the registry is asked no more. Binary data can look like any id."""
+"""After this many unknown ids, the registry is not asked any more. Binary data can look like any id."""
 MAX_ERROR_BYTES = 200
 _HEADERS = pa.list_(pa.struct({"key": TEXT, "value": pa.binary()}))
 _OWN_NAME = re.compile(r"_(partition|offset|time|key|value|headers|tombstone|schema_id|raw|raw_key|error)_*", re.I)
@@ -41,7 +41,7 @@ _Part: TypeAlias = tuple[list[int], pa.Array]
 
 
 class Decoder(Protocol):
-    """What decodes keys or values of one schema. It gets them without their frames."""
+    """A decoder for the keys or values of one schema. It gets them without their frames."""
 
     type: pa.DataType
 
@@ -153,7 +153,7 @@ class _ColumnDecoder:
             yield _Group(decoder, HEAD_BYTES + len(path), schema_id, some)
 
     def _decoder(self, schema_id: int, schema: SchemaText, path: bytes) -> Decoder:
-        """Raises NotFramedError if the schema has no message type at the path, and InvalidSchemaError."""
+        """Return the decoder for a schema. Raises InvalidSchemaError, and NotFramedError for an invalid path."""
         if (schema_id, path) not in self._decoders:
             try:
                 self._decoders[schema_id, path] = _new_decoder(schema, path)

@@ -199,7 +199,7 @@ class TopicScan:
         return {one.subject: [version.id for version in one.versions] for one in subjects}
 
     def schema(self, schema_id: int) -> SchemaText | None:
-        """Return a schema. None: the registry has none with this id that the user may read."""
+        """Return a schema, or None if the registry has none with this id that the user may read."""
         try:
             return self._consumer.schema(schema_id)
         except UnknownSchemaError:

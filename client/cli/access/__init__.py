@@ -1,4 +1,4 @@
-"""The commands for who may do what, and how much.
+"""The commands for access control and quotas.
 
 `penstock user`, `whoami`, `acl`, `quota`, `client` and `certificates`.
 """

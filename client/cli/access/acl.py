@@ -95,10 +95,10 @@ class AclOptions:
     """The principals, operations, resources and host that the options name."""
 
     allowed: tuple[str, ...]
-    """Principals."""
+    """The principals that are allowed."""
     denied: tuple[str, ...]
     uses: tuple[tuple[Operation | None, AclResourcePattern], ...]
-    """None: every operation."""
+    """Pairs of an operation and a resource. None stands for every operation."""
     host: str | None
 
     def acls(self) -> list[Acl]:
@@ -123,7 +123,7 @@ class AclOptions:
         ]
 
     def filters(self) -> list[AclFilter]:
-        """Return what fits the ACLs that the same options have added. What was not said fits all."""
+        """Return filters for the ACLs that the same options have added. An option left out matches anything."""
         if not (self.allowed or self.denied or self.uses):
             raise typer.BadParameter("say which, as in `alice` or `--read topic:orders`")
         whose: list[tuple[str | None, bool | None]] = [(who, False if self.uses else None) for who in self.allowed]
@@ -153,7 +153,7 @@ def parameters() -> list[inspect.Parameter]:
 
 
 def selection(principals: Sequence[str], given: Mapping[str, Any]) -> AclOptions:
-    """Return what the options say. `given` has one for each of `parameters`."""
+    """Collect the options' values. `given` has a value for each of `parameters`."""
     if given["pattern"].lower() not in {"literal", "prefixed"}:
         raise typer.BadParameter("it is literal or prefixed", param_hint="--resource-pattern-type")
     named = tuple(map(principal_of, principals))
@@ -171,7 +171,7 @@ def selection(principals: Sequence[str], given: Mapping[str, Any]) -> AclOptions
 
 
 def _as_in_kafka(given: Mapping[str, Any]) -> Iterable[tuple[Operation | None, AclResourcePattern]]:
-    """Return what the options of Kafka's tools say."""
+    """Collect the values of the options that come from Kafka's tools."""
     prefixed = given["prefixed"] or given["pattern"].lower() == "prefixed"
     resources = [
         AclResourcePattern(type_, name, prefixed and name != "*")
@@ -259,10 +259,10 @@ def list_(settings: Settings, principals: Principals = None, resource: Resources
 @command(app, "add", "bootstrap", "timeout", changes=True)
 @_takes_rules
 def add(settings: Settings, principals: Principals = None, **given: Any) -> int:
-    """Allow something, or deny it. What no ACL allows is denied, and one that denies wins.
+    """Allow or deny operations. What no ACL allows is denied, and a denial takes precedence.
 
-    RESOURCE is topic:NAME, group:NAME, transactional-id:NAME, subject:NAME or cluster. A * behind the name stands for
-    all names that begin so. To read, write, delete or alter includes to describe.
+    RESOURCE is topic:NAME, group:NAME, transactional-id:NAME, subject:NAME or cluster. A trailing * matches all names
+    with that prefix. Read, write, delete and alter each include describe.
 
     A queue has the ACLs of the group with its name, so queue:NAME means group:NAME. A worker needs --read on it and
     on its topics. To create and alter it needs --alter-configs; to retry, purge, reset and delete it, --delete.
@@ -288,7 +288,7 @@ def add(settings: Settings, principals: Principals = None, **given: Any) -> int:
 @command(app, "remove", "bootstrap", "timeout", "dry_run", "yes")
 @_takes_rules
 def remove(settings: Settings, principals: Principals = None, **given: Any) -> int:
-    """Remove what `penstock acl add` has added with the same arguments. With fewer of them, remove all that fit.
+    """Remove what `penstock acl add` has added with the same arguments. With fewer arguments, remove all matches.
 
     \b
     Examples:

@@ -25,7 +25,7 @@ COLUMNS = (
     "slowed_by",
 )
 OTHERS = "(others)"
-"""Shown for all clients that no node names."""
+"""The label for all clients that no node lists by name."""
 SHOWN_ADDRESSES = 3
 MAX_SECONDS = 60
 
@@ -94,7 +94,7 @@ def _document(used: ClientUsage) -> dict[str, Any]:
 
 
 def _row(used: ClientUsage, who: tuple[str, str | None], *, exact: bool) -> tuple[Cell, ...]:
-    """`exact`: with all addresses, for programs."""
+    """Return a client's row. With `exact`, the row has all addresses, for programs to read."""
     addresses = used.addresses if exact else used.addresses[:SHOWN_ADDRESSES]
     more = ", ..." if len(addresses) < len(used.addresses) else ""
     return (

@@ -14,11 +14,11 @@ from penstock.client.cli.settings import Settings, command
 app = typer.Typer(help="Limit what users and clients use.", no_args_is_help=True, rich_markup_mode=None)
 COLUMNS = ("user", "client", "address", "limit", "value")
 DEFAULT = "(default)"
-"""Shown for everybody who has no limits of their own."""
+"""The label of the default quotas, which apply to everybody without their own."""
 
 
 class QuotaEntityOptions(NamedTuple):
-    """The user, client id or address whose quotas are meant. Empty: everybody who has none of their own."""
+    """The user, client id or address whose quotas are meant. An empty name selects the default quotas."""
 
     user: str | None
     client_id: str | None
@@ -68,7 +68,7 @@ def set_(  # noqa: PLR0913  the options of the command
     client_defaults: EachClient = False,
     ip_defaults: EachAddress = False,
 ) -> int:
-    """Set limits. Each node keeps them for itself; whoever is above one is slowed down.
+    """Set limits. Each node enforces them by itself, and throttles clients that exceed one.
 
     \b
     Limits of users and clients:

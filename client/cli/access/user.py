@@ -30,15 +30,15 @@ from penstock.protocol.text_files import EncodingError, FileError, decode, read_
 
 # ---- Reads passwords: from the terminal, which does not show them, from a file, or from standard input.
 #
-# They are never arguments: other users of the machine could see those.
+# Passwords are never arguments, because other users of the machine could see those.
 
 MAX_PASSWORD_INPUT_BYTES = 8_000
-"""More than the longest password has. Nothing beyond this is read."""
+"""At most this much input is read. It is more than the longest password needs."""
 _EMPTY_LINES = re.compile(r"[\r\n]\s*\Z")
 
 
 def new_password(*, asks: bool, file: Path | None) -> str | None:
-    """Return the password for the options --password and --password-file. None: neither is given."""
+    """Return the password from --password or --password-file, or None if neither is given."""
     if asks and file is not None:
         raise typer.BadParameter("give --password or --password-file, not both")
     if not asks and file is None:
@@ -56,7 +56,7 @@ def new_password(*, asks: bool, file: Path | None) -> str | None:
 
 
 def _password(content: bytes, name: str) -> str:
-    """Return the one line that there is. Spaces at its ends belong to the password."""
+    """Return the only line of the content. Leading and trailing spaces belong to the password."""
     try:
         password = _EMPTY_LINES.sub("", decode(content, name))
     except EncodingError:  # its message shows a byte of the password
@@ -177,7 +177,7 @@ def token_document(token: TokenDescription) -> dict[str, Any]:
 
 
 async def _owners(admin: Admin, token_ids: Sequence[str]) -> dict[str, str | None]:
-    """Return whose tokens these are. None: the caller's, who may not see those of others."""
+    """Return the owner of each token. None stands for the caller, if it may not see the tokens of others."""
     try:
         users = await admin.list_users()
     except AccessDeniedError:
@@ -191,7 +191,7 @@ def _token_row(user: str, token: TokenDescription) -> tuple[str | None, ...]:
 
 
 def _lifetime_ms(text: str, now_ms: int) -> int:
-    """Parse a duration, or the time of the end."""
+    """Parse a duration, or a time of expiry."""
     try:
         return -parse_moment(f"-{text}", 0)
     except PositionSyntaxError:

@@ -12,9 +12,9 @@ from penstock.protocol.printable import command_line, shell_word
 KINDS = ("User:", "Role:")
 ANYTHING = "*"
 NOBODY = "ANONYMOUS"
-"""Callers that have not said who they are."""
+"""The user name of unauthenticated callers."""
 LITERAL = " (literal)"
-"""Behind a name whose * is a part of it. Kafka's tools make such ACLs, usually by mistake."""
+"""Follows a name in which * is a literal character. Kafka's tools make such ACLs, usually by mistake."""
 _TYPES = ", ".join(f"{name.replace('_', '-')}:NAME" for name in RESOURCE_TYPES if name != "cluster")
 
 
@@ -59,7 +59,7 @@ def resource_of(text: str) -> AclResourcePattern:
 
 
 def resource_text(acl: Acl) -> str:
-    """Return what `resource_of` reads."""
+    """Format an ACL's resource in the form that `resource_of` parses."""
     if acl.resource_type == "cluster":
         return "cluster"
     mark = "*" if acl.prefixed else LITERAL if _looks_prefixed(acl) else ""
@@ -67,7 +67,7 @@ def resource_text(acl: Acl) -> str:
 
 
 def warning_of(acl: Acl) -> str | None:
-    """Return why an ACL never holds, or None."""
+    """Return why an ACL can never apply, or None."""
     if acl.resource_type == "topic" and not acl.prefixed and acl.resource_name != ANYTHING and "*" in acl.resource_name:
         return f"no topic is named {acl.resource_name!r}: a * stands for other names only alone, or with a prefixed ACL"
     try:
@@ -95,7 +95,7 @@ def grant_command(user: str, operation: str, resource: str) -> str:
 
 
 def hint(error: PenstockError) -> str | None:
-    """Return the command after which the same would be allowed. None: the error has another cause."""
+    """Return the command that grants the missing permission, or None if the error has another cause."""
     refused = error.metadata
     if not isinstance(error, AccessDeniedError) or refused.get("user", NOBODY) == NOBODY:
         return None

@@ -66,7 +66,7 @@ def show(settings: Settings, document: Document, *parts: OutputTable | str) -> N
 def _show_text(parts: Sequence[OutputTable | str]) -> None:
     for part in parts:
         if isinstance(part, str):
-            print(without_controls(part))  # also in a pipe: it is for people
+            print(without_controls(part))  # also in a pipe: this format is for people
             continue
         head, *rows = table_lines(part)
         print(f"{_BOLD}{head}{_PLAIN}" if sys.stdout.isatty() else head, file=unguarded(sys.stdout))
@@ -133,7 +133,7 @@ def ask(settings: Settings, once: Callable[[Admin], Awaitable[int]]) -> int:
 
 
 async def repeat(settings: Settings, admin: AnyAdmin, once: Callable[[AnyAdmin], Awaitable[int]]) -> int:
-    """Do what --watch says, until it is cancelled."""
+    """Repeat `once` as --watch asks, until the task is cancelled."""
     while True:
         if sys.stdout.isatty():
             print("\033[H\033[2J", end="", file=unguarded(sys.stdout))

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class _TerminalEscapeFilter(io.BufferedIOBase):
-    """The bytes on their way to a terminal. What is no text in its encoding is escaped too."""
+    """A filter for the bytes written to a terminal. It also escapes bytes that are invalid in the encoding."""
 
     def __init__(self, terminal: TextIO) -> None:
         self.terminal = terminal
@@ -61,12 +61,12 @@ def accept_all_characters() -> None:
 
 
 def has_all_characters(stream: TextIO) -> bool:
-    """Return whether its encoding can write every character."""
+    """Return whether the stream's encoding can represent every character."""
     return (stream.encoding or "").lower().startswith("utf")
 
 
 def unguarded(stream: TextIO) -> TextIO:
-    """Return the way to a terminal for the program's own escape codes."""
+    """Return the unfiltered stream, for the program's own escape codes."""
     buffer = getattr(stream, "buffer", None)
     return buffer.terminal if isinstance(buffer, _TerminalEscapeFilter) else stream
 
@@ -115,7 +115,7 @@ class ProgressBar:
 
         self._state = state
         self.size = size
-        """It may change while the bar is shown."""
+        """The total, which may change while the bar is shown."""
         shown = sys.stderr.isatty() and (size is not None or not sys.stdin.isatty())
         times = (TimeElapsedColumn(), TimeRemainingColumn()) if shows_times else ()
         columns = (BarColumn(), TextColumn("{task.description}"), *times)

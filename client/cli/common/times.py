@@ -30,7 +30,7 @@ def parse_time(text: str, option: str) -> int:
 
 
 def parse_duration(text: str) -> int | None:
-    """Parse 30s or 1h30m into ms. None: it is no duration."""
+    """Parse 30s or 1h30m into ms. Return None if the text is not a duration."""
     try:
         return -parse_moment(f"-{text}", 0) if text[-1:].isalpha() else None
     except PositionSyntaxError:
@@ -55,7 +55,7 @@ def duration_text(ms: int) -> str:
 
 
 def place_option(text: str, option: str) -> Place:
-    """Parse the place that was given for `option`. Durations are counted back from now."""
+    """Parse the position that was given for `option`. Durations are counted back from now."""
     try:
         return parse_place(text, SystemClock().wall_ms())
     except PositionSyntaxError as error:
@@ -69,7 +69,7 @@ async def offsets_at(
     partitions: Iterable[int] | None = None,
     isolation: Isolation = "read_uncommitted",
 ) -> dict[int, int]:
-    """Return the offset of a place in each partition. An offset is returned as it is, also outside the log."""
+    """Return the offset of a position in each partition. An offset is returned as it is, even outside the log."""
     chosen = None if partitions is None else tuple(partitions)
     ask = "latest" if isinstance(place, int) else place
     found = await admin.list_offsets(topic, ask, partitions=chosen, isolation=isolation)

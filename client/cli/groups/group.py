@@ -209,7 +209,7 @@ def delete(
 async def _described(
     admin: Admin, wanted: Sequence[str] | None
 ) -> tuple[list[GroupDescription], dict[str, PenstockError]]:
-    """Describe the wanted groups (None: all), in order. Returns the error of each named group that failed, too."""
+    """Describe the wanted groups, or all, in order. Also return the error of each named group that failed."""
     names = [group.group_id for group in await admin.list_groups()] if wanted is None else wanted
     found: dict[str, GroupDescription] = {}
 
@@ -246,7 +246,7 @@ _SHIFT = re.compile(r"[+-]\d+")
 
 
 class OffsetResetScope(NamedTuple):
-    """Topics and partitions whose offsets are moved. Both None: all partitions with a committed offset."""
+    """The topics and partitions whose offsets are moved. If both are None, all with a committed offset are."""
 
     topics: list[str] | None
     partitions: list[TopicPartition] | None
@@ -271,7 +271,7 @@ def parse_topics(texts: Sequence[str] | None) -> OffsetResetScope:
 
 
 def parse_point(text: str) -> ResetPoint:
-    """Parse +N and -N, which are relative to the committed offset, and otherwise any place."""
+    """Parse +N and -N, which are relative to the committed offset, and otherwise any position."""
     return Shift(int(text)) if _SHIFT.fullmatch(text) else place_option(text, "--to")
 
 

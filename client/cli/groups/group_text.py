@@ -100,7 +100,7 @@ def head_lines(group: GroupDescription) -> list[str]:
 
 
 def members_table(members: Sequence[MemberDescription], *, exact: bool) -> OutputTable:
-    """Return a table with a row for each member. `exact`: times in ms, for programs."""
+    """Return a table with a row for each member. With `exact`, times are in ms, for programs."""
     rows: list[Sequence[Cell]] = []
     for one in members:
         subscribed = " ".join([*one.topics, *([f"/{one.pattern}/"] if one.pattern is not None else [])])
@@ -117,7 +117,7 @@ def members_table(members: Sequence[MemberDescription], *, exact: bool) -> Outpu
 
 
 def partitions_table(group: GroupDescription, *, exact: bool) -> OutputTable:
-    """Return a table with a row for each partition of a group. `exact`: full ids and times in ms, for programs."""
+    """Return a table with a row for each partition of a group. With `exact`, ids are complete and times are in ms."""
     names = {one.member_id: named(one.member_id, one.client_id, one.instance_id) for one in group.members}
     moves = _moves(group.members)
     rows: list[Sequence[Cell]] = []
@@ -147,7 +147,7 @@ def by_topic(group: GroupDescription) -> dict[str, GroupLag]:
 
 
 def lag_table(groups: Sequence[GroupDescription], *, exact: bool) -> OutputTable:
-    """Return a table with a row for each topic of each group. `exact`: times in ms, for programs."""
+    """Return a table with a row for each topic of each group. With `exact`, times are in ms, for programs."""
     rows: list[Sequence[Cell]] = []
     for group in groups:
         for topic, lag in by_topic(group).items():

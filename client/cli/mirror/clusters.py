@@ -29,7 +29,7 @@ from penstock.protocol.address import without_protocol
 from penstock.protocol.errors import PenstockError
 
 PROBE_AFTER_S = 0.5
-"""A source that has not answered by then is asked whether it is Kafka."""
+"""If the source has not answered after this time, a probe checks whether it is Kafka."""
 
 
 def with_target(
@@ -69,7 +69,7 @@ class OpenSource:
 
     records: MirrorSource
     schemas: PenstockSchemaCopier | RegistrySchemaCopier | None
-    """None: they are not copied."""
+    """None if schemas are not copied."""
     is_target: bool
     """Both sides are the same cluster."""
 
@@ -104,7 +104,7 @@ async def open_source(
 
 
 def _registry_of(options: SourceOptions, file: PropertiesFile | None) -> RegistrySettings | None:
-    """The file for Kafka may name a registry too, and have its credentials."""
+    """Return the settings of the source's schema registry, from the options or from Kafka's properties file."""
     return RegistrySettings.from_properties(file.values if file else {}, options.schema_registry or None)
 
 
@@ -121,7 +121,7 @@ async def _open_penstock(settings: Settings, options: SourceOptions, stack: cont
 
 
 async def _first_contact(admin: BackupAdmin, servers: str) -> None:
-    """Kafka closes the connections of gRPC without a word, and the client would try until its timeout."""
+    """Make the first call, and probe for Kafka, which closes gRPC connections silently: the client would time out."""
     contact = asyncio.ensure_future(admin.cluster_id())
     try:
         await asyncio.wait([contact], timeout=PROBE_AFTER_S)
@@ -136,7 +136,7 @@ async def _first_contact(admin: BackupAdmin, servers: str) -> None:
 
 
 def in_words_of_source(message: str) -> str:
-    """Let the advice in a client's error name the options and variables of the source."""
+    """Reword the advice in a client's error so that it names the source's options and variables."""
     message = re.sub(r",? or credentials=tls\([^)]*\)|address_map=\{[^}]*\}, or ", "", message)
     message = re.sub(r"(?<![\w-])--(tls-|token-|address-map)", r"--from-\1", message)
     return re.sub(r"\bPENSTOCK_(TLS_|TOKEN)", rf"{PREFIX}FROM_\1", message)
@@ -153,7 +153,7 @@ async def _are_topics_from(source: MirrorSource, target: MirrorTarget) -> list[b
 
 
 async def _shares_topics(source: MirrorSource, target: MirrorTarget) -> bool:
-    """Clusters may have the same id. The ids of topics are random, and a copy gets one of its own."""
+    """Return whether the clusters share a topic id. Cluster ids can be equal, but a copied topic gets a new id."""
     here = await target.topics()
     if not here or (await source.describe(lambda _: False)).cluster_id != await target.cluster_id():
         return False

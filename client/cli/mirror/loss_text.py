@@ -11,11 +11,11 @@ from penstock.client.mirror.failover import ForcedPartition, ForcedPromotion
 
 COLUMNS = ("topic", "partition", "end", "source_end", "missing")
 ALIVE_MS = 3_000
-"""A source that has answered so recently is probably not lost."""
+"""A source that has answered within this time is probably not lost."""
 
 
 def loss_table(result: ForcedPromotion, *, exact: bool) -> OutputTable:
-    """Return a row for each partition. `exact`: with times in ms, for programs."""
+    """Return a table with a row for each partition. With `exact`, times are in ms, for programs."""
     rows = [(*_figures(one), one.complete_ms if exact else _ago(one)) for one in result.partitions]
     return OutputTable((*COLUMNS, "complete_ms" if exact else "complete"), rows)
 

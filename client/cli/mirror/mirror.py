@@ -25,7 +25,7 @@ from penstock.client.mirror.topics import GroupSelection, TopicAction, TopicSele
 from penstock.client.mirror.waiting import background_tasks
 
 EXIT_REPLACED = 11
-"""A later mirror has taken over. Whatever supervises this one must not start it again."""
+"""The exit code after a later mirror has taken over. A supervisor must not restart this one."""
 LEAST_MEMORY_BYTES = 1024 * 1024
 
 Memory = Annotated[
@@ -147,7 +147,7 @@ def memory_bytes(text: str | None) -> int:
 
 
 def _within_one_cluster(selection: TopicSelection) -> TopicSelection:
-    """Only renamed topics can be copied there."""
+    """Within one cluster, only renamed topics can be copied."""
     if all(old == new for old, new in selection.renames.items()):
         raise MirrorError(
             "the source is the cluster that is copied to. Name the other one with --bootstrap-server, or copy a topic "
@@ -157,7 +157,7 @@ def _within_one_cluster(selection: TopicSelection) -> TopicSelection:
 
 
 async def _copy_acls(source: OpenSource, target: MirrorTarget, selection: TopicSelection) -> None:
-    """Before the topics, so that nobody reads here what the source denies them."""
+    """Copy the ACLs. This comes before the topics, so that nobody reads here what the source denies them."""
     present = await target.topics()
     cluster = await source.records.describe(selection.wants)
     plans = plan_topics(cluster, present, selection)

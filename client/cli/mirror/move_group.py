@@ -17,7 +17,7 @@ from penstock.protocol.address import address_text
 from penstock.protocol.printable import command_line
 
 WAIT_S = 60.0
-"""Longer than the 45 s after which Kafka drops a member that was killed."""
+"""The default wait for a group. It exceeds the 45 s after which Kafka drops a member that was killed."""
 ADDRESSES_SHOWN = 3
 COLUMNS = ("group", "topic", "partition", "offset", "source_offset", "note")
 
@@ -86,7 +86,7 @@ class ClientAddresses:
         return [printable(f"  Kafka's clients:     {kafka}"), printable(f"  Penstock's clients:  {self.penstock}")]
 
     def document(self) -> dict[str, str | None]:
-        """Return them for JSON."""
+        """Return the addresses as a JSON object."""
         return {"kafka_bootstrap": self.kafka or None, "bootstrap": self.penstock}
 
 

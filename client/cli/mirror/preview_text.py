@@ -28,7 +28,7 @@ def show_preview(settings: Settings, preview: MirrorPreview, source: SourceOptio
 
 
 def listed(heading: str, sentences: Sequence[str]) -> list[str]:
-    """Return the lines of a list, after an empty one. None if it has no items."""
+    """Return an empty line and then the lines of a list, or no lines if the list has no items."""
     return ["", f"{heading}:", *(f"- {printable(one)}" for one in sentences)] if sentences else []
 
 

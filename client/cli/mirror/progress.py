@@ -13,12 +13,12 @@ from penstock.client.mirror.runner import MirrorRunner, TopicProgress
 
 LOOK_MS = 200
 RATE_MS = 10_000
-"""Rates are of the last so many ms."""
+"""Rates are averaged over this time."""
 FIRST_LINE_MS, LINE_MS = 5_000, 60_000
-"""Without a terminal, the pauses between the lines of a first copy double from the one to the other."""
+"""Without a terminal, the pause between progress lines of a first copy doubles from FIRST_LINE_MS up to LINE_MS."""
 FOLLOWING_LINE_MS = 600_000
 NEW_TOPIC_MS = 3_000
-"""A topic that is copied within so long is not worth a bar."""
+"""A new topic that is copied within this time gets no progress bar."""
 
 
 class FirstCopyMeter:
@@ -28,7 +28,7 @@ class FirstCopyMeter:
         self.copied = 0
         self.total = 0
         self._samples: deque[tuple[int, int, int]] = deque()
-        """Time, records that are left, and copied bytes."""
+        """Each sample has the time, the records that are left, and the copied bytes."""
 
     def on_progress(self, topics: Sequence[TopicProgress], copied_bytes: int, now_ms: int) -> None:
         """Take a sample."""

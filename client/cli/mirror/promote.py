@@ -48,7 +48,7 @@ class _Choice:
     topics: Sequence[str]
     every: bool
     schemas: bool | None
-    """True: the registry too. False: schemas are not even copied."""
+    """True promotes the schema registry too. With False, schemas are not even copied."""
 
     async def names(self, target: MirrorTarget) -> Sequence[str]:
         return [one.name for one in await target.list_mirrors()] if self.every else self.topics
@@ -134,7 +134,7 @@ async def _promote(
             _tell_of_part(list(job.result.ends))
             raise
         if choice.every and not source.is_target:
-            with contextlib.suppress(MirrorError):  # the topics are promoted, whatever it says
+            with contextlib.suppress(MirrorError):  # the topics are promoted, even if this fails
                 await _note_uncopied(source.records, present, job.result)
     result = job.result
     promoted = sorted(set(names) - set(result.not_mirrored))
@@ -176,7 +176,7 @@ def _tell_of_part(promoted: Sequence[str], late: Sequence[str] = ()) -> None:
 
 
 async def _release(settings: Settings, target: MirrorTarget, choice: _Choice) -> bool | None:
-    """Return whether that has unlocked the registry. None: it was not asked for."""
+    """Return whether the registry was unlocked, or None if that was not requested."""
     if not choice.schemas:
         return None
     return not settings.dry_run and await release_schemas(target)
@@ -248,7 +248,7 @@ def _some(names: Sequence[str], noun: str) -> str:
 
 
 def _force(settings: Settings, choice: _Choice) -> int:
-    """The question is asked between two event loops, so that Ctrl-C ends it."""
+    """Promote without the source. The confirmation comes between two event loops, so that Ctrl-C can end it."""
     seen = ForcedPromotion()
     names: Sequence[str] = ()
 

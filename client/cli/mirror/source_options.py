@@ -18,14 +18,14 @@ from penstock.client.cli.settings import Settings, checked_mapping
 from penstock.client.network.connection import parse_bootstrap
 
 PREFIX = "PENSTOCK_MIRROR_"
-"""With an option's name in capitals, it is that option's variable."""
+"""This prefix, followed by an option's name in capitals, is that option's environment variable."""
 TOKEN_VARIABLE = f"{PREFIX}FROM_TOKEN"
 _TRUTH = {"true": True, "1": True, "yes": True, "false": False, "0": False, "no": False}
 
 
 @dataclass(frozen=True, slots=True)
 class SourceOptions:
-    """The source of a command. At most one of the first two fields is set. Empty: not given."""
+    """The source of a command. At most one of the first two fields is set. Options that are not given are empty."""
 
     from_kafka: str = ""
     from_: str = ""
@@ -34,11 +34,11 @@ class SourceOptions:
     schema_registry: str = field(default="", repr=False)  # a URL may have a password
     from_address_map: str = ""
     credentials: Mapping[str, str] = field(default_factory=dict, repr=False)
-    """For a Penstock cluster, as the variables that a client reads."""
+    """The credentials for a Penstock source, in the form of the environment variables that a client reads."""
 
     @property
     def is_kafka(self) -> bool:
-        """Without `from_kafka`, its address is in `command_config`."""
+        """Whether the source is Kafka. Without `from_kafka`, its address is in `command_config`."""
         return not self.from_
 
 
@@ -49,7 +49,7 @@ class GivenSource:
     options: Mapping[str, Any] = field(repr=False)
 
     def resolve(self) -> SourceOptions:
-        """Combine them with the environment. Raises BadParameter."""
+        """Combine the options with the environment. Raises BadParameter."""
         return source_of(self.options, os.environ)
 
 
@@ -80,7 +80,7 @@ _OPTIONS: dict[str, Any] = {
 _ADDRESSES = ("from_kafka", "from_")
 _OF_KAFKA = ("command_config", "unverified")
 _SECRETS = ("from_token", "from_tls_key_password")
-"""These have only variables: every user of a machine can read a command line."""
+"""These can be set only by variables, because every user of a machine can read a command line."""
 _CREDENTIALS = ("from_tls_ca", "from_tls_certificate", "from_tls_key", "from_token_file", *_SECRETS)
 _OF_PENSTOCK = (*_CREDENTIALS, "from_address_map")
 

@@ -31,7 +31,7 @@ POLL_S = 0.5
 COLUMNS = ("topic", "source", "source_topic", "status", "partitions", "behind_records", "behind")
 PARTITION_COLUMNS = ("topic", "partition", "end", "source_end", "behind_records", "behind", "stopped")
 _UUID = re.compile(r"/[0-9a-f-]{36}$")
-"""Of a Penstock cluster, after its name."""
+"""Matches the UUID that follows the name of a Penstock cluster."""
 _IN_ORDER = frozenset({pb.MIRROR_STATUS_FOLLOWING, pb.MIRROR_STATUS_FIRST_COPY})
 _RUNNING = _IN_ORDER | {pb.MIRROR_STATUS_INCOMPLETE}
 
@@ -97,7 +97,7 @@ async def _wait(target: MirrorTarget, names: Sequence[str], timeout_s: float | N
 
 
 def has_all_of(topic: pb.MirroredTopic, ago_ms: int) -> bool:
-    """Return whether the topic has all that its source had committed so long ago."""
+    """Return whether the topic has everything that its source had committed `ago_ms` ago."""
     reports = [one.progress for one in topic.partitions]
     is_here = all(one.has_caught_up and one.age_ms + one.behind_ms <= ago_ms for one in reports)
     return topic.status in _RUNNING and is_here
@@ -125,7 +125,7 @@ def _show(settings: Settings, mirrors: Sequence[pb.MirroredTopic], *, with_parti
 
 
 def _table(columns: tuple[str, ...], rows: Sequence[dict[str, Any]], *, exact: bool) -> OutputTable:
-    """`exact`: with whole ids and times in ms, for programs."""
+    """Return the table. With `exact`, ids are complete and times are in ms, for programs."""
 
     def cell(row: dict[str, Any], column: str) -> Cell:
         value: Cell = row["behind_ms" if column == "behind" else column]
@@ -173,7 +173,7 @@ def _partition_row(topic: pb.MirroredTopic, index: int) -> dict[str, Any]:
 
 
 def _word(kind: Any, number: int, prefix: str) -> str:
-    """A newer cluster may have more values."""
+    """Return an enum value as a word. A newer cluster may send values that this version does not know."""
     name: str = kind.Name(number) if number in kind.values() else str(number)
     return name.removeprefix(prefix).lower().replace("_", "-")
 
@@ -186,7 +186,7 @@ def _document(topic: pb.MirroredTopic, *, with_partitions: bool) -> dict[str, An
 
 
 def problem_lines(mirrors: Sequence[pb.MirroredTopic]) -> Iterator[str]:
-    """Yield each problem with its next step. With partitions: each of theirs, and not only a topic's first."""
+    """Yield each problem with its next step. If partitions are listed, yield all their problems, not only the first."""
     idle = [one for one in mirrors if one.status == pb.MIRROR_STATUS_NOT_RUNNING]
     if idle:
         which = f"topic {idle[0].name}" + (f" and {len(idle) - 1:,} more" if len(idle) > 1 else "")

@@ -42,7 +42,7 @@ from penstock.protocol.reasons import Reason
 
 COMPACTION_POLL_S = 0.5
 COMPACTION_PATIENCE_S = 300.0
-"""How long to wait for a node, without the time for copying."""
+"""How long to wait for a node, not counting the time for copying."""
 SLOWEST_BYTES = 5_000_000
 """The slowest copying that is waited for, in bytes per second."""
 SLACK = 1.1
@@ -51,7 +51,7 @@ SLACK_BYTES = 16 * 1024 * 1024
 
 
 def why_not_back(cluster: ClusterDescription, node_id: int, former_epoch: int) -> str | None:
-    """Return what the node is doing until it is back and in sync; then None. `former_epoch`: its epoch before."""
+    """Return what the node is doing, or None once it is back and in sync. `former_epoch` is its epoch before."""
     node = next((broker for broker in cluster.brokers if broker.node_id == node_id), None)
     if node is None or node.node_epoch <= former_epoch or node.fenced:
         return f"node {node_id} is {'leaving' if node is not None and not node.fenced else 'offline'}"
@@ -233,7 +233,7 @@ STORE_FIELDS = ("store_used_bytes", "store_capacity_bytes", "store_disk_bytes", 
 
 
 def _store_document(broker: BrokerDescription, used: BrokerUsage | None) -> dict[str, Any]:
-    """Return the node's own figures of its store. If it does not answer: nulls, and the state in the metadata."""
+    """Return the node's own figures for its store. If it does not answer, return nulls and the metadata's state."""
     state = None if used is None else used.store_state
     figures = {name: getattr(used, name, None) for name in (*STORE_FIELDS, "store_checked_ms")}
     return {"store_state": state or broker.store_state, **figures}
@@ -334,7 +334,7 @@ def _subject(asked: int | str) -> str:
 
 
 async def _undrain_machine(admin: Admin, machine: str, *, validate_only: bool) -> bool:
-    """Return whether a node was draining. Those that are down are left out: a start ends their drain."""
+    """Undrain a machine's nodes, and return whether any was draining. Stopped ones are skipped: a start undrains."""
     cluster = await admin.describe_cluster()
     down = {broker.node_id for broker in cluster.brokers if broker.fenced}
     running = [node_id for node_id in nodes_on_machine(cluster, machine) if node_id not in down]

@@ -50,7 +50,7 @@ class GroupCoordinatorLoad:
     partitions: Mapping[int, int]
     """How many partitions of the offsets topic each node leads."""
     groups: Mapping[int | None, int]
-    """How many groups each node coordinates. None stands for groups without a coordinator."""
+    """How many groups each node coordinates. The key None counts the groups without a coordinator."""
     rebalancing: int
     """How many groups are rebalancing."""
 
@@ -165,7 +165,7 @@ def health(
     """Check that every partition has a leader, is fully replicated, and makes progress. Exit code 10 if not.
 
     It names nodes that cannot reach each other, or cannot be reached from here. It also warns of slow disks, overload,
-    wrong clocks, certificates that end, and groups and transactions that stand still. Partitions or nodes with the same
+    wrong clocks, expiring certificates, and groups and transactions that stand still. Partitions or nodes with the same
     problem share a line; --format json lists each. For each problem it says how long it has lasted, what it means for
     clients, and what helps. Without a controller it says which nodes do not answer, what still works, and what to do
     first.
@@ -316,8 +316,8 @@ def restart_check(
     other nodes cannot reach each other or need it for a repair, while its partitions are moving, or while the cluster
     has no controller.
 
-    A yes is a reservation: nobody else gets one until this node has restarted and is in sync. Stop it within 5 minutes,
-    or ask again with --renew. --dry-run only looks.
+    A yes is a reservation: no other node gets one until this node has restarted and is in sync. Stop it within 5
+    minutes, or ask again with --renew. --dry-run reserves nothing.
 
     \b
     Example: penstock cluster restart-check 2 && ssh node2 systemctl restart penstock
@@ -427,7 +427,7 @@ def _health_document(report: HealthReport) -> dict[str, Any]:
 
 
 def _each(problems: Iterable[HealthProblem]) -> OutputTable:
-    """For programs: a row for each partition."""
+    """Return a table for programs, with a row for each partition."""
     return OutputTable(("reason", "message"), [(one.reason, one.message) for one in problems])
 
 
@@ -486,7 +486,7 @@ def add_voter(settings: Settings, node: Node, wait: WaitForVoters = False) -> in
 
 
 def remove_voter(settings: Settings, node: Node, wait: WaitForVoters = False) -> int:
-    """Take a node's vote. The node keeps its partitions, and may be down.
+    """Remove a node from the voters. The node keeps its partitions, and may be down.
 
     If two voters are left, the whole cluster stops as soon as one of them does. So on a terminal it asks before that.
 
@@ -505,7 +505,7 @@ def remove_voter(settings: Settings, node: Node, wait: WaitForVoters = False) ->
 
 
 def _warn_of_two(settings: Settings, cluster: ClusterDescription, node: int) -> None:
-    """Say what two voters mean. Programs are not asked: replacing a lost voter begins with its removal."""
+    """Warn of the risk of two voters. Scripts are not asked, because replacing a lost voter begins with its removal."""
     left = [broker.node_id for broker in cluster.brokers if broker.voter and broker.node_id != node]
     if len(left) != 2 or len(left) == sum(broker.voter for broker in cluster.brokers):
         return
@@ -529,7 +529,7 @@ async def _show_voter_change(settings: Settings, admin: Admin, change: VoterChan
 
 
 def _show(settings: Settings, cluster: ClusterDescription, asked: VoterChange | None = None) -> None:
-    """Show the voters. What has become of a change that was asked for comes first: they may still be the old ones."""
+    """Show the voters. The state of a requested change comes first, because the list may not reflect it yet."""
     wish = asked if settings.dry_run else None
     present = [broker for broker in cluster.brokers if broker.voter]
     rows = [

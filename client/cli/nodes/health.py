@@ -54,7 +54,7 @@ def _as_dev(problem: HealthProblem, cluster: DevCluster) -> HealthProblem:
 
 
 def dev_advice(problem: HealthProblem) -> Advice | None:
-    """Return the advice for a problem that `as_dev` has changed. None: it is another one."""
+    """Return the advice for a problem that `as_dev` has changed, or None for any other problem."""
     if _LOG not in problem.metadata:
         return None
     remedy = f"`penstock dev up` starts what does not run. If the node ends again, {problem.metadata[_LOG]} says why"
@@ -71,9 +71,10 @@ def as_seen_here(
     *,
     behind_proxy: bool = False,
 ) -> HealthReport:
-    """Add `more`, and the serving nodes that do not answer here. A fenced one that does is not to be started.
+    """Add the problems in `more`, and one for each serving node that does not answer from this machine.
 
-    `behind_proxy`: a node need not answer at its own address. Nothing else tells a proxy from wrong addresses.
+    A fenced node that answers is reported as cut off, not as down. With `behind_proxy`, a node need not answer at its
+    own address; nothing else tells a proxy from wrong addresses.
     """
     errors = {str(one.node_id): one.error if behind_proxy else one.address_error or one.error for one in usage}
     problems = []
@@ -83,7 +84,7 @@ def as_seen_here(
         text = f"broker {node_id} answers clients, but is fenced: it is starting, or cut off from the controller"
         problems.append(replace(problem, reason="BROKER_CUT_OFF", message=text) if runs else problem)
     known = {one.metadata.get("node_id") for one in report.problems if one.reason in {_FENCED, "BROKER_SILENT"}}
-    if all(one.reason != "NO_CONTROLLER" for one in problems):  # else nobody fences those that are down
+    if all(one.reason != "NO_CONTROLLER" for one in problems):  # without one, dead nodes are not fenced
         for node_id, error in errors.items():
             if isinstance(error, UnavailableError) and node_id not in known:
                 text = f"broker {node_id} cannot be reached from here at its address for clients: {error.message}"
@@ -127,7 +128,7 @@ class NoControllerDiagnosis(NamedTuple):
 
 
 def without_controller(brokers: Sequence[BrokerDescription], silent: Collection[int]) -> NoControllerDiagnosis:
-    """Describe the situation. `silent`: the ids of the nodes that did not answer this command."""
+    """Diagnose a cluster without a controller. `silent` has the ids of the nodes that did not answer."""
     missing = [broker for broker in brokers if broker.node_id in silent]
     voters = [broker.node_id for broker in brokers if broker.voter]
     lost = [node_id for node_id in voters if node_id in silent]
@@ -157,7 +158,7 @@ def without_controller(brokers: Sequence[BrokerDescription], silent: Collection[
 
 
 def with_advice(error: RequestTimeoutError) -> RequestTimeoutError:
-    """Say what to do where no node served the call. One that started after the others had stopped is of no help."""
+    """Add advice to the error of a call that no node served. A newly started node serves only with a controller."""
     advice = (
         "A node that has just started serves once it has a controller, which a majority of the voters elects.\n"
         f"First: start the nodes that cannot be reached, with the data directories as they are. {MOVED}"

@@ -10,7 +10,7 @@ CONNECT_S = 3.0
 
 
 async def unreachable_kafka_ports(brokers: Iterable[BrokerDescription]) -> list[HealthProblem]:
-    """Return a problem for each serving node that takes no connection. If none does, they are not for this machine."""
+    """Return a problem for each serving node that refuses connections. If all do, the ports are for another network."""
     serving = [broker for broker in brokers if broker.kafka_address and not broker.fenced]
     connected = await asyncio.gather(*(_connects(broker.kafka_address) for broker in serving))
     return [

@@ -78,9 +78,9 @@ def job(
 ) -> int:
     """Drop single jobs or dead letters, retry them now, or release the jobs of a dead worker.
 
-    ACTION is drop, retry or release. A job that is taken is changed only with --worker. If that worker still lives,
-    it may run beside the next one: `process` cancels a coroutine when it next extends the lease, but no plain function.
-    Exit code 1 if a job was not changed.
+    ACTION is drop, retry or release. A job that is taken is changed only with --worker. If that worker is still alive,
+    it may run the job at the same time as the next one: `process` cancels a coroutine when it next extends the lease,
+    but no plain function. Exit code 1 if a job was not changed.
 
     \b
     Example: penstock queue job drop mailing mails:0:17

@@ -49,7 +49,7 @@ Names = Annotated[list[str] | None, typer.Argument(metavar="QUEUE", help="Names 
 
 
 def advised(error: PenstockError) -> PenstockError:
-    """Return an error with the next step on the command line, where its message has none."""
+    """Add the next step on the command line to an error whose message names none."""
     topic = error.metadata.get("topic", "")
     advice = {
         Reason.UNKNOWN_QUEUE: "`penstock queue list` shows the queues",
@@ -60,7 +60,7 @@ def advised(error: PenstockError) -> PenstockError:
 
 
 def ask_about_queues(settings: Settings, once: Callable[[Admin], Awaitable[int]]) -> int:
-    """Do as `ask` does, with advice in errors."""
+    """Like `ask`, but errors get advice."""
 
     async def advising(admin: Admin) -> int:
         try:
@@ -326,7 +326,7 @@ def delete(
     ] = False,
     if_exists: Annotated[bool, typer.Option("--if-exists", help="Ignore queues that do not exist.")] = False,
 ) -> int:
-    """Delete queues, which forget what is done. Their topics stay.
+    """Delete queues with their record of finished jobs. Their topics stay.
 
     Stop the workers first: one that starts again creates the queue anew, and may get all records again. A topic
     with finished_retention_ms deletes what its other queues have finished.

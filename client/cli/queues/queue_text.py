@@ -27,7 +27,7 @@ QUEUE_COLUMNS = ("queue", "topics", "workers", *COUNT_COLUMNS, "note")
 PARTITION_COLUMNS = ("topic", "partition", "start", "end", *COUNT_COLUMNS, "note")
 LEASE_COLUMNS = ("worker", "topic", "partition", "offset", "deliveries", "remaining")
 TOPICS_SHOWN = 3
-"""In a row of the list, for people."""
+"""How many topics a row of the human-readable list shows."""
 _UNITS = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1))
 
 
@@ -92,7 +92,7 @@ def workers_table(workers: Sequence[QueueWorker]) -> OutputTable:
 
 
 def leases_table(leases: Sequence[JobLease], *, exact: bool, every: bool = False) -> OutputTable:
-    """Return a table with a row for each job. `every`: not all are leased."""
+    """Return a table with a row for each job. `every` means that the jobs are not all leased."""
     rows = []
     for one in leases:
         left = _duration(one.remaining_ms, exact=exact) if one.worker else None

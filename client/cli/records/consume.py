@@ -59,7 +59,7 @@ class GroupConsumeJob:
     group: str
     topics: tuple[str, ...]
     start: Literal["earliest", "latest"]
-    """For partitions without a committed offset."""
+    """Where to start in partitions without a committed offset."""
     commits: bool
     exit_at_end: bool
     max_records: int | None
@@ -160,7 +160,7 @@ class StandaloneConsumeJob:
     servers: str
     topics: tuple[str, ...]
     partitions: tuple[int, ...]
-    """Of the only topic. Empty: all."""
+    """The partitions to read if there is a single topic. Empty means all."""
     start: Place
     until: Place | None
     """The first record that is not read. An offset may be ahead of the log: then reading waits for it."""
@@ -206,14 +206,14 @@ async def _follow_topics(
 
 
 def _is_at_end(consumer: Consumer, ends: Mapping[TopicPartition, int]) -> bool:
-    """Return whether all partitions were read to their ends. Those that were are paused, so that the others go on."""
+    """Return whether all partitions were read to their ends. Finished ones are paused, so that the others go on."""
     done = [partition for partition, end in ends.items() if consumer.position(partition) >= end]
     consumer.pause(*done)
     return len(done) == len(ends)
 
 
 async def _find(admin: Admin, job: StandaloneConsumeJob, place: Place) -> dict[TopicPartition, int]:
-    """Return the offset of a place in each partition that is read."""
+    """Return the offset of a position in each partition that is read."""
     isolation = job.options["isolation"]
     return {
         TopicPartition(topic, partition): offset
@@ -225,7 +225,7 @@ async def _find(admin: Admin, job: StandaloneConsumeJob, place: Place) -> dict[T
 def _check_in_log(
     starts: Mapping[TopicPartition, int], first: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]
 ) -> None:
-    """Raise OffsetOutOfRangeError with the range of the log. Its end is in it: the next record gets that offset."""
+    """Raise OffsetOutOfRangeError, with the log's range, for a start outside it. The log end is a valid start."""
     for partition, offset in starts.items():
         begin, end = first[partition], ends[partition]
         if begin <= offset <= end:
@@ -420,7 +420,7 @@ def _refuse(options: Mapping[str, object], why: str) -> None:
 def _check_sharing(
     group: str | None, queue: str | None, commit: OffsetCommitMode, *, has_range: bool, from_beginning: bool
 ) -> None:
-    """Refuse what does not go with --group or --queue."""
+    """Refuse the options that conflict with --group or --queue."""
     if group is None and commit is not OffsetCommitMode.AUTO:
         raise typer.BadParameter("can be used with --group only", param_hint="--commit")
     if group is not None and queue is not None:

@@ -27,10 +27,10 @@ from penstock.client.consumer.processing.options import MAX_TIMEOUT_MS
 from penstock.client.tasks import end_tasks
 
 HELD_JOBS = 500
-"""At most, and only while the output is fast."""
+"""The most jobs that are held at once. It is reached only while the output is fast."""
 LOOK_INTERVAL_S = 0.5
 STILL_LOOKS = 5
-"""The counts do not tell jobs that wait behind delayed ones from those that are ready. But the latter would come."""
+"""The counts do not tell ready jobs from those behind delayed ones. Ready ones would arrive within this many checks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +41,7 @@ class QueueConsumeJob:
     queue: str
     topics: tuple[str, ...]
     exit_at_end: bool
-    """When no job waits any more, other than delayed ones and those that they hold up."""
+    """Stop when no job waits any more, other than delayed ones and those that they hold up."""
     max_records: int | None
     options: ConsumerOptions
 
@@ -87,7 +87,7 @@ async def work_off(job: QueueConsumeJob, write: Callable[[Sequence[Record]], Non
 
 
 async def _until_end(job: QueueConsumeJob, consumer: Consumer, worker: str) -> None:
-    """Ask the queue: a worker is also idle while the queue is made, or its coordinator moves."""
+    """Wait until the queue reports no jobs. An idle worker is no proof: the queue may be starting or moving."""
     if not job.exit_at_end:
         await asyncio.Event().wait()
     options, still = job.options, 0
@@ -108,7 +108,7 @@ async def _until_end(job: QueueConsumeJob, consumer: Consumer, worker: str) -> N
 
 
 async def _described(admin: Admin, job: QueueConsumeJob) -> QueueDescription | None:
-    """Return None unless the queue has met all topics."""
+    """Return the queue's description, or None until the queue has begun to read all the topics."""
     try:
         queue = await admin.describe_queue(job.queue)
     except UnknownQueueError:
@@ -117,7 +117,7 @@ async def _described(admin: Admin, job: QueueConsumeJob) -> QueueDescription | N
 
 
 async def _knows_ends(queue: QueueDescription, admin: Admin, job: QueueConsumeJob) -> bool:
-    """Ask the leaders: the queue counts its jobs up to the ends that it has heard of last."""
+    """Return whether the queue knows the leaders' current log ends. It counts jobs only up to the ends it knows."""
     known = {(one.topic, one.partition): one.end_offset or 0 for one in queue.partitions}
     for topic in job.topics:
         ends = await admin.list_offsets(topic, isolation="read_committed")

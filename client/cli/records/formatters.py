@@ -97,7 +97,8 @@ def _escaped(data: bytes) -> bytes:
 # ---- Formats records as CSV for spreadsheets and databases.
 #
 # An absent key or value is an empty cell, an empty one is `""`, and bytes that are no text are `\x` and hexadecimal
-# digits: PostgreSQL's COPY reads all three so. Where a spreadsheet would take text for a formula, a `'` is before it.
+# digits: PostgreSQL's COPY reads all three so. Where a spreadsheet would take text for a formula, it gets a leading
+# `'`.
 
 CSV_COLUMNS = ("topic", "partition", "offset", "timestamp", "key", "value", "headers")
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -152,7 +153,7 @@ def _csv_headers(headers: Headers, encoding: BytesEncoding) -> str:
 
 
 def cell(text: str) -> str:
-    """Quote a text if necessary. Numbers are no formulas."""
+    """Quote a text if necessary. Numbers are not treated as formulas."""
     if _FORMULA.match(text) and not _NUMBER.fullmatch(text):
         text = f"'{text}"
     text = _INNER.sub(lambda found: found[1] if found[2] is None else f"{found[1]}'", text)
@@ -164,14 +165,14 @@ def cell(text: str) -> str:
 
 
 def in_json(formatter: Formatter, *, defaults: bool = False) -> Formatter:
-    """Return a formatter for records with objects, which become a part of the JSON object. `defaults`: see `plain`."""
+    """Return a formatter that puts decoded objects into the record's JSON object. For `defaults`, see `plain`."""
     return lambda record: formatter(
         record._replace(key=_inside(record.key, defaults), value=_inside(record.value, defaults))
     )
 
 
 def in_text(formatter: Formatter, *, defaults: bool = False) -> Formatter:
-    """Return a formatter for records with objects, which become JSON in a line. `defaults`: see `plain`."""
+    """Return a formatter that writes decoded objects as JSON within a line. For `defaults`, see `plain`."""
     return lambda record: formatter(
         record._replace(key=_text(record.key, defaults), value=_text(record.value, defaults))
     )
@@ -189,7 +190,7 @@ def _text(value: Any, defaults: bool) -> bytes | None:
 
 
 def plain(value: Any, *, defaults: bool = False) -> Any:
-    """Return a value with the types that JSON has. `defaults`: also the fields of Protobuf that have their default."""
+    """Convert a value to JSON's types. With `defaults`, Protobuf fields that have their default are included."""
     if isinstance(value, Message):
         return MessageToDict(value, preserving_proto_field_name=True, always_print_fields_with_no_presence=defaults)
     if isinstance(value, float) and not math.isfinite(value):

@@ -88,7 +88,7 @@ class LineParser:
     binary_keys: bool = False
     """Whether keys in lines may be something else than text."""
     ignores_errors: bool = False
-    """Whether a missing separator means that there are no headers, no key, or no value of a header."""
+    """If True, a missing separator is no error: the line then has no headers, no key, or a header without a value."""
 
     @property
     def has_parts(self) -> bool:
@@ -96,7 +96,7 @@ class LineParser:
         return self.key_separator is not None or self.headers_delimiter is not None
 
     def is_blank(self, line: bytes) -> bool:
-        """Return whether nothing is in a line that should have parts: no text, and no separator either."""
+        """Return whether a line that should have parts is empty: it has no text and no separator."""
         return not line.strip() and not any(
             separator is not None and separator in line for separator in (self.key_separator, self.headers_delimiter)
         )
@@ -187,7 +187,7 @@ def _shown_key(key: bytes) -> str:
 MAX_PARTITION = (1 << 31) - 1
 MAX_TIMESTAMP_MS = (1 << 63) - 1
 _SHOWN = 40
-"""Characters of a wrong value that an error shows."""
+"""How many characters of an invalid value an error shows."""
 
 
 class BytesEncoding(StrEnum):
@@ -206,9 +206,9 @@ class JsonLineRecord(NamedTuple):
     value: bytes | None
     headers: Headers
     partition: int | None
-    """None: not said."""
+    """None if the line does not give one."""
     timestamp_ms: int | None
-    """None: not said."""
+    """None if the line does not give one."""
 
 
 def encode_json_line(record: Record, encoding: BytesEncoding = BytesEncoding.RAW) -> bytes:

@@ -38,17 +38,17 @@ from penstock.protocol.reasons import Outcome
 
 FAILURES_SHOWN = 10
 MAX_FAILURES = 1_000
-"""After as many failures in a row the rest of a file would fail too, so it is not read. What a pipe or a terminal sends
-cannot be read again, so it is read to its end."""
+"""After this many failures in a row the rest of a file would fail too, so it is not read. What a pipe or a terminal
+sends cannot be read again, so it is read to its end."""
 
 
 class InputPosition(NamedTuple):
     """The line and the number of a record in the input."""
 
     line: int
-    """Where it begins."""
+    """The line where the record begins."""
     number: int
-    """Of the records that were sent, from 1. Several may begin on one line."""
+    """The record's number among those that were sent, from 1. Several records may begin on one line."""
 
 
 @dataclass(slots=True)
@@ -57,14 +57,14 @@ class DeliveryCounters:
 
     sent: int = 0
     acknowledged: Counter[int] = field(default_factory=Counter)
-    """By partition."""
+    """The number of acknowledged records, by partition."""
     failures: Counter[str] = field(default_factory=Counter)
     """Number of failed records by reason, without those whose outcome is unknown."""
     unknown: int = 0
     shown: list[tuple[int, PenstockError]] = field(default_factory=list)
     """The first errors with their line numbers."""
     last_line: int = 0
-    """Where the last record that was sent begins."""
+    """The line where the last record that was sent begins."""
     first_failed: InputPosition | None = None
     """The first record that was not acknowledged."""
     failed_in_a_row: int = 0
@@ -105,7 +105,7 @@ class InputStoppedError(Exception):
     def __init__(self, message: str, position: InputPosition | None) -> None:
         super().__init__(message)
         self.position = position
-        """Where to go on. None: nothing was sent."""
+        """Where to resume, or None if nothing was sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +115,7 @@ class ProduceDestination:
     settings: Settings
     topic: str
     partition: int | None
-    """Wins over what an entry says."""
+    """If set, it overrides the partition of an entry."""
     options: ProducerOptions
 
     def placed(self, entry: InputRecord) -> InputRecord:
@@ -246,7 +246,7 @@ def say_notes(progress: InputProgress) -> None:
 
 
 def skipped_text(progress: InputProgress) -> str:
-    """Return what was read and is no record, to go on in a sentence."""
+    """Return a clause about the input that was skipped, to continue a sentence."""
     blank = f", {progress.skipped:,} blank line{'s' * (progress.skipped != 1)} skipped" if progress.skipped else ""
     titles = f", {progress.titles} above the names of the columns" if progress.titles else ""
     return blank + titles

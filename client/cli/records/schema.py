@@ -41,7 +41,7 @@ class CompatibilityChoice(StrEnum):
     FULL = "full"
     FULL_TRANSITIVE = "full_transitive"
     INHERIT = "inherit"
-    """That of the cluster."""
+    """Use the cluster's level."""
 
 
 File = Annotated[Path, typer.Argument(metavar="FILE", help="The schema: .avsc, .json or .proto.", show_default=False)]
@@ -157,7 +157,7 @@ def set_compatibility(
         bool, typer.Option("--default", help="For all subjects that have no level of their own.")
     ] = False,
 ) -> int:
-    """Say which changes a new version of a subject may make.
+    """Set which changes a new version of a subject may make.
 
     \b
     Examples:

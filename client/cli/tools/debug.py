@@ -47,14 +47,14 @@ def without_secrets(text: str) -> str:
 
 # ---- Gathers the parts of a debug bundle: what the cluster says of itself, and files of nodes. Never reads records.
 #
-# A part that cannot be had is left out, and the bundle says why. So there is one for a cluster that is down, too.
+# An unavailable part is left out, and the bundle says why. So a bundle can be made even if the cluster is down.
 
 MAX_FILE_BYTES = 8 * 1024 * 1024
-"""Of a longer log, its end is taken."""
+"""If a log is longer than this, only its end is included."""
 MAX_GROUPS = 100
-"""Groups that are described with their members and lag: the first ones by name."""
+"""At most this many groups are described with their members and lag: the first ones by name."""
 MAX_QUEUES = 100
-"""The same for queues, with their workers and partitions."""
+"""The same limit for queues, which are described with their workers and partitions."""
 METRICS_TIMEOUT_S = 5.0
 PACKAGES = ("grpcio", "protobuf", "lmdb", "pysyncobj", "uvloop")
 
@@ -95,7 +95,7 @@ async def _queues(admin: Admin) -> list[Any]:
 
 
 async def from_addresses(addresses: Mapping[str, str], errors: dict[str, str]) -> Parts:
-    """Read the metrics of nodes. `addresses`: URLs by the name of their part."""
+    """Read the metrics of nodes. `addresses` maps the name of each part to a URL."""
     parts = {}
     for name, url in addresses.items():
         try:
@@ -113,12 +113,12 @@ def _page(url: str) -> str:
 
 
 def from_files(files: Mapping[str, Path], errors: dict[str, str]) -> Parts:
-    """Read logs and configuration files, without secrets. `files`: by the name of their part."""
+    """Read logs and configuration files, without secrets. `files` maps the name of each part to a path."""
     parts = {}
     for name, path in files.items():
         try:
             with path.open("rb") as file:
-                codec = encoding_of(file.read(8)) or "utf-8"  # in the wrong one, no secret would be found
+                codec = encoding_of(file.read(8)) or "utf-8"  # a wrong encoding would hide secrets
                 start = max(0, path.stat().st_size - MAX_FILE_BYTES)
                 file.seek(start if codec == "utf-8" else start - start % 4)
                 parts[name] = without_secrets(file.read().decode(codec, "replace").removeprefix("\ufeff"))
@@ -146,7 +146,7 @@ def _version(package: str) -> str | None:
 
 
 def _plain(value: Any) -> Any:
-    """Return what JSON can hold."""
+    """Convert a value to types that JSON can hold."""
     if is_dataclass(value) and not isinstance(value, type):
         return _plain(asdict(value))
     if isinstance(value, Mapping):
@@ -211,7 +211,7 @@ def bundle(
 
 
 def _of_dev_cluster(servers: str) -> tuple[dict[str, Path], dict[str, str]]:
-    """Return the files and the addresses of metrics of the dev cluster, if that is what is asked."""
+    """Return the dev cluster's files and metrics addresses, if the command is directed at that cluster."""
     try:
         cluster = DevCluster.find(home() / "dev")
     except DevClusterError:

@@ -127,7 +127,7 @@ def up(  # noqa: PLR0913  the options of the command
 
 
 def _secure(cluster: DevCluster, wanted: bool | None) -> None:
-    """Turn security on or off. Nodes that run keep what they have."""
+    """Turn security on or off. Running nodes keep their current settings."""
     if wanted is None or wanted == cluster.plan.secure:
         return
     if any(cluster.is_running(node_id) for node_id in cluster.node_ids):
@@ -154,7 +154,7 @@ def _auto_create(cluster: DevCluster, wanted: bool | None) -> None:
 
 
 def _environment(cluster: DevCluster) -> list[str]:
-    """How programs connect to a secure cluster. `penstock` finds out by itself."""
+    """Say how programs connect to a secure cluster. `penstock` itself needs no settings."""
     if not cluster.plan.secure:
         return []
     return ["programs connect in this environment:", *(f"  {line}" for line in exports(cluster.client_environment))]
@@ -184,7 +184,7 @@ def _with_settings(cluster: DevCluster, option: str) -> str:
 
 
 def _add_schemas(cluster: DevCluster) -> None:
-    """Choose the ports of the schema registry anew at each start, because others like to use them, too."""
+    """Choose the ports of the schema registry anew at each start, because other programs often use them too."""
     plan = cluster.plan
     if not any(cluster.is_running(node_id) for node_id in cluster.node_ids):
         others = {port for node in plan.nodes for port in (node.kafka_port, node.client_port, node.peer_port)}

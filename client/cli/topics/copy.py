@@ -19,7 +19,7 @@ from penstock.client.producer.options import CompressionName
 
 EXIT_INTERRUPTED = 130
 _SHOWN_NAME = 100
-"""Characters of a topic in the name of the group. A group's name has at most 249."""
+"""How many characters of a topic's name go into the group's name, which may have at most 249."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class TopicCopyEndpoints:
 
     @property
     def name(self) -> str:
-        """The group of the copy, and its transactional id. Other topics with the same names have another one."""
+        """The copy's group id and transactional id. It differs for other topics with the same names."""
         ids = blake2b(self.source.topic_id + self.target.topic_id, digest_size=6).hexdigest()
         return f"copy.{self.source.name[:_SHOWN_NAME]}.{self.target.name[:_SHOWN_NAME]}.{ids}"
 
@@ -82,7 +82,7 @@ def register(app: typer.Typer) -> None:
 
 
 async def _check_untouched(settings: Settings, admin: Admin, endpoints: TopicCopyEndpoints) -> None:
-    """Ask before records come to others that this copy has not written: they might be the same ones."""
+    """Ask before copying into a topic with records that this copy has not written, as they might be duplicated."""
     if await _committed(admin, endpoints):
         return
     name = endpoints.target.name
@@ -108,7 +108,7 @@ async def _copy(
         settings.servers(),
         group=endpoints.name,
         topics=endpoints.source.name,
-        instance_id=endpoints.name,  # so the next run need not wait until this one is missed
+        instance_id=endpoints.name,  # the next run need not wait for a session timeout
         client_id="penstock-copy",
         start="earliest",
         isolation="read_committed",
@@ -136,7 +136,7 @@ async def _copy(
 
 
 def _on_signals(stop: Callable[[], None]) -> None:
-    """End in order at the first signal, and at once at the second."""
+    """Stop gracefully at the first signal, and at once at the second."""
     loop, task = asyncio.get_running_loop(), cast("asyncio.Task[Any]", asyncio.current_task())
     signals = (signal.SIGINT, signal.SIGTERM)
 
@@ -150,7 +150,7 @@ def _on_signals(stop: Callable[[], None]) -> None:
 
 
 async def _committed(admin: Admin, endpoints: TopicCopyEndpoints) -> dict[int, int]:
-    """Return how far the copy is in each partition. Empty: it has not begun."""
+    """Return how far the copy is in each partition. The result is empty if the copy has not begun."""
     try:
         found = await admin.group_offsets(endpoints.name)
     except UnknownGroupError:

@@ -10,7 +10,7 @@ from penstock.client.places import Place
 from penstock.protocol.limits import MAX_DURATION_MS
 
 MARGIN_MS = 60_000
-"""Records that get too old within this time count too: an answer takes a while, and clocks differ."""
+"""Records that expire within this time count too, because an answer takes a while and clocks differ."""
 
 
 class DeletionWarning(NamedTuple):
@@ -30,7 +30,7 @@ def _limits(config: TopicConfig) -> tuple[float, float, float, bool]:
 
 
 async def deletions_by(admin: Admin, planned: TopicDescription) -> DeletionWarning | None:
-    """Return what is deleted if a topic becomes `planned`. None: nothing more than now. Errors become its text."""
+    """Return a warning of what the `planned` settings delete, or None if no more than now. Errors become its text."""
     (ms, size, finished_ms, compacts), name = _limits(planned.config), planned.name
     if (ms, size, finished_ms, compacts) == (inf, inf, inf, False):
         return None

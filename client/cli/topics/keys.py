@@ -39,7 +39,7 @@ from penstock.protocol.reasons import Reason
 
 ALL_BYTES = 16 * 1024 * 1024
 SAMPLE_BYTES = 1024 * 1024
-"""Memory for what is fetched in advance. A sample needs little of each place, and the rest of it is thrown away."""
+"""The memory for prefetching. A sample needs few records at each position, and the rest is thrown away."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class TopicKeyCounts:
 
 
 async def count(settings: Settings, admin: Admin, topic: TopicDescription, wanted: int | None) -> TopicKeyCounts:
-    """Read about `wanted` records from the whole length of all partitions; None: all records."""
+    """Read about `wanted` records, or all if it is None, from the whole length of all partitions."""
     extents, sizes = await _extents(admin, topic)
     selections = select(extents, wanted)
     is_complete = all(one.weight == 1 for one in selections.values())
@@ -104,14 +104,14 @@ async def _extents(admin: Admin, topic: TopicDescription) -> tuple[list[Partitio
 # ---- Shows how records spread over partitions and keys: as a picture, as JSON, or as a table of the keys. Pure.
 
 KEY_WIDTH = 24
-"""Characters of a key that people see."""
+"""How many characters of a key are shown in a table."""
 _COLUMNS = ("key", "records_share", "bytes_share", "partition")
 _DIGITS = 6
-"""Of shares in files."""
+"""The number of decimal places of shares in files."""
 
 
 def key_text(key: bytes) -> str:
-    """Return a key for people: a terminal only shows it, whatever it contains. Bytes that are no text are escaped."""
+    """Return a key as text that is safe to print on a terminal. Bytes that are not text are escaped."""
     text = printable(key.decode(errors="backslashreplace"))
     return text if cell_len(text) <= KEY_WIDTH else f"{set_cell_size(text, KEY_WIDTH - 1)}…"
 
@@ -268,7 +268,7 @@ def register(app: typer.Typer) -> None:
 # ---- The keys that `penstock topic add-partitions` would send to another partition.
 
 MOVED_KEYS_SAMPLE = 10_000
-"""Records to read. A topic in which fewer than about one in so many has a key counts as one without keys."""
+"""How many records are sampled. If fewer than about one in this many has a key, the topic counts as keyless."""
 _EXAMPLES = 10
 
 
@@ -277,13 +277,13 @@ class KeyRemappingWarning(NamedTuple):
 
     text: str
     document: dict[str, Any]
-    """For JSON."""
+    """The warning as a JSON object."""
 
 
 async def moved_keys(
     settings: Settings, admin: Admin, topic: TopicDescription, partitions: int
 ) -> KeyRemappingWarning | None:
-    """Read a sample and say what would happen. None: its records have no keys."""
+    """Read a sample, and return a warning of the keys that would move. Return None if the records have no keys."""
     try:
         counted = await count(settings, admin, topic, MOVED_KEYS_SAMPLE)
     except PenstockError as error:

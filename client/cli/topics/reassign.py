@@ -80,7 +80,7 @@ def _rotated(target: tuple[int, ...], start: int) -> tuple[int, ...]:
 
 
 async def _cancel(settings: Settings, admin: Admin, names: Sequence[TopicPartition], *, wait: bool, named: bool) -> int:
-    """Turn moves back. Unless the user has `named` the partitions, a move that ends just before this is no error."""
+    """Cancel moves. Unless the user has `named` the partitions, a move that ends just before this is no error."""
     results = await admin.reassign_partitions(dict.fromkeys(names), validate_only=settings.dry_run)
     ended = [] if named else [one for one in results if isinstance(one.error, InvalidRequestError)]
     refused = [one for one in results if one.error and one not in ended]

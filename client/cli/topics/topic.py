@@ -55,16 +55,16 @@ class MissingReplicas:
     partitions: tuple[int, ...]
     down: bool
     cause: Cause | None = "catching-up"
-    """None: the state of the node is not known."""
+    """None if the state of the node is not known."""
     without_leader: int = 0
-    """So many of the partitions have nobody to copy from."""
+    """How many of the partitions have no leader to copy from."""
 
     def document(self) -> dict[str, Any]:
-        """Return it as a JSON object."""
+        """Return the missing replicas as a JSON object."""
         return {"node_id": self.node_id, "partitions": list(self.partitions), "down": self.down, "cause": self.cause}
 
     def line(self) -> str:
-        """Return it for people."""
+        """Return the missing replicas as a line of text."""
         node, count = f"node {self.node_id}", _count(len(self.partitions))
         if self.down:
             return f"{node} is down: {count} will have a replica there as soon as it is back"
@@ -405,7 +405,7 @@ def _confirm_moved(settings: Settings, moved: "KeyRemappingWarning") -> None:
 
 
 def topic_document(topic: TopicDescription, bounds: Mapping[int, tuple[int, int]] | None = None) -> dict[str, Any]:
-    """Return a topic as a JSON object. `bounds`: start and end offset of each partition."""
+    """Return a topic as a JSON object. `bounds` has the start and end offset of each partition."""
     partitions = []
     for one in topic.partitions:
         fields: dict[str, Any] = {"partition": one.partition, "leader": one.leader, "leader_epoch": one.leader_epoch}

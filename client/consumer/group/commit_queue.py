@@ -17,10 +17,10 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 MAX_WAITING = 10_000
-"""When so many commits wait for the present request, `check_room` refuses more."""
+"""When this many commits wait for the current request, `check_room` refuses more."""
 Offsets: TypeAlias = Mapping[TopicPartition, CommitPoint]
 OnSettled: TypeAlias = Callable[[dict[TopicPartition, PenstockError]], None]
-"""Is called with the partitions that failed, and their errors."""
+"""A callback that is called with the partitions that failed, and their errors."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +41,7 @@ class OffsetCommitBatch:
     left: dict[TopicPartition, CommitPoint]
     entries: list[_QueuedCommit]
     transaction: ProducerIdAndEpoch | None = None
-    """The offsets are committed with this transaction. None: at once."""
+    """The transaction with which the offsets are committed, or None if they are committed at once."""
 
 
 class OffsetCommitQueue:

@@ -54,7 +54,7 @@ class OffsetCommitterOwner(Protocol):
     """The group reader, as far as the offset committer needs it."""
 
     def committer(self) -> MemberGeneration:
-        """Return the member as it is now."""
+        """Return the member's current group, id and generation."""
 
     def key_of(self, partition: TopicPartition) -> Key | None:
         """Return topic id and index of the partition, or None if the member does not have it."""

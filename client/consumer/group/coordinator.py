@@ -26,7 +26,7 @@ FIND_TIMEOUT_MS = 5_000
 END_TIMEOUT_S = 3.0
 """How long to wait until the coordinator ends a stream on which the member has left."""
 _WAITED_FOR = frozenset({Reason.INSTANCE_IN_USE, Reason.GROUP_FULL})
-"""Refusals that last until another member has gone."""
+"""Refusals that last until another member has gone, so the member waits them out."""
 
 
 class CoordinatorFinder:
@@ -34,13 +34,13 @@ class CoordinatorFinder:
 
     def __init__(self, session: ClientSession, group: str) -> None:
         self.known: str | None = None
-        """Its address, or None if it is not known."""
+        """The coordinator's address, or None if it is not known."""
         self._session = session
         self._group = group
         self._leader_epoch = NO_EPOCH
 
     async def address(self, timeout_ms: float) -> str:
-        """Return its address. If it is not known, ask any broker. Raises PenstockError."""
+        """Return the coordinator's address. If it is not known, ask any broker. Raises PenstockError."""
         catalog = self._session.metadata.catalog
         if self.known is None:
             request = pb.FindCoordinatorRequest(group_id=self._group)
@@ -48,7 +48,7 @@ class CoordinatorFinder:
             answer = await self._session.caller.call(_find, request, pb.FindCoordinatorResponse, policy)
             if not catalog.brokers:  # the watch has not answered yet
                 await self._session.metadata.refresh(policy.timeout_ms)
-            catalog.check_own_addresses()  # before it joins: its leaving would be a second rebalance
+            catalog.check_own_addresses()  # before joining, as leaving would cause a second rebalance
             named = catalog.address_of(answer.node_id, answer.host, answer.port)
             if answer.leader_epoch >= self._leader_epoch:
                 self._leader_epoch, self.known = answer.leader_epoch, named
@@ -65,7 +65,7 @@ class CoordinatorFinder:
             self.known = None
 
     def forget(self) -> None:
-        """Note that its cluster is gone. The epochs of the next one begin anew."""
+        """Forget the coordinator, because its cluster is gone. The next cluster's epochs begin anew."""
         self.known, self._leader_epoch = None, NO_EPOCH
 
     def _learn(self, error: PenstockError) -> None:
@@ -88,7 +88,7 @@ class GroupJoinStreamOwner(Protocol):
         """Return the monotonic time."""
 
     def changed(self) -> None:
-        """The core has changed."""
+        """Note that the core's state has changed."""
 
     async def before_join(self) -> None:
         """Prepare a new membership. Raises PenstockError if it cannot begin yet."""
@@ -112,12 +112,12 @@ class GroupJoinStream:
         self._dependencies = dependencies
         self._wake = asyncio.Event()
         self._waits_for: Reason | None = None
-        """The refusal that the member is waiting for to end. It is in the log already."""
+        """The refusal whose end the member is waiting for. It has been logged already."""
         self._idle = asyncio.Event()
         self._idle.set()
 
     def poke(self) -> None:
-        """Look whether the core has requests, or wants another stream."""
+        """Check whether the core has requests to send, or wants another stream."""
         self._wake.set()
 
     async def idle(self) -> None:

@@ -27,9 +27,9 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb
 
 Key: TypeAlias = tuple[bytes, int]
-"""Topic id and partition."""
+"""A partition's key: the topic id and the partition's index."""
 HEARTBEATS_PER_TIMEOUT = 3
-"""How many heartbeats are sent in a session timeout and in a rebalance timeout, at least."""
+"""The minimum number of heartbeats in a session timeout, and in a rebalance timeout."""
 JOIN_TIMEOUT_MS = 15_000
 """How long a new member waits for an answer before it opens another stream."""
 MAX_UNACKNOWLEDGED = 64
@@ -86,7 +86,7 @@ class OwnedPartitions:
     def __init__(self) -> None:
         self._held: dict[Key, OwnedPartition] = {}
         self._by_partition: dict[TopicPartition, OwnedPartition] = {}
-        """The same by name."""
+        """The same holds, by topic name and partition."""
         self._released: dict[Key, int] = {}
         """Released partitions that the coordinator may still count as the member's, with the generation in which they
         were granted."""
@@ -139,7 +139,7 @@ class OwnedPartitions:
         return True
 
     def drop(self, holds: Iterable[OwnedPartition]) -> list[OwnedPartition]:
-        """Remove these. Return them as a list."""
+        """Remove these holds, and return them as a list."""
         gone = list(holds)
         for hold in gone:
             del self._held[hold.key]
@@ -241,7 +241,7 @@ class GroupMemberCore:
         self.config = config
         self.member_id = unique()
         self.generation = 0
-        """The highest generation received. 0: the next stream begins a new membership."""
+        """The highest generation received. While it is 0, the next stream begins a new membership."""
         self.phase = MembershipPhase.AWAY if config.subscribed else MembershipPhase.UNSUBSCRIBED
         self.subscription = config.subscribed
         self._denied: frozenset[str] = frozenset()
@@ -260,7 +260,7 @@ class GroupMemberCore:
         self._asked_ms = now_ms
         self._acked_ms = now_ms
         self._read_up_to_ms = now_ms
-        """When the last heartbeat was sent that was acknowledged on the stream."""
+        """The send time of the last heartbeat that was acknowledged on the stream."""
         self._opened_ms = now_ms
         self._session_timeout_ms = config.session_timeout_ms
         self._rebalance_timeout_ms = config.rebalance_timeout_ms
@@ -423,7 +423,7 @@ class GroupMemberCore:
             self._heartbeat(now_ms)
 
     def due_ms(self) -> int | None:
-        """Return when `tick` must be called next, at the latest. None: only after the next event."""
+        """Return the latest time for the next call of `tick`, or None if nothing is due before the next event."""
         times = [self._lost_ms] if self.holds else []
         deadline_ms = self.holds.next_deadline_ms()
         if deadline_ms is not None:
@@ -448,12 +448,12 @@ class GroupMemberCore:
 
     @property
     def valid_until_ms(self) -> int:
-        """Until when records may be given out, unless something else arrives before."""
+        """The time until which records may be given out, unless a message extends it."""
         return min(self._lost_ms, self._read_up_to_ms + self._rebalance_timeout_ms)
 
     @property
     def _lost_ms(self) -> int:
-        """When all partitions are lost, unless something else arrives before."""
+        """The time at which all partitions are lost, unless a message extends it."""
         session_ms = self._acked_ms + self._session_timeout_ms
         return session_ms if self.waiting else min(session_ms, self._asked_ms + self.config.max_poll_interval_ms)
 
@@ -466,13 +466,13 @@ class GroupMemberCore:
 
     @property
     def _stall_ms(self) -> int:
-        """When a stream without acknowledgements is given up: there may be another coordinator."""
+        """The time at which a stream without acknowledgements is given up, as there may be another coordinator."""
         if self.generation == 0:
             return self._opened_ms + JOIN_TIMEOUT_MS
         return max(self._acked_ms, self._opened_ms) + self._session_timeout_ms * 2 // 3
 
     def _goes_on_without(self, topic: str | None) -> bool:
-        """Leave out a topic that the user may not read. Return False if no other is left: then all are tried again."""
+        """Leave out a topic that the user may not read. Return False if no other is left; all are then tried again."""
         if topic is None or topic not in self.subscription.topics:
             return False
         denied = self._denied | {topic}

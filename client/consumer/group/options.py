@@ -32,7 +32,7 @@ class TopicSubscription:
     pattern: str = ""
 
     def __bool__(self) -> bool:
-        """Whether there are topics or a pattern."""
+        """Whether the subscription has topics or a pattern."""
         return bool(self.topics or self.pattern)
 
 
@@ -63,7 +63,7 @@ class GroupConfig:
         between("rebalance_timeout_ms", self.rebalance_timeout_ms, 100, MAX_REBALANCE_TIMEOUT_MS)
         between("max_poll_interval_ms", self.max_poll_interval_ms, 100, MAX_POLL_INTERVAL_MS)
         between("auto_commit_interval_ms", self.auto_commit_interval_ms, 1, 1 << 31)
-        _ = self.subscribed  # checks it
+        _ = self.subscribed  # validates the subscription
 
     @property
     def subscribed(self) -> TopicSubscription:

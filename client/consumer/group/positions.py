@@ -17,9 +17,9 @@ class _PartitionPositions:
     """The positions in one partition. Points are replaced as a whole, because another thread may read them."""
 
     position: CommitPoint
-    """After the last record that was handed out."""
+    """The point after the last record that was handed out."""
     asked: CommitPoint
-    """After the last record that is done."""
+    """The point after the last record that is done."""
     settled: int | None
     """The last committed offset that was acknowledged, or the first position if that needs no commit."""
     began: CommitPoint
@@ -31,7 +31,7 @@ class _PartitionPositions:
     ahead: bool = False
     """Records were passed to the application's thread. It is not known which of them were handed out."""
     restart: int | None = None
-    """Where the application has sought to, while it had no records that were not committed. An aborted transaction goes
+    """The target of a seek that the application made while it had no uncommitted records. An aborted transaction goes
     back there."""
     withheld: bool = False
     """process() knows which records are done: `position` and `asked` do not count for commits."""
@@ -74,11 +74,11 @@ class ConsumerPositions:
         self._in_hand.pop(partition, None)
 
     def tenure(self, partition: TopicPartition) -> object:
-        """Return an object that stands for the time since the partition was added. None: it is not there."""
+        """Return a token that identifies the current ownership of the partition, or None if it is not owned."""
         return self._places.get(partition)
 
     def hand_out(self, partition: TopicPartition, position: int, epoch: int | None) -> None:
-        """Note that the records before `position` were handed out. `epoch`: leader epoch of the last one."""
+        """Note that the records before `position` were handed out. `epoch` is the leader epoch of the last one."""
         place = self._places.get(partition)
         if place is not None and position != place.position.offset:
             place.position = CommitPoint(position, epoch)

@@ -50,7 +50,7 @@ CLOSE_TIMEOUT_S = 10.0
 LEAVE_TIMEOUT_S = 3.0
 """How long closing waits for the coordinator after the member has left."""
 ASK_INTERVAL_MS = 100
-"""While the application iterates, the core is told at most so often that it asks for records."""
+"""While the application iterates, the core is told at most once in this time that it asks for records."""
 _LOG = logging.getLogger("penstock.client")
 
 
@@ -62,7 +62,7 @@ class GroupMembership:
     member_id: str
     instance_id: str | None
     generation: int
-    """The last generation received. 0: the consumer has not joined yet."""
+    """The last generation received, or 0 if the consumer has not joined yet."""
     joined: bool
     """The consumer is in the group and connected to the coordinator."""
     assignment: tuple[TopicPartition, ...]
@@ -169,7 +169,7 @@ class ConsumerGroupReader:
 
     @property
     def is_subscribed(self) -> bool:
-        """Topics or a pattern are subscribed."""
+        """Whether the consumer has subscribed to topics or a pattern."""
         return bool(self._core.subscription)
 
     async def subscribe(self, subscription: TopicSubscription, listener: RebalanceListener | None) -> None:
@@ -183,12 +183,12 @@ class ConsumerGroupReader:
         self.changed()
 
     def drive(self, drainer: RevocationDrainer | None) -> None:
-        """Let a drainer take part in revocations, and commit. None: end that."""
+        """Let a drainer take part in revocations and commit. None removes the drainer."""
         self.rebalances.drainer = drainer
         self.rebalances.auto_commit = self.config.auto_commit and drainer is None
 
     def ask(self) -> None:
-        """The application asks for records, so it is done with those that were handed out."""
+        """Note that the application asks for records, and so is done with those that were handed out."""
         self.positions.ask()
         self.rebalances.asked()
         self._asked_ms = self.now_ms()
@@ -199,7 +199,7 @@ class ConsumerGroupReader:
             errors.append(type(fatal)(fatal.reason, fatal.message, fatal.metadata))
 
     def goes_on(self) -> bool:
-        """The application asks for the next record while it iterates. False: call `ask` and wait first."""
+        """Note that an iteration asks for the next record. If this returns False, call `ask` and wait first."""
         if self._session.clock.monotonic_ms() >= self._goes_on_until_ms or self.rebalances.is_pending:
             return False
         self.positions.ask()
@@ -211,12 +211,12 @@ class ConsumerGroupReader:
 
     @property
     def is_pending(self) -> bool:
-        """There are changes that the application has not been told."""
+        """Whether there are changes that the application has not been told."""
         return self.rebalances.is_pending
 
     @contextlib.contextmanager
     def waiting(self) -> Iterator[None]:
-        """The application waits for records during the block."""
+        """A context during which the application counts as waiting for records."""
         self._core.waiting = True
         try:
             yield

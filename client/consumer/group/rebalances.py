@@ -53,9 +53,9 @@ class StartPosition(NamedTuple):
     last_epoch: int | None = None
     """Leader epoch of the record before it, if it is known."""
     is_settled: bool = True
-    """False: it must be committed immediately, so that the next owner begins there, too."""
+    """If False, the position must be committed immediately, so that the next owner begins there too."""
     error: PenstockError | None = None
-    """Is raised by the next poll. The partition waits for a seek."""
+    """An error for the next poll to raise. The partition then waits for a seek."""
 
 
 class StartPositionResolver:
@@ -138,7 +138,7 @@ class StartPositionResolver:
         return InvalidRequestError(Reason.INVALID_ARGUMENT, f"{text}: seek it, or set start to 'earliest' or 'latest'")
 
     async def _known(self, holds: Sequence[OwnedPartition]) -> list[OwnedPartition]:
-        """Return those that are in the metadata, after a refresh if some are missing."""
+        """Return the holds whose partitions are in the metadata. Refresh it first if some are missing."""
         metadata = self._session.metadata
         metadata.want(hold.partition.topic for hold in holds)
         if not all(map(self._is_known, holds)):
@@ -172,14 +172,14 @@ class RebalanceHandlerOwner(Protocol):
     """The group reader, as far as the rebalance handler needs it."""
 
     def changed(self) -> None:
-        """The core has changed, or there is a change to tell the application."""
+        """Note that the core has changed, or that there is a change to tell the application."""
 
 
 class UncommittedRevocation(NamedTuple):
     """A partition that was given up or lost while records that were handed out were not committed."""
 
     position: int
-    """After the last record that was handed out."""
+    """The offset after the last record that was handed out."""
     why: PenstockError
 
 
@@ -222,14 +222,15 @@ class RebalanceHandler:
         self._lost: dict[TopicPartition, _PartitionLoss] = {}
         """How the member last gave up or lost a partition. It may have got it again."""
         self._lost_since_asked: set[TopicPartition] = set()
-        """Those since the application last asked for records."""
+        """The partitions that were lost since the application last asked for records."""
         self.lost_uncommitted: dict[TopicPartition, PenstockError] = {}
         """Partitions that were lost before the records handed out last were committed, and why. Emptied when the
         application asks for records."""
         self.given_up: dict[TopicPartition, UncommittedRevocation] = {}
-        """Without automatic commits: those whose records a transaction may still contain. See `transaction_offsets`."""
+        """Without auto-commit, the revoked partitions whose records a transaction may contain. See
+        `transaction_offsets`."""
         self.version = 0
-        """Rises when partitions are lost or revoked."""
+        """A counter that rises when partitions are lost or revoked."""
         self._dependencies = dependencies
         self._session = session
         self._owner = owner
@@ -314,7 +315,7 @@ class RebalanceHandler:
             del self._lost[next(iter(self._lost))]
 
     def why_not(self, partition: TopicPartition) -> PenstockError | None:
-        """Return why the application cannot commit an offset of this partition. None: it can.
+        """Return why the application cannot commit an offset of this partition, or None if it can.
 
         If the member has lost the partition and got it again, what the application commits before it asks for more
         records is from the time before. If the topic was created again meanwhile, its offsets are those of another log
@@ -346,7 +347,7 @@ class RebalanceHandler:
                 await self._session.clock.sleep_ms(backoff.next_ms())
 
     def _tell_denied(self, topics: set[str]) -> set[str]:
-        """Hand the application an error for each topic that it may not read. Return these.
+        """Hand the application an error for each topic that it may not read, and return those topics.
 
         A pattern matches them, too. Reading them begins when the application may.
         """
@@ -377,7 +378,7 @@ class RebalanceHandler:
     # -- settling
 
     def asked(self) -> None:
-        """The application asks for records, so it is done with those that it had."""
+        """Note that the application asks for records, and so is done with those that it had."""
         self.lost_uncommitted.clear()
         self._lost_since_asked.clear()
         if self.listener is None and self._for_application:
@@ -414,7 +415,7 @@ class RebalanceHandler:
 
     @property
     def is_pending(self) -> bool:
-        """There are changes to tell the application before it gets more records."""
+        """Whether there are changes to tell the application before it gets more records."""
         return bool(self._for_application)
 
     async def tell_all(self) -> None:

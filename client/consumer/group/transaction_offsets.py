@@ -24,7 +24,7 @@ class _PendingTransactionOffset(NamedTuple):
 
     point: CommitPoint
     tenure: object
-    """Of the partition, when this was staged: see ConsumerPositions."""
+    """The partition's tenure when the offset was staged. See ConsumerPositions."""
 
 
 class GroupTransactionOffsets:
@@ -47,7 +47,7 @@ class GroupTransactionOffsets:
         self._loop = asyncio.get_running_loop()
         self._staged: dict[TopicPartition, _PendingTransactionOffset] = {}
         self._transactions = 0
-        """In how many open transactions the consumer takes part: none or one."""
+        """The number of open transactions in which the consumer takes part, 0 or 1."""
 
     def check(self) -> None:
         """See TransactionOffsets."""
@@ -71,7 +71,7 @@ class GroupTransactionOffsets:
         self._transactions -= 1
 
     def check_free(self) -> None:
-        """Raise InvalidRequestError in a transaction: what is committed beside it stays if it is aborted."""
+        """Raise InvalidRequestError during a transaction, because a commit outside it would survive its abort."""
         if self._transactions:
             text = "the consumer takes part in a transaction, which commits its offsets"
             raise invalid(f"{text}: for others than those after all records, use tx.commit_offsets(consumer, offsets)")

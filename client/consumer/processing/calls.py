@@ -14,13 +14,13 @@ from penstock.client.records import Record
 from penstock.client.tracing import RecordTracer
 
 ThreadWait: TypeAlias = Callable[[Future[object]], Awaitable[object]]
-"""Waits for the result of a plain handler."""
+"""A function that waits for the result of a plain handler."""
 _inside: contextvars.ContextVar["HandlerInvoker | None"] = contextvars.ContextVar("inside", default=None)
 """The HandlerInvoker that called a plain handler. Set there, and in coroutines that the event loop runs for it."""
 
 
 class UnparsableError(Exception):
-    """`parse` has raised `__cause__`."""
+    """`parse` has raised an exception, which is this error's `__cause__`."""
 
 
 class UnwantedError(Exception):
@@ -88,7 +88,7 @@ class HandlerInvoker:
             self._pool.shutdown(wait=False, cancel_futures=True)
 
     def are_waiting(self) -> bool:
-        """Return whether the caller is a plain handler, or a coroutine that one waits for."""
+        """Return whether the caller is a plain handler, or a coroutine that such a handler waits for."""
         return _inside.get() is self
 
     def _both(self, record: Record) -> object:

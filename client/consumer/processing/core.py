@@ -14,7 +14,8 @@ from typing import Literal, NamedTuple
 from penstock.client.records import CommitPoint, Record, TopicPartition
 
 STALL_MS = 2_000
-"""A partition is set aside if its commit position has not moved for so long and it uses up its share of the window."""
+"""A partition is set aside if its commit position has not moved for this long and it uses up its share of the
+window."""
 
 
 class InFlightRecord:
@@ -135,7 +136,8 @@ class KeyOrderedQueues:
         self._ready: OrderedDict[InFlightRecord, None] = OrderedDict()
         self._postponed: dict[InFlightRecord, int] = {}
         self._due: list[tuple[int, int, InFlightRecord]] = []
-        """Heap of times. The count avoids that works are compared. Entries not in `_postponed` are obsolete."""
+        """A heap of due times. The counter keeps records from being compared. Entries not in `_postponed` are
+        obsolete."""
         self._count = 0
 
     def add_work(self, work: InFlightRecord) -> None:
@@ -226,7 +228,7 @@ class RecordScheduler:
         self._progress: dict[TopicPartition, CommitPositionTracker] = {}
         self._running: dict[InFlightRecord, None] = {}
         self._aside: dict[TopicPartition, None] = {}
-        """Paused partitions. So many of their records wait for one record that other partitions would get no room."""
+        """Partitions that are paused, because so many of their records wait for one that others would get no room."""
 
     # -- records in, records through
 
@@ -297,7 +299,7 @@ class RecordScheduler:
 
     @property
     def oldest_begun_ms(self) -> int | None:
-        """When the handler was called that has been running longest."""
+        """The start time of the handler that has been running longest."""
         return next(iter(self._running)).begun_ms if self._running else None
 
     # -- the window
@@ -310,11 +312,11 @@ class RecordScheduler:
 
     @property
     def in_flight(self) -> int:
-        """How many records are at or after the commit position of their partition. Or: jobs that are held."""
+        """How many records are at or after the commit position of their partition. For a queue, the jobs held."""
         return sum(progress.window for progress in self._progress.values())
 
     def set_aside(self, now_ms: int, assigned: int) -> list[TopicPartition]:
-        """Return the partitions to pause, so that others get room. `assigned`: how many partitions the consumer has."""
+        """Return the partitions to pause, so that others get room. `assigned` is the consumer's partition count."""
         if self.room > 0 or assigned < 2:
             return []
         share = self._share(assigned)

@@ -39,5 +39,5 @@ class DaemonThreadPool(Executor):
                     future.set_result(call())
                 except BaseException as error:  # noqa: BLE001 - the caller raises it
                     future.set_exception(error)
-            del future, call  # an idle thread keeps no record
+            del future, call  # an idle thread must not keep a record alive
             self._free.release()

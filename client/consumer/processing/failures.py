@@ -120,7 +120,7 @@ class FailurePolicyExecutor:
         self.counters = ProcessingCounters()
 
     async def settle(self, record: Record, attempts: int, error: BaseException) -> RetryDecision | HandlerError | None:
-        """Decide what happens to a failed record. None: it counts as done. HandlerError: process() stops."""
+        """Apply the policy to a failed record. With None it counts as done, and with a HandlerError process() stops."""
         failure = failure_of(record, attempts, error)
         action = decide(self._policy, failure, self._rng.random())
         if isinstance(action, RetryDecision):

@@ -10,16 +10,16 @@ from penstock.client.consumer.processing.policies import DeadLetter, Policy, Ret
 from penstock.client.records import Record
 
 Handler: TypeAlias = Callable[[Any], object]
-"""Is called with a record, or with the result of `parse`. A coroutine function runs on the event loop, any other in a
-thread. When it returns, the record is done. Its result is ignored."""
+"""A function that is called with a record, or with the result of `parse`. A coroutine function runs on the event loop,
+any other in a thread. When it returns, the record is done. Its result is ignored."""
 Parse: TypeAlias = Callable[[Record], object]
 
 
 STOP = Stop()
-"""What happens with a record that fails outside a queue, unless the application says."""
+"""The default policy for a record that fails, except with a queue."""
 MAX_TIMEOUT_MS = 7 * 86_400_000
 CLEANUP_MS = 1_500
-"""After `stop_timeout_ms`, cancelled handlers get so long to end, and the last settlements of jobs as long again."""
+"""After `stop_timeout_ms`, cancelled handlers get this long to end, and the last settlements of jobs as long again."""
 
 
 class ProcessOptions(TypedDict, total=False):

@@ -22,7 +22,7 @@ QUEUE_BACKOFF_MS, QUEUE_MAX_BACKOFF_MS = 20_000, 600_000
 
 
 class _Default(int):
-    """A number that the application has left out, which has another value for a queue."""
+    """Stands for a number that the application has left out, and whose default differs for a queue."""
 
 
 class Failure(NamedTuple):
@@ -31,7 +31,7 @@ class Failure(NamedTuple):
     record: Record
     error: BaseException
     attempts: int
-    """How many times the handler was called. 0: the record could not be parsed."""
+    """How many times the handler was called. It is 0 if the record could not be parsed."""
     stage: Literal["parse", "handle"]
 
 
@@ -83,10 +83,11 @@ class DeadLetter:
     The record counts as done when that is durable.
 
     `topic` must exist. `producer` is an open Producer with acks "all": an asyncio one for the asyncio consumer, a
-    blocking one for the blocking consumer. None: process() makes its own. If the record cannot be written, process()
+    blocking one for the blocking consumer. Without one, process() makes its own. If the record cannot be written,
+    process()
     stops: no record is dropped.
 
-    Of a queue, `topic` is a setting, and the cluster writes the letters: there is no `producer`.
+    With a queue, `topic` is a setting of the queue, and the cluster writes the letters: there is no `producer`.
     """
 
     topic: str
@@ -145,7 +146,7 @@ def decide(policy: Policy, failure: Failure, chance: float) -> RetryDecision | E
 
 
 def delay_after(policy: Policy, attempts: int, chance: float) -> int:
-    """Return how many ms a record waits after so many failed attempts."""
+    """Return how many ms a record waits after this many failed attempts."""
     if not isinstance(policy, Retry):
         return 0
     bound = min(policy.max_backoff_ms, policy.backoff_ms << min(attempts - 1, 30))
@@ -153,7 +154,7 @@ def delay_after(policy: Policy, attempts: int, chance: float) -> int:
 
 
 def for_queue(policy: Policy | None) -> Policy:
-    """Return a policy with the defaults of queues. None retries for as long as the queue delivers the job."""
+    """Return a policy with the defaults of queues. Without a policy, a job is retried while the queue delivers it."""
     policy = policy or Retry(MAX_ATTEMPTS)
     if isinstance(policy, Retry) and {type(policy.backoff_ms), type(policy.max_backoff_ms)} == {_Default}:
         return replace(policy, backoff_ms=QUEUE_BACKOFF_MS, max_backoff_ms=QUEUE_MAX_BACKOFF_MS)

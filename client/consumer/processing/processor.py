@@ -27,9 +27,9 @@ from penstock.client.tracing import RecordTracer
 from penstock.protocol.reasons import Reason
 
 Poll: TypeAlias = Callable[[int, float], Awaitable[list[Record]]]
-"""The consumer's own: an application may have extended it."""
+"""The consumer's own poll method, which an application's subclass may have extended."""
 Commit: TypeAlias = Callable[[Mapping[TopicPartition, CommitPoint]], Awaitable[None]]
-"""The consumer's own, too."""
+"""The consumer's own commit method, which a subclass may have extended too."""
 END_TIMEOUT_MS = 60_000
 """How long ending process() may take without a group, where there is no rebalance timeout."""
 
@@ -45,11 +45,11 @@ class RecordProcessorDependencies(NamedTuple):
     topic_id: Callable[[str], bytes | None]
     """Returns the id of a topic if it is known now."""
     decode: Callable[[], Callable[[Record], Awaitable[Record | None]] | None] = lambda: None
-    """Returns what makes objects of records, for a consumer with schemas."""
+    """Returns the function that deserializes records, for a consumer with schemas."""
     tracing: Callable[[], RecordTracer | None] = lambda: None
-    """Returns what makes spans, if the program has configured it."""
+    """Returns the tracer, if the program has configured tracing."""
     queue: Callable[[], QueueReader | None] = lambda: None
-    """Returns what takes jobs, for the worker of a queue."""
+    """Returns the queue reader, if the consumer is a worker of a queue."""
 
 
 class RecordProcessor:
@@ -111,7 +111,7 @@ class RecordProcessor:
             run.finished.set()
 
     def check_reader(self) -> None:
-        """Refuse polls of others while process() is running: its handlers would miss those records."""
+        """Refuse other polls while process() is running, because its handlers would miss those records."""
         if self._run is not None and not self._run.is_feeding():
             raise invalid("process() is running: all records go to its handler")
 
@@ -167,12 +167,12 @@ class ConsumerRecordSource:
     def __init__(
         self, reading: Callable[[], ConsumerRuntime], poll: Poll, commit: Commit, group: GroupConfig | None
     ) -> None:
-        """`reading` returns what the consumer reads with now. It raises ClientClosedError before `open`."""
+        """`reading` returns the consumer's current runtime. It raises ClientClosedError before `open`."""
         self._runtime = reading
         self._poll = poll
         self._commit = commit
         self._paused: set[TopicPartition] = set()
-        """Paused by process()."""
+        """The partitions that process() has paused."""
         self.group = "" if group is None else group.group
         self.rebalance_timeout_ms = END_TIMEOUT_MS if group is None else group.rebalance_timeout_ms
         self.max_poll_interval_ms = 0 if group is None else group.max_poll_interval_ms

@@ -1,4 +1,4 @@
-"""The shell of process() for a queue: passes jobs to handlers, settles them as the policy says, and ends in order.
+"""The shell of process() for a queue: passes jobs to handlers, settles them by the policy, and ends gracefully.
 
 Owns `concurrency` tasks and a timer. A run ends with `stop`, with the first failure that stops it, or when it is
 cancelled. Then no more handlers are called, and unstarted jobs go back. Running handlers have `stop_timeout_ms` to
@@ -60,13 +60,13 @@ TOO_LONG = "its handler took longer than job_timeout_ms"
 STOP_TIMEOUT_MS = 25_000
 """The default of `stop_timeout_ms`. Kubernetes kills a program 30 s after SIGTERM."""
 HUNG_TIMEOUTS = 3
-"""A handler that cannot be cancelled counts as hung after so many times `job_timeout_ms`. A slow one ends before."""
+"""A handler that cannot be cancelled counts as hung after this many times `job_timeout_ms`. A slow one ends earlier."""
 KEPT_MS = 300_000
-"""How long a job waits that has stopped its worker in its last delivery, if giving it up would leave no trace."""
+"""The delay of a job that stopped its worker in its last delivery, if giving it up would leave no trace."""
 LOOK_S = 0.1
-"""How often running handlers are checked for their time."""
+"""How often running handlers are checked for their timeout."""
 _lease_of_handler: ContextVar[Lease] = ContextVar("lease_of_handler")
-"""The tasks that a handler starts inherit it."""
+"""The lease of the job whose handler is running. Tasks that the handler starts inherit it."""
 _in_handlers: set[tuple[object, ...]] = set()
 """The jobs whose handlers run in this process, also in threads that an earlier run has left behind."""
 _LOG = logging.getLogger("penstock.client")
@@ -98,10 +98,10 @@ class _Handling:
         self.job = job
         self.task = task
         self.is_on_loop = True
-        """It is a coroutine, and can be cancelled. A thread cannot."""
+        """The handler is a coroutine, so it can be cancelled. A thread cannot."""
         self.is_unwanted = self.is_overdue = self.is_hung = self.is_abandoned = False
         self.is_reported = False
-        """It was logged and counted as lost."""
+        """The job was logged and counted as lost."""
 
     @property
     def is_interrupted(self) -> bool:
@@ -115,7 +115,7 @@ class _Handling:
         self.is_unwanted = True
 
     def on_awaitable(self) -> bool:
-        """A plain handler has returned a coroutine, as a lambda may. Return whether to run it."""
+        """Note that a plain handler has returned a coroutine, as a lambda may. Return whether to run it."""
         self.is_on_loop = not self.is_unwanted
         return self.is_on_loop
 
@@ -151,7 +151,7 @@ class JobProcessingLoop:
         self._task: asyncio.Task[object] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._until_ms: int | None = None
-        """Running handlers must end by then. None: the run is not ending."""
+        """The deadline for running handlers, or None while the run is not ending."""
         self.finished = asyncio.Event()
         """Is set by the RecordProcessor after the run has ended."""
 
@@ -161,11 +161,11 @@ class JobProcessingLoop:
         return self.counters.snapshot(len(self._running), self._core.held)
 
     def stop(self) -> None:
-        """End in order. It changes nothing else, because a signal handler may call it between any two steps."""
+        """Request a graceful end. This changes nothing else, because a signal handler may call it at any point."""
         self._ended.set()
 
     def is_within(self) -> bool:
-        """Return whether the caller is a handler of this run, or a coroutine that one waits for."""
+        """Return whether the caller is a handler of this run, or a coroutine that such a handler waits for."""
         task = asyncio.current_task()
         return any(handling.task is task for handling in self._running.values()) or self._calls.are_waiting()
 
@@ -221,7 +221,7 @@ class JobProcessingLoop:
         if not handling.is_reported:
             handling.is_reported = True
             self.counters.lost += 1
-            if lease.is_over:  # else the reader has said it
+            if lease.is_over:  # else the reader has reported it
                 text = "the lease of %s is over, and another worker may get it: it could not be extended in time"
                 _LOG.warning(text, lease)
         if self._config.cancel_lost and not lease.is_settled:
@@ -302,7 +302,7 @@ class JobProcessingLoop:
             task.uncancel()
 
     async def _call(self, job: Job, handling: _Handling) -> None:
-        """Call the handler, once that of an earlier delivery has ended here. Its lease was lost, or it has hung."""
+        """Call the handler. First wait for that of an earlier delivery, which lost its lease or hung, to end here."""
         name = (self._reader.config.queue, job[:4])
         if name in _in_handlers:
             _LOG.warning("%s waits for the handler of an earlier delivery, which still runs", job.lease)
@@ -379,7 +379,7 @@ class JobProcessingLoop:
     def _stop_at(self, lease: Lease, failure: Failure) -> None:
         """End the run. A program that has chosen to stop rather than drop a job does not lose it."""
         is_chosen = self._config.on_failure is not None and isinstance(end_of(self._policy), Stop)
-        must_log = self._error is not None or not lease.is_settled  # else the error of process() says it all
+        must_log = self._error is not None or not lease.is_settled  # else the error of process() reports it
         now_ms, reason = self._reader.now_ms(), reason_of(failure)
         if lease.is_last and is_chosen and not self._reader.has_dead_letter_topic:
             self._reader.settle(lease, UNTOUCHED, now_ms, KEPT_MS)
@@ -420,7 +420,7 @@ class JobProcessingLoop:
         _LOG.warning("the handler of %s has run for %g s (job_timeout_ms): %s", lease, limit_s, fate)
 
     def _on_hung(self, lease: Lease, handling: _Handling) -> None:
-        """Give the job up: another delivery would run beside this one. Only a new process gets the thread back."""
+        """Give the job up, as another delivery would run at the same time. Only a new process frees the thread."""
         handling.is_hung = True
         text = f"{TOO_LONG}, and had not ended after {HUNG_TIMEOUTS * self._timeout_ms(lease) / 1000:g} s"
         failure = Failure(handling.job, TimeoutError(text), handling.job.deliveries, "handle")

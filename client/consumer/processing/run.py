@@ -1,4 +1,4 @@
-"""The shell of process(): passes records to handlers, commits those that are done, and ends in order.
+"""The shell of process(): passes records to handlers, commits those that are done, and ends gracefully.
 
 Owns the tasks: `concurrency` workers, one task that polls, and one that commits. A record is committed only after it is
 done. A run ends with `stop`, with the first failure that stops it, or when it is cancelled. Then no more handlers are
@@ -45,7 +45,7 @@ class RecordSource(Protocol):
 
     @property
     def group(self) -> str:
-        """The name of the group. Empty: there is none, and nothing is committed."""
+        """The name of the group. If it is empty, there is no group and nothing is committed."""
 
     @property
     def rebalance_timeout_ms(self) -> int:
@@ -77,7 +77,7 @@ class RecordSource(Protocol):
         """End a pause that `pause` began."""
 
     def drive(self, drainer: RevocationDrainer | None) -> None:
-        """Let this drainer finish records before partitions are given up. None: end that."""
+        """Let this drainer finish records before partitions are given up. None removes the drainer."""
 
 
 class ProcessingLoop:
@@ -102,9 +102,9 @@ class ProcessingLoop:
         self._workers: dict[InFlightRecord, asyncio.Task[None]] = {}
         self._idle: deque[asyncio.Future[None]] = deque()
         self._interrupted: dict[InFlightRecord, None] = {}
-        """Works whose handlers this run has cancelled."""
+        """The records whose handlers this run has cancelled."""
         self._settling: dict[InFlightRecord, None] = {}
-        """Works whose handlers have failed, while the failure policy is carried out."""
+        """The records whose handlers have failed, while the failure policy is carried out."""
         self._watchers: list[asyncio.Future[None]] = []
         self._ended = asyncio.Event()
         self._is_cut = False
@@ -126,13 +126,13 @@ class ProcessingLoop:
         return self.counters.snapshot(len(self._workers), self._core.in_flight)
 
     def stop(self) -> None:
-        """End in order: handlers that were called finish, and what is done is committed."""
+        """End gracefully: running handlers finish, and what is done is committed."""
         self._core.drain(self._core.partitions)
         self._ended.set()
         self._notify()
 
     def is_within(self) -> bool:
-        """Return whether the caller is a handler of this run, or a coroutine that one waits for."""
+        """Return whether the caller is a handler of this run, or a coroutine that such a handler waits for."""
         return asyncio.current_task() in self._workers.values() or self._calls.are_waiting()
 
     def is_feeding(self) -> bool:
@@ -231,7 +231,7 @@ class ProcessingLoop:
                 self._turn_ms = self._clock.monotonic_ms()
 
     async def _next(self) -> InFlightRecord | None:
-        """Wait for the next record to handle. None: there will be none."""
+        """Wait for the next record to handle. Return None if there will be no more."""
         while not self._is_cut:
             now_ms = self._clock.monotonic_ms()
             work = self._core.next(now_ms)
@@ -452,7 +452,7 @@ class ProcessingLoop:
 
 
 def _left(ending: Sequence[CommitPositionTracker]) -> list[TopicPartition]:
-    """Return the partitions that were not lost meanwhile. Those that were may have come back, and go on then."""
+    """Return the partitions that were not lost meanwhile. A lost one may have been assigned again, and then goes on."""
     return [progress.partition for progress in ending if not progress.is_lost]
 
 

@@ -1,4 +1,4 @@
-"""A worker's calls: finds the queue's coordinator, goes round nodes that fail, and creates or checks the queue.
+"""A worker's calls: finds the queue's coordinator, avoids nodes that fail, and creates or checks the queue.
 
 Any node passes calls on to the coordinator. So no call waits until that is found, and one that cannot be reached from
 here is no obstacle. Owns the task that looks for it.
@@ -30,12 +30,13 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 
 FIND_INTERVAL_MS = 10_000
-"""A node that has lost the role passes calls on without saying so. Also how long a node that has failed is avoided."""
+"""How often the coordinator is looked up, since a former one forwards calls silently. Failed nodes are avoided as
+long."""
 FIND_ATTEMPT_MS = 3_000
 SAY_AFTER_MS = 10_000
-"""Calls that fail for so long are logged as a warning, once."""
+"""When calls have failed for this long, one warning is logged."""
 CREATE_ATTEMPTS = 8
-"""One node may say that the queue exists, and the next not know it yet."""
+"""Creating takes several attempts, because one node may say that the queue exists while the next does not know it."""
 _TAKE, _SETTLE = attrgetter("queues.Take"), attrgetter("queues.Settle")
 _FIND, _DESCRIBE = attrgetter("queues.FindQueueCoordinator"), attrgetter("queues.DescribeQueue")
 _CREATE = attrgetter("queues.CreateQueue")
@@ -44,17 +45,17 @@ T = TypeVar("T")
 
 
 def may_pass(error: PenstockError) -> bool:
-    """Return whether a later call may succeed."""
+    """Return whether the error may be temporary, so that a later call may succeed."""
     return is_retriable(error) or is_unknown(error)
 
 
 class QueueCoordinatorClient:
-    """The way from a worker to its queue's coordinator. Used from one event loop. Calls raise PenstockError."""
+    """A worker's client for its queue's coordinator. Used from one event loop. Calls raise PenstockError."""
 
     def __init__(self, config: QueueConfig, session: ClientSession, timeout_ms: int) -> None:
-        """`timeout_ms`: for each call of `prepare`."""
+        """`timeout_ms` applies to each call of `prepare`."""
         self.failing_since_ms: int | None = None
-        """Since then no Take or Settle has succeeded, and one has failed."""
+        """The time of the first failure since the last Take or Settle that succeeded."""
         self.last_error: PenstockError | None = None
         self._config = config
         self._session = session
@@ -75,7 +76,7 @@ class QueueCoordinatorClient:
     async def prepare(self, needs: QueueNeeds, *, may_create: bool) -> int:
         """Check the topics, and see to it that the queue has what is needed, or gets it from the first Take.
 
-        Returns the id of the queue that has it. 0: whichever the first Take finds or creates.
+        Returns the id of the queue that has it. 0 stands for whichever queue the first Take finds or creates.
         """
         metadata = self._session.metadata
         metadata.want(self._config.topics)
@@ -107,7 +108,7 @@ class QueueCoordinatorClient:
         raise invalid(f"queue {name!r} is being created and deleted by others: try again")
 
     async def _create(self, needs: QueueNeeds, settings: pb.QueueSettings) -> pb.CreateQueueResponse | None:
-        """Return None if it exists."""
+        """Create the queue. Return None if it exists already."""
         name = self._config.queue
         request = pb.CreateQueueRequest(queue=name, settings=settings)
         policy = CallRetryPolicy(self._timeout_ms, write=True)
@@ -146,7 +147,7 @@ class QueueCoordinatorClient:
         return answer
 
     def _choose(self, now_ms: int) -> str:
-        """Return the coordinator, unless it has failed lately. Then another node, or the one that has failed first."""
+        """Return the coordinator, or another node if it has failed lately. If all have, the one that failed first."""
         if now_ms >= self._find_at_ms and (self._finding is None or self._finding.done()):
             self._find_at_ms = now_ms + FIND_INTERVAL_MS
             self._finding = asyncio.create_task(self._find_again())

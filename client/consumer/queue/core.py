@@ -4,7 +4,7 @@ Invariants:
 
 - A job is started only while a quarter of its lease is left, by the worker's own clock (rule 48).
 - A job that is not started soon goes back untouched. So it loses no delivery, and other workers can have it.
-- A suspect, which may be what kills workers, does not run beside jobs that are young or taken later.
+- A suspect, a job that may crash its workers, does not run together with jobs started recently or taken later.
 - The first settlement of a job counts. It is sent until it is answered.
 """
 
@@ -24,21 +24,21 @@ NEVER_MS = 1 << 62
 AHEAD_MS = 100
 """Besides jobs for its free handlers, a worker takes those that it will start within this time."""
 PACE_MS = 500
-"""About so much time at work tells how fast a worker is."""
+"""A worker's pace is measured over about this much busy time."""
 UNSTARTED_MS = 500
-"""Jobs go back when they have not been started for so long."""
+"""Jobs are put back when they have not been started for this long."""
 LINGER_MS = AHEAD_MS
 """How long a settlement waits for a Take that carries it. A busy worker makes the next one within this time."""
 PAUSE_MS = 5_000
-"""A handler that has run for so long is not expected to kill the worker, so a suspect may start beside it."""
+"""A handler that has run for this long is not expected to crash the worker, so a suspect may start meanwhile."""
 ALONE_MS = 60_000
-"""Beside a suspect, no jobs are taken for so long. In its last delivery, none are taken until it has ended."""
+"""While a suspect runs, no jobs are taken for this long. In its last delivery, none are taken until it has ended."""
 CALL_SETTLEMENTS = MAX_SETTLEMENTS // 5
-"""In one call. With the longest reasons they have about 2 MiB."""
+"""The most settlements in one call. With the longest reasons they take about 2 MiB."""
 
 
 class Settlement(NamedTuple):
-    """What the worker has to say of a job. Numbers ascend."""
+    """A worker's settlement or extension of a job. Settlements are numbered in ascending order."""
 
     number: int
     lease: Lease
@@ -48,22 +48,22 @@ class Settlement(NamedTuple):
 
 
 class Pace:
-    """How many jobs a worker settles in the time in which it has some."""
+    """The rate at which a worker settles jobs, measured over the time in which it holds any."""
 
     def __init__(self) -> None:
         self.jobs = 0.0
         self.busy_ms = 0.0
         self.since_ms: int | None = None
-        """The time since then is not in `busy_ms` yet. None: the worker has no job."""
+        """The start of the busy time that is not in `busy_ms` yet, or None while the worker has no job."""
 
     def rest(self, now_ms: int) -> None:
-        """The worker has no job any more."""
+        """Note that the worker has no job any more."""
         if self.since_ms is not None:
             self.busy_ms += now_ms - self.since_ms
             self.since_ms = None
 
     def ahead(self, now_ms: int) -> int:
-        """Return how many jobs it will settle in AHEAD_MS. Never many more than it has been seen to."""
+        """Return how many jobs the worker will settle in AHEAD_MS, but never many more than it has settled so far."""
         if self.since_ms is not None:
             self.rest(now_ms)
             self.since_ms = now_ms
@@ -89,17 +89,17 @@ class WorkerCore:
         self.due_ms = NEVER_MS
         """`look` has nothing to do before this time."""
         self.send_ms = NEVER_MS
-        """From then on, settlements should not wait for a Take."""
+        """After this time, settlements are sent without waiting for a Take."""
         self.last_number = 0
         self._prefetch_bytes = prefetch_bytes
         self._taken: deque[_TakenJobs] = deque()
         self._started: dict[bytes, Lease] = {}
-        """By receipt: those that are not settled, and may still be held."""
+        """The leases of started jobs that are not settled and may still be held, by receipt."""
         self._unsent: list[Settlement] = []
         self._extensions: list[Settlement] = []
-        """Unsent, too. They never go with a Take, which has more time to fail."""
+        """The extensions that are not sent yet. They never go with a Take, which can take longer to fail."""
         self._unanswered: dict[int, None] = {}
-        """The numbers of all that are unsent or under way, ascending."""
+        """The numbers of all settlements that are unsent or in flight, ascending."""
         self._pace = Pace()
         self._suspects: list[Lease] = []
         self._pause_until_ms = 0
@@ -118,7 +118,7 @@ class WorkerCore:
         return self._pace.ahead(now_ms)
 
     def wanted(self, free: int, most_held: int, now_ms: int) -> int:
-        """Return how many jobs to take now for so many free handlers. The call carries the unsent settlements."""
+        """Return how many jobs to take now for `free` idle handlers. The call carries the unsent settlements."""
         if now_ms < self._pause_until_ms and _is_held(self._suspects[-1], now_ms):
             self.due_ms = min(self.due_ms, self._pause_until_ms)
             return 0
@@ -141,7 +141,7 @@ class WorkerCore:
     def add_suspect(self, job: Job, size: int, now_ms: int) -> None:
         """Take a job that may kill its worker, and no others until it is settled or has run for a while.
 
-        While the worker holds another such, one in its last delivery goes back untouched.
+        While the worker holds another suspect, a suspect in its last delivery goes back untouched.
         """
         self._suspects = [lease for lease in self._suspects if _is_held(lease, now_ms)]
         if self._suspects and job.lease.is_last:
@@ -154,7 +154,7 @@ class WorkerCore:
             self._pause_until_ms = NEVER_MS if job.lease.is_last else now_ms + ALONE_MS
 
     def add(self, jobs: Sequence[Job], size: int, now_ms: int) -> None:
-        """Take the jobs of an answer, which has so many bytes."""
+        """Add the jobs of an answer of `size` bytes."""
         if jobs:
             self._taken.append(_TakenJobs(deque(jobs), now_ms + UNSTARTED_MS, size))
             self.unstarted += len(jobs)
@@ -170,7 +170,7 @@ class WorkerCore:
         return None
 
     def start(self, now_ms: int, extend_for_ms: int | None = None) -> None:
-        """Start the job that `first` has returned. Its lease is extended in the background for so long."""
+        """Start the job that `first` has returned. Its lease is extended in the background for `extend_for_ms`."""
         jobs = self._taken[0].jobs
         lease = jobs.popleft().lease
         if not jobs:
@@ -196,7 +196,7 @@ class WorkerCore:
     # -- settling
 
     def settle(self, lease: Lease, action: Action, now_ms: int, delay_ms: int = 0, reason: str = "") -> None:
-        """Settle a job, unless it is. `lease` may be a copy of the worker's own."""
+        """Settle a job, unless it is settled already. `lease` may be a copy of the worker's own."""
         if lease.is_settled:
             return
         lease.is_settled = True
@@ -224,7 +224,7 @@ class WorkerCore:
             self._return_first(now_ms)
 
     def return_started(self, now_ms: int, reason: str) -> None:
-        """Put back the jobs that were started and not settled. Their deliveries count: they may be why work ends."""
+        """Put back the started jobs that are not settled. Their deliveries count, as they may be why the work ends."""
         for lease in list(self._started.values()):
             self.settle(lease, AGAIN, now_ms, 0, reason)
 
@@ -285,7 +285,7 @@ class WorkerCore:
         """Take the answer to a call. Return the leases that it shows to have been lost.
 
         A call may have been repeated, also by a node. So within its lease, a job that is gone or no longer leased is
-        taken to be so because of this settlement.
+        assumed to have been ended by this settlement.
         """
         lost = []
         for (number, lease, action, _, _), result in zip(sent, results, strict=True):
@@ -306,7 +306,7 @@ class WorkerCore:
         lease.is_extending = False
         if result == OK:
             lease.until_ms = max(lease.until_ms, held_until_ms(sent_ms, lease.duration_ms))
-        if lease.is_settled:  # that may have overtaken the extension
+        if lease.is_settled:  # the settlement may have overtaken the extension
             return False
         if result == OK:
             lease.is_over = lease.is_over and now_ms >= lease.until_ms
@@ -316,7 +316,7 @@ class WorkerCore:
         return result != OK
 
     def on_failure(self, sent: Sequence[Settlement]) -> None:
-        """A call has failed, and its settlements are sent again."""
+        """Note that a call has failed. Its settlements are sent again."""
         again = [one for one in sent if one.number in self._unanswered]
         self._unsent[:0] = [one for one in again if one.action != EXTEND]
         self._extensions[:0] = [one for one in again if one.action == EXTEND]
@@ -324,7 +324,7 @@ class WorkerCore:
             self.send_ms = 0
 
     def on_refusal(self, sent: Sequence[Settlement]) -> None:
-        """Settlements were refused for good. Their leases run out."""
+        """Note that settlements were refused for good. Their leases will expire."""
         for one in sent:
             self._unanswered.pop(one.number, None)
 

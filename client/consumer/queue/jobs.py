@@ -7,7 +7,8 @@ from penstock.v1 import queue_service_pb2 as pb
 
 NO_TIME_MS = -1
 DRIFT_PARTS = 50
-"""A worker lets go of a lease one such part early: its timers are late, and its clock may be slower than a node's."""
+"""A worker ends a lease early by 1/DRIFT_PARTS of it: its timers are late, and its clock may be slower than a
+node's."""
 
 
 class Lease:
@@ -33,25 +34,25 @@ class Lease:
     ) -> None:
         self.receipt = receipt
         self.place = place
-        """Topic, partition and offset."""
+        """The job's topic, partition and offset."""
         self.owner = owner
-        """Names the consumer that has taken it."""
+        """Identifies the consumer that has taken the job."""
         self.duration_ms = duration_ms
         self.until_ms = until_ms
         """Nobody else has the job before this time."""
         self.began_ms = 0
         """When the worker has started the job."""
         self.is_last = False
-        """The queue gives the job up if this delivery fails. Older nodes tell it only of suspects."""
+        """The queue gives the job up if this delivery fails. Older nodes report this only for suspects."""
         self.extend_until_ms: int | None = None
-        """It is extended in the background until then. None: only the application extends it."""
+        """The lease is extended in the background until this time. If it is None, only the application extends it."""
         self.is_extending = False
         self.is_settled = False
         """A settlement was made, and further ones are ignored. It may not be durable yet."""
         self.is_over = False
-        """It was seen to be past `until_ms`. An extension may still succeed."""
+        """The worker has seen `until_ms` pass. An extension may still succeed."""
         self.is_lost = False
-        """The coordinator has said that it has ended."""
+        """The coordinator has said that the lease has ended."""
 
     def __str__(self) -> str:
         topic, partition, offset = self.place
@@ -64,7 +65,7 @@ class Job(Record[V, K]):
     deliveries: int = 1
     """How often the queue has given it to a worker, this time included."""
     lease: Lease
-    """The consumer's own notes on this delivery."""
+    """The consumer's internal state of this delivery."""
 
     def _replace(self, /, **fields: Any) -> Self:
         copy = super()._replace(**fields)
@@ -73,7 +74,7 @@ class Job(Record[V, K]):
 
 
 def held_until_ms(began_ms: int, duration_ms: int) -> int:
-    """Return until when a worker relies on a lease that has not begun before `began_ms`."""
+    """Return the time until which a worker may rely on a lease that began at `began_ms` or later."""
     return began_ms + duration_ms - duration_ms // DRIFT_PARTS
 
 

@@ -62,7 +62,7 @@ def _is_name(name: object, most: int) -> bool:
 def split_queue(options: Mapping[str, Any], plain: object) -> tuple[dict[str, Any], QueueConfig | None]:
     """Separate the settings of a queue from the others. `plain` has the defaults of those that need no group.
 
-    Raises InvalidRequestError for those that need a queue and have none, and for those that no queue has.
+    Raises InvalidRequestError for a queue's settings without a queue, and for settings that do not apply to a queue.
     """
     rest = dict(options)
     own = {name: rest.pop(name) for name in ("queue", "lease_ms", "ordered")}
@@ -82,16 +82,16 @@ def split_queue(options: Mapping[str, Any], plain: object) -> tuple[dict[str, An
 
 
 class QueueNeeds(NamedTuple):
-    """What a worker needs of its queue's settings. None: anything will do."""
+    """What a worker needs of its queue's settings. A field that is None accepts any value."""
 
     ordered: bool | None = None
     start: str | None = None
     dead_letter_topic: str | None = None
     deliveries: int = 1
-    """At least."""
+    """The minimum for the queue's `max_deliveries`."""
 
     def settings(self) -> pb.QueueSettings | None:
-        """Return the settings with which to create the queue. None: the defaults will do."""
+        """Return the settings with which to create the queue, or None if the defaults will do."""
         settings = pb.QueueSettings(dead_letter_topic=self.dead_letter_topic, ordered=self.ordered or None)
         if self.start == "latest":
             settings.start = STARTS[self.start]

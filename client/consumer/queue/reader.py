@@ -38,34 +38,34 @@ from penstock.v1 import queue_service_pb2 as pb
 
 JobOrMany: TypeAlias = Record[Any, Any] | Iterable[Record[Any, Any]]
 TAKE_WAIT_MS = 1_000
-"""How long a Take waits for jobs. So long an idle worker may need to stop."""
+"""How long a Take waits for jobs. An idle worker may need this long to stop."""
 TAKE_TIMEOUT_MS = 5_000
-"""Besides its wait."""
+"""The timeout of a Take, in addition to its wait for jobs."""
 SETTLE_TIMEOUTS_MS = (1_000, 5_000)
-"""A sixth of the lease within these bounds, so that an extension has time to get past a silent node."""
+"""The bounds of a Settle's timeout. It is a sixth of the lease, so that an extension can get past a silent node."""
 MAX_TIMEOUT_MS = 20_000
 """While calls fail, their timeouts grow up to this: the cluster may only be slow."""
 ANSWER_MS = 1_000
-"""After its timeout, a poll waits so long for the answer to its Take. So even the shortest one gets jobs."""
+"""After its timeout, a poll waits this long for the answer to its Take. So even the shortest poll gets jobs."""
 TIMER_MS = 1_000
-"""The longest timer. Those of an event loop stand still while the machine sleeps."""
+"""The longest timer that is set, because an event loop's timers stand still while the machine sleeps."""
 _LOG = logging.getLogger("penstock.client")
 
 
 class JobHandlers(Protocol):
-    """A run of process(), as far as the reader needs it."""
+    """The interface through which the queue reader passes jobs to a run of process()."""
 
     def wanted(self, now_ms: int) -> int:
         """Return how many jobs to take now."""
 
     def on_jobs(self) -> None:
-        """Jobs can be started."""
+        """Note that jobs can be started."""
 
     def on_ended(self, lease: Lease) -> None:
-        """A lease is over or lost. This may be said twice."""
+        """Note that a lease has expired or is lost. This may be called twice for one lease."""
 
     def on_error(self, error: BaseException) -> None:
-        """Jobs cannot be taken or settled, and trying again does not help."""
+        """Note that jobs cannot be taken or settled, and that a retry does not help."""
 
 
 class _Poll:
@@ -75,10 +75,10 @@ class _Poll:
 
     def __init__(self, jobs: int | None, until_ms: int) -> None:
         self.jobs = jobs
-        """None: one, and as many as the pace suggests."""
+        """How many jobs the poll wants. None means one, plus as many as the worker's pace suggests."""
         self.until_ms = until_ms
         self.is_answered = False
-        """A Take has ended since it began."""
+        """A Take has ended since the poll began."""
 
 
 class QueueReader:
@@ -91,19 +91,20 @@ class QueueReader:
         self.core = WorkerCore(consumer.prefetch_bytes)
         self.now_ms = session.clock.monotonic_ms
         self.has_dead_letter_topic = False
-        """As the last Take has said."""
+        """Whether the queue has a dead-letter topic, according to the last Take."""
         self._session = session
         self._decoding = decoding
         self._timeout_ms = consumer.request_timeout_ms
         self._coordinator = QueueCoordinatorClient(config, session, consumer.request_timeout_ms)
         self._owner = session.unique()
-        """Is in each lease. It changes with the cluster."""
+        """The id that marks this reader's leases. It changes when the cluster is replaced."""
         self._worker = config.client_id or f"{socket.gethostname()[:64]}-{self._owner[:8]}"
         self._needs = config.needs
         self._fitted: QueueNeeds | None = None
-        """What the queue was last found to have."""
+        """The needs that the queue was last found to meet."""
         self._queue_id = 0
-        """Of the queue that it has met. It works for no other, and does not make it again. 0: none yet."""
+        """The id of the queue, or 0 until it is known. The reader works for no other queue, and does not recreate this
+        one."""
         self._has_begun = False
         self._lease_ms = config.lease_ms or limits.DEFAULT_LEASE_MS
         self._handlers: JobHandlers | None = None
@@ -123,11 +124,11 @@ class QueueReader:
         self._waited_in_vain = False
         """A release has run out of time, and no call was answered since."""
         self._error: BaseException | None = None
-        """For the next poll. No jobs are taken meanwhile."""
+        """An error for the next poll to raise. No jobs are taken until then."""
         self._refusal: BaseException | None = None
-        """Of settlements, for the next flush."""
+        """The error with which settlements were refused, for the next flush to raise."""
         self._lost: tuple[Lease, int] | None = None
-        """The first lease since the last commit whose settlement came too late, and the number of all."""
+        """The first lease since the last commit whose settlement came too late, and the number of such leases."""
         session.connections.cluster.on_gone.append(self._start_afresh)
 
     async def finish(self) -> None:
@@ -159,7 +160,7 @@ class QueueReader:
     # -- process()
 
     def drive(self, handlers: JobHandlers | None, needs: QueueNeeds | None = None) -> None:
-        """Take jobs for these handlers, if the queue has what they need. None: end that."""
+        """Take jobs for these handlers, if the queue has what they need. None removes the handlers."""
         self._handlers, self._error, self._lost = handlers, None, None
         self._needs = needs or self.config.needs
         if self._needs != self._fitted:  # no handler gets a job of a queue that is not checked
@@ -172,7 +173,7 @@ class QueueReader:
         return self._fitted == self._needs
 
     async def release(self, timeout_ms: int | None = None) -> None:
-        """Put back the unstarted jobs, also those that are on their way, and flush. Nobody may want more."""
+        """Put back the unstarted jobs, including those in flight, and flush. Call it only when no more are wanted."""
         await end_tasks([] if self._preparing is None else [self._preparing])
         self.core.return_unstarted(self.now_ms())
         until_ms = self.now_ms() + min(timeout_ms or NEVER_MS, self._timeout_ms)
@@ -237,7 +238,7 @@ class QueueReader:
             raise invalid("process() is running: all records go to its handler")
 
     def _hand_out(self, most: int) -> list[Record[Any, Any]]:
-        """Raises the errors of decoding only for the first job."""
+        """Return up to `most` jobs. A decoding error is raised only if it concerns the first job."""
         core, now_ms, jobs = self.core, self.now_ms(), list[Record[Any, Any]]()
         while len(jobs) < most and (job := core.first(now_ms)) is not None:
             try:
@@ -275,7 +276,7 @@ class QueueReader:
             self.settle(lease, action, now_ms, delay_ms, reason)
 
     def settle(self, lease: Lease, action: Action, now_ms: int, delay_ms: int = 0, reason: str = "") -> None:
-        """Settle a job in the background, unless it is settled. If its lease is lost, the next commit says so."""
+        """Settle a job in the background, unless it is settled. If its lease is lost, the next commit raises that."""
         if not lease.is_lost:
             self.core.settle(lease, action, now_ms, delay_ms, reason)
         elif not lease.is_settled:
@@ -301,7 +302,7 @@ class QueueReader:
             raise _lost_error(*lost)
 
     def _leases_of(self, given: Iterable[JobOrMany]) -> list[Lease]:
-        """Return those of all jobs, or raise an error for the first that is none of this consumer."""
+        """Return the leases of the jobs. Raise an error for the first that is not a job of this consumer."""
         leases = []
         for one in given:
             for job in _each(one):
@@ -334,7 +335,7 @@ class QueueReader:
     # -- calls
 
     def plan(self) -> None:
-        """Look what is to be done, after all that is ready to run now: so its settlements share a call."""
+        """Schedule a check for work after all callbacks that are ready now, so that their settlements share a call."""
         if not self._is_planned:
             self._is_planned = True
             self._session.loop.call_soon(self._step)
@@ -404,7 +405,7 @@ class QueueReader:
         else:
             self._taking, self._take_waits = None, False
         self._notify()
-        if task.cancelled():  # as all are at the end of asyncio.run: begin no other unless somebody needs it
+        if task.cancelled():  # asyncio.run cancels all tasks at its end: start another only on demand
             self.core.on_failure(sent)
             if not (self._flushes or self._handlers):
                 return
@@ -421,7 +422,7 @@ class QueueReader:
             self.core.on_refusal(sent)
             self._refusal = error
         else:
-            self.core.on_failure(sent)  # it may be the topics that are refused
+            self.core.on_failure(sent)  # the refusal may concern only the topics
             self._fitted = self._fitted if isinstance(error, UnknownQueueError) else None
         self._error = error
         if self._handlers is not None:

@@ -44,7 +44,7 @@ class PartitionComparison:
         bounds: tuple[SourceBounds, SourceBounds],
         memory_bytes: int,
     ) -> None:
-        """The source's come first. The copy's bounds were asked for before the source's."""
+        """In `logs` and `bounds` the source comes first. The copy's bounds were fetched before the source's."""
         self.result = result
         self._logs = logs
         self._bounds = source, copy = bounds
@@ -104,7 +104,7 @@ class PartitionComparison:
                 self._step(offset, source, copy)
 
     def _pass_identical(self, source: LogCursor, copy: LogCursor) -> bool:
-        """Pass the next batches if they have the same bytes, and lie within the range."""
+        """Skip the next batches if they have the same bytes on both sides, and lie within the range."""
         if source.records or copy.records or not source.batches or not copy.batches:
             return False
         batch = source.batches[0]

@@ -11,7 +11,7 @@ from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.protocol.batch import InvalidBatchError
 
 PATIENCE_S = 30.0
-"""How long a side may give nothing."""
+"""How long a side may return no data before it counts as unreadable."""
 RETRY_S = 0.1
 FETCH_WAIT_MS = 500
 
@@ -24,10 +24,10 @@ class CheckedLog(NamedTuple):
     """One side of a pair."""
 
     name: str
-    """For messages."""
+    """The side's name in messages."""
     cluster: MirrorSource
     position: SourcePosition
-    """At offset 0."""
+    """The log's position at offset 0."""
     fetch_bytes: int
 
 
@@ -56,15 +56,15 @@ def _problem(log: CheckedLog, read: SourceRead) -> str:
 
 
 class LogCursor:
-    """A place in a log, and what was fetched beyond it. Methods raise UnreadableLogError."""
+    """A position in a log, and what was fetched beyond it. Methods raise UnreadableLogError."""
 
     def __init__(self, log: CheckedLog, start: int, end: int) -> None:
         self.start = start
-        """Records below this are left out. It rises with `skip_to`, and when retention has passed the cursor."""
+        """Records below this offset are skipped. It rises with `skip_to`, and when retention has passed the cursor."""
         self.end = end
         self.records: deque[ComparedRecord] = deque()
         self.batches: deque[StoredBatch] = deque()
-        """They follow `records`."""
+        """The fetched batches that come after `records`."""
         self._log = log
         self._position = log.position._replace(offset=start)
 
@@ -75,7 +75,7 @@ class LogCursor:
 
     @property
     def offset(self) -> int:
-        """After `fill`: no record that is left lies below this. At most the end."""
+        """After `fill`, a lower bound for the offsets of the remaining records. It is at most the end."""
         if self.records:
             return self.records[0].offset
         return min(self.end, self.batches[0].base_offset) if self.batches else self.end
@@ -117,7 +117,7 @@ class LogCursor:
             self._position = self._log.position._replace(offset=offset)
 
     async def peek(self) -> ComparedRecord | None:
-        """Return the next record, which stays. None: the end is reached."""
+        """Return the next record without taking it, or None at the end."""
         while not self.records:
             await self.fill()
             if self.offset >= self.end:
@@ -126,7 +126,7 @@ class LogCursor:
         return self.records[0]
 
     async def take(self) -> list[ComparedRecord]:
-        """Return the next few records. None: the end is reached."""
+        """Return the next few records, or None at the end."""
         await self.peek()
         records, self.records = list(self.records), deque()
         return records

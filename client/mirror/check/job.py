@@ -12,7 +12,7 @@ from penstock.client.records import TopicPartition
 
 LEAST_FETCH_BYTES, MOST_FETCH_BYTES = 16 * 1024, 4 * 1024 * 1024
 FETCHES_IN_MEMORY = 16
-"""Each side has one that is compared, one that is read ahead, and copies of both. The other half is for keys."""
+"""Each side holds one fetch that is compared, one read ahead, and copies of both. Half the memory is for keys."""
 _EMPTY = SourceBounds(0, 0, 0)
 
 
@@ -26,7 +26,7 @@ async def check_partitions(
 ) -> list[PartitionCheck]:
     """Compare each pair, as far as both sides had come when the call began. Return the results in the same order.
 
-    Nobody else may fetch from the two meanwhile. `memory_bytes`: for batches and keys; one batch is decoded whatever
+    Nobody else may fetch from the two meanwhile. `memory_bytes` is for batches and keys; one batch is decoded whatever
     its size. `on_progress` gets the number of offsets that were compared, and of all. Raises what `describe` raises: a
     partition that cannot be read is a result.
     """
@@ -81,7 +81,7 @@ def _position(cluster: SourceCluster, partition: TopicPartition) -> SourcePositi
 
 
 async def _copy_bounds(logs: Sequence[CheckedLog], here: SourceCluster) -> list[SourceBounds | str]:
-    """A partition that the copy does not have yet is like an empty one."""
+    """Return the bounds of the copies. A partition that the copy does not have yet counts as empty."""
     partitions = (log.position.partition for log in logs)
     exists = [index < here.topics[name].partitions for name, index in partitions]
     found = iter(await bounds_of([log for log, is_there in zip(logs, exists, strict=True) if is_there]))

@@ -13,7 +13,7 @@ ABSENT = -1
 KEY_BYTES = 300
 """What a key takes in memory."""
 MOST_KEYS = 50_000
-"""In memory. Writing more at once would hold up the event loop."""
+"""The most keys that are held in memory. Writing more at once would hold up the event loop."""
 _WRITE = """INSERT INTO keys VALUES (?1, coalesce(?2, -1), coalesce(?3, -1))
 ON CONFLICT (digest) DO UPDATE SET source = coalesce(?2, source), copy = coalesce(?3, copy)"""
 _DIFFERING = {
@@ -29,11 +29,11 @@ class LastValueTable:
         self._most_keys = max(1, min(MOST_KEYS, memory_bytes // 2 // KEY_BYTES))
         self._cache_kib = max(64, memory_bytes // 4 // 1024)  # sorting takes as much again
         self._recent: dict[bytes, list[int | None]] = {}
-        """For each side. None: as in the file."""
+        """The latest offsets of each key on each side. None means that the file's value applies."""
         self._file: sqlite3.Connection | None = None
 
     def note(self, key: bytes, offset: int, *sides: int) -> None:
-        """Note the next record of a key on these sides. `offset`: ABSENT for a tombstone."""
+        """Note the next record of a key on these sides. `offset` is ABSENT for a tombstone."""
         offsets = self._recent.setdefault(blake2b(key, digest_size=16).digest(), [None, None])
         for side in sides:
             offsets[side] = offset
@@ -51,7 +51,7 @@ class LastValueTable:
         return self._write().execute("SELECT 1 FROM keys WHERE source != copy LIMIT 1").fetchone() is not None
 
     def newer_on(self, side: int) -> Iterator[tuple[int, int]]:
-        """Yield the offsets on this side and on the other one, of each key whose value is newer here. In order."""
+        """For each key whose value is newer on `side`, yield its offsets on this side and the other, in order."""
         if self._file is not None:
             return iter(self._write().execute(_DIFFERING[side]))
         both = ((_known(offsets[side]), _known(offsets[1 - side])) for offsets in self._recent.values())

@@ -16,17 +16,17 @@ class PartitionPair(NamedTuple):
     source: TopicPartition
     copy: TopicPartition
     is_compacted: bool = False
-    """On either side."""
+    """The topic is compacted on at least one side."""
     is_promoted: bool = False
     """The copy follows the source no longer, and may have records and retention of its own."""
     source_topic_id: bytes = b""
-    """Of the topic that was copied. Empty: whichever has the name."""
+    """The id of the topic that was copied. If it is empty, any topic with the name is accepted."""
 
 
 async def pairs_of(
     source: MirrorSource, target: MirrorTarget, names: Sequence[str] = (), origins: Mapping[str, str] | None = None
 ) -> list[PartitionPair]:
-    """Return the pairs of these topics of the target. None named: of all that are mirrored from this source.
+    """Return the pairs of these topics of the target, or by default of all that are mirrored from this source.
 
     A named topic that is not mirrored counts as promoted. It has forgotten its name at the source, so `origins` gives
     that where it differs. Raises MirrorError and PenstockError.
@@ -57,7 +57,7 @@ async def pairs_of(
 
 
 def _pairs(topic: TargetTopic, name: str, cluster: SourceCluster, *, compacts_here: bool) -> list[PartitionPair]:
-    """The source's partitions count: the copy may not have the newest yet, and a promoted one may have more."""
+    """Pair each of the source's partitions. The copy may lack the newest ones, and a promoted copy may have more."""
     origin = cluster.topics.get(name)
     if origin is None and not topic.mirror:
         raise MirrorError(

@@ -41,15 +41,15 @@ class PartitionCheck:
     """The offsets from `start` to below this were compared, as far as both sides still had them when they were read."""
     equal_records: int = 0
     difference_count: int = 0
-    """Of records. In a compacted partition also of keys."""
+    """The number of records that differ. In a compacted partition, keys that differ count too."""
     differences: list[RecordDifference] = field(default_factory=list)
-    """The first ones, by offset."""
+    """The first differences, sorted by offset."""
     behind_offsets: int = 0
     """What a mirrored copy lacked when the check began. Aborted and compacted records count too."""
     late_records: int = 0
-    """Of the source, beyond the end of a promoted copy. Behind an open transaction, each offset counts."""
+    """The source's records beyond the end of a promoted copy. After an open transaction, each offset counts."""
     diverged_at: int | None = None
-    """In a promoted copy: all below this offset is equal, and no record from here on."""
+    """In a promoted copy, the offset below which everything is equal, and from which on no record is."""
     problem: str = ""
     """Why the check is not complete."""
 

@@ -21,9 +21,9 @@ async def open_kafka_source(
 ) -> "KafkaSource":
     """Connect to a Kafka cluster. Raises SourceUnavailableError, and MirrorError for what trying again cannot mend.
 
-    `bootstrap`: addresses, with commas; if empty, those of the file. `properties`: the file that Kafka's tools take
-    with --command-config. `unverified`: accept Kafka before 3.1. Rule 61 then holds as far as the source tells
-    ids of topics and leader epochs.
+    `bootstrap` has addresses separated by commas; if it is empty, the file's are used. `properties` is the file that
+    Kafka's tools take with --command-config. `unverified` accepts Kafka before 3.1. Rule 61 then holds as far as the
+    source tells ids of topics and leader epochs.
     """
     if find_spec("kafka") is None or find_spec("cryptography") is None:
         raise MirrorError(f"a mirror of Kafka needs libraries that are not installed: {install_command('kafka')}")

@@ -47,7 +47,7 @@ class CommittedBatches(NamedTuple):
 
     batches: list[StoredBatch]
     fault: SourceFault | None = None
-    """Of the first batch. That of a later one is found when it is the first."""
+    """The fault of the first batch. A later batch's fault is found when a response begins with that batch."""
 
 
 class _BatchError(Exception):

@@ -16,11 +16,11 @@ from penstock.client.mirror.kafka.settings import ConnectionSettings
 from penstock.protocol.address import Address
 
 MAX_CONNECTIONS = 8
-"""To one broker, besides those for fetches."""
+"""The most connections to one broker, besides those for fetches."""
 RECONNECT_PAUSE_S = 0.25
-"""From a failure to connect until the next attempt."""
+"""The pause between a failure to connect and the next attempt."""
 REFUSAL_PAUSE_S = 10.0
-"""For so long a refused login or certificate is not tried again: a user may get locked out."""
+"""A refused login or certificate is not tried again for this long, because the user might get locked out."""
 
 
 class _Pool:
@@ -31,7 +31,7 @@ class _Pool:
 
 
 class Brokers:
-    """Sends requests. Methods raise SourceUnavailableError and MirrorError."""
+    """Sends requests to brokers over pooled connections. Methods raise SourceUnavailableError and MirrorError."""
 
     def __init__(self, settings: ConnectionSettings) -> None:
         self.login = Login(settings)
@@ -39,7 +39,7 @@ class Brokers:
         self._open: set[Connection] = set()
         self._is_closed = False
         self._refusals: dict[Address, tuple[float, MirrorError]] = {}
-        """Until when each holds."""
+        """The last refusal of each broker, with the time until which it is not tried again."""
 
     async def call(self, address: Address, api: Api, fields: Fields) -> Response:
         """Return the broker's response. All requests only read, so one is repeated if its connection was too old."""
@@ -51,7 +51,7 @@ class Brokers:
             return await connection.call(api, fields)
 
     async def version(self, address: Address, api: Api) -> int | None:
-        """Return the version in which a request would be sent. None: the broker knows none."""
+        """Return the version in which a request would be sent, or None if the broker supports none."""
         async with self.connection(address) as connection:
             return connection.version(api)
 

@@ -17,9 +17,9 @@ from penstock.protocol.address import Address
 CALL_TIMEOUT_S = 30.0
 METADATA_TIMEOUT_S = 15.0
 PATIENCE_S = 0.5
-"""After so long without an answer, one more broker is asked for metadata."""
+"""After this long without an answer, one more broker is asked for metadata."""
 RENEWAL_PAUSE_S = 0.2
-"""From one renewal in the background to the next."""
+"""The pause between two renewals of the metadata in the background."""
 MAX_SHOWN_FAILURES = 3
 _T = TypeVar("_T")
 
@@ -31,10 +31,10 @@ class Cluster:
         self.brokers = Brokers(settings)
         self.addresses: dict[int, Address] = {}
         self.topics: dict[str, TopicMetadata] = {}
-        self.is_empty = False  # the brokers have told of no topic at all, for long enough to believe it
+        self.is_empty = False  # the brokers have reported no topics for long enough to believe it
         self._bootstrap = settings.bootstrap
         self._responsive: list[Address] = []
-        """Those that gave the latest metadata, the fastest first."""
+        """The brokers that gave the latest metadata, the fastest first."""
         self._renewal: asyncio.Task[None] | None = None
         self._next_renewal_s = 0.0
         self._is_closed = False
@@ -84,7 +84,7 @@ class Cluster:
         self._next_renewal_s = loop.time() + RENEWAL_PAUSE_S
 
     def _candidates(self) -> list[Address]:
-        """The addresses of the bootstrap come last. They are needed again when all brokers have moved."""
+        """Return the addresses to ask. The bootstrap addresses come last, for when all brokers have moved."""
         known = list(self.addresses.values())
         return list(dict.fromkeys([*(one for one in self._responsive if one in known), *known, *self._bootstrap]))
 

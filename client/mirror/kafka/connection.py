@@ -14,11 +14,11 @@ from penstock.protocol.connecting import UNTRUSTED, tls_reason
 
 CONNECT_TIMEOUT_S = 10.0
 SILENCE_S = 10.0
-"""A broker counts as gone if it owes an answer and sends no byte for so long."""
+"""A broker counts as gone if it owes an answer and sends no byte for this long."""
 MAX_RESPONSE_BYTES = 256 << 20
-"""Above what a mirror asks for plus the largest batch that Kafka takes by default, so that such a batch is reported."""
+"""This exceeds a mirror's fetch size plus Kafka's default batch limit, so that such a batch can be reported."""
 MAX_GREETING_BYTES = 1 << 20
-"""Of the first response, which shows whether this is a broker at all."""
+"""The size limit of the first response, which shows whether the peer is a broker at all."""
 MAX_THROTTLE_S = 300.0
 _TLS_RECORDS = (b"\x15\x03", b"\x16\x03")
 _SPARE_BYTES = 64
@@ -79,14 +79,14 @@ class _Frames(asyncio.BufferedProtocol):
 
 
 class Connection:
-    """A connection whose broker has told its versions. Its errors begin with the address."""
+    """A connection whose broker has reported its API versions. Its error messages begin with the address."""
 
     def __init__(self, address: Address, client_id: str, transport: asyncio.Transport, frames: _Frames) -> None:
         self.address = address
         self.expires_s = math.inf
         """When its SASL session is about to end, by the loop's clock."""
         self.throttled_until_s = 0.0
-        """Before that the broker reads no request (KIP-219)."""
+        """The broker reads no request before this time (KIP-219)."""
         self._client_id = client_id
         self._transport = transport
         self._frames = frames
@@ -165,7 +165,7 @@ class Connection:
             frames.awaited = None
 
     def close(self) -> None:
-        """Close it at once."""
+        """Close the connection at once."""
         self._frames.fail(ConnectionResetError())
         self._transport.abort()
 

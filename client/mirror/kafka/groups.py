@@ -24,17 +24,17 @@ from penstock.protocol.address import Address
 
 GROUPS_PER_REQUEST = 200
 MAX_PROBED_OFFSETS = 20_000
-"""Partitions times further groups. Above it, first commits are looked for only in topics where a group has offsets."""
+"""A limit on partitions times further groups. Above it, first commits are sought only where a group has offsets."""
 RETRY_PAUSES_S = (0.1, 0.4, 1.0)
-"""While a coordinator moves or loads."""
+"""The pauses between attempts while a coordinator moves or loads."""
 SHARE = "share"
 _OFFSETS_TOPIC = "__consumer_offsets"
 _CONSUMING = {"", "consumer", "streams"}
-"""Protocol types. Empty: the group only has offsets."""
+"""The protocol types of consumer groups. A group that only has offsets has the empty type."""
 _BATCHED_COORDINATORS_SINCE, _STABLE_SINCE, _BATCHED_OFFSETS_SINCE = 4, 7, 8
 
 _Wanted = Mapping[str, Sequence[int]] | None
-"""Partitions by topic. None: all that have an offset."""
+"""The wanted partitions by topic. None means all that have an offset."""
 
 
 class ListedGroup(NamedTuple):
@@ -84,8 +84,8 @@ async def _read_groups(cluster: Cluster, group_ids: Collection[str] | None) -> l
 async def list_groups(cluster: Cluster) -> dict[str, ListedGroup]:
     """Return all groups that the user may see.
 
-    Each broker lists those that it coordinates, and none says that some have no coordinator. The leaders of the topic
-    of offsets show that, if the user may describe it.
+    Each broker lists those that it coordinates, and no answer reveals groups that have no coordinator. The leaders of
+    the topic of offsets show that, if the user may describe it.
     """
     before = (await cluster.metadata([_OFFSETS_TOPIC])).topics.get(_OFFSETS_TOPIC)
     brokers = dict(cluster.addresses)

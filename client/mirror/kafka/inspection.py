@@ -43,14 +43,14 @@ class Query(NamedTuple):
     position: SourcePosition
     leader: int
     topic_id: bytes
-    """Empty: the topic is known by its name alone."""
+    """Empty if the topic is known by its name alone."""
     current_epoch: int
     last_epoch: int
-    """NO_EPOCH: divergence is not checked. Otherwise it is at most `current_epoch`."""
+    """The last epoch that was read, at most `current_epoch`. With NO_EPOCH, divergence is not checked."""
 
 
 def unavailable(message: str) -> SourceFault:
-    """Return a fault that may pass."""
+    """Return a temporary fault."""
     return SourceFault(SourceFaultKind.UNAVAILABLE, message)
 
 
@@ -96,7 +96,7 @@ async def inspect_at(cluster: Cluster, address: Address, queries: Sequence[Query
     names = {query.position.partition.topic for query in queries}
     try:
         async with time_limit(LEADER_TIMEOUT_S):
-            # In this order each is at most the next, because none goes back under one leader.
+            # In this order, each offset is at most the next one, because none goes back under one leader.
             kinds = ((_EARLIEST, READ_UNCOMMITTED), (_LATEST, READ_COMMITTED), (_LATEST, READ_UNCOMMITTED))
             offsets = [await _list_offsets(cluster, address, queries, *kind) for kind in kinds]
             ends = await _epoch_ends(cluster, address, [one for one in queries if one.last_epoch != NO_EPOCH])

@@ -25,7 +25,7 @@ from penstock.client.records import TopicPartition
 from penstock.protocol.address import Address
 
 OPTIONAL_TIMEOUT_S = 10.0
-"""For an answer that the mirror can do without."""
+"""The timeout of a request that the mirror can do without."""
 MAX_SHOWN_NAMES = 5
 _T = TypeVar("_T")
 
@@ -125,7 +125,7 @@ async def read_acls(cluster: Cluster) -> tuple[list[Acl], list[str]]:
 
 
 def _acl(resource: Any, entry: Any) -> Acl | str:
-    """Return the ACL, or a sentence."""
+    """Return the ACL, or a sentence that says why it cannot be copied."""
     kind = (_RESOURCE_TYPES | _OTHER_RESOURCE_TYPES).get(resource.resource_type, f"resource {resource.resource_type}")
     operation = (_OPERATIONS | _OTHER_OPERATIONS).get(entry.operation, f"operation {entry.operation}")
     denies = entry.permission_type == _DENY
@@ -159,7 +159,7 @@ def _sentence(what: str, names: Iterable[str], advice: str) -> list[str]:
 
 
 async def _hidden_groups(cluster: Cluster) -> list[str]:
-    """Kafka leaves them out of its lists without a word."""
+    """Report groups that the user may not see. Kafka silently leaves them out of its lists."""
     response = await cluster.call_any(DESCRIBE_CLUSTER, {"include_cluster_authorized_operations": True})
     rights = response.authorized_operations
     if response.error_code or not isinstance(rights, set) or _DESCRIBE in rights:

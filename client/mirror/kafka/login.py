@@ -19,16 +19,16 @@ from penstock.client.mirror.kafka.settings import ConnectionSettings, Password
 from penstock.protocol.address import Address
 
 SESSION_SHARE = 0.8
-"""Of a SASL session's lifetime (KIP-368). Then a new connection replaces the old one, and authenticates anew."""
+"""After this share of a SASL session's lifetime (KIP-368), a new connection replaces the old one and logs in anew."""
 PROBE_TIMEOUT_S = 3.0
 
 
 class Login:
-    """The mirror's way into the brokers of one cluster."""
+    """Opens and authenticates the mirror's connections to the brokers of one cluster."""
 
     def __init__(self, settings: ConnectionSettings) -> None:
         self.cluster_id = ""
-        """That of the first broker. Brokers of other clusters are refused from then on."""
+        """The cluster id of the first broker. Brokers of other clusters are refused from then on."""
         self._settings = settings
         self._tokens = None if isinstance(settings.sasl, Password | None) else TokenSource(settings.sasl)
 
@@ -65,7 +65,7 @@ class Login:
             raise OtherClusterError(f"{address}: it is of cluster {shown(cluster_id)}, not of {shown(self.cluster_id)}")
 
     async def _find_mismatch(self, address: Address) -> None:
-        """Kafka closes a connection of the wrong kind without a word. Raise MirrorError if that is what it did.
+        """Raise MirrorError if the connection was of the wrong kind. Kafka closes such a connection silently.
 
         No secret is sent.
         """
@@ -120,7 +120,7 @@ def _refusal(sasl: Password) -> str:
 
 
 async def _exchange(connection: Connection, message: bytes, refusal: str) -> bytes:
-    """The broker's own text is not shown: it may repeat what was sent."""
+    """Send a SASL message. The broker's error text is not shown, because it may repeat what was sent."""
     sent_s = asyncio.get_running_loop().time()
     response = await connection.call(SASL_AUTHENTICATE, {"auth_bytes": message})
     if response.error_code == ErrorCode.SASL_AUTHENTICATION_FAILED:

@@ -1,4 +1,4 @@
-"""A new replica lacks the epochs that compaction has emptied. The records tell that from a divergence (rule 61)."""
+"""Tells a real divergence from epochs that a new replica lacks after compaction, by comparing records (rule 61)."""
 
 import asyncio
 
@@ -24,7 +24,7 @@ class LostEpochJudge:
         self._source, self._turn = source, asyncio.Lock()
 
     def __call__(self, query: Query, divergence: SourceFault) -> SourceFault | None:
-        """Return the divergence if it is real, None if the copy is sound, and until that is known a passing fault."""
+        """Return the divergence if it is real, None if the copy is sound, and a temporary fault until that is known."""
         if self.target is not None and query not in self.tasks:
             self.verdicts.setdefault(query, unavailable(_COMPARING))
             self.tasks[query] = asyncio.create_task(self._compare(query, divergence, self.target))

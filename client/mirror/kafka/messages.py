@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, TypeAlias
 from penstock.protocol.printable import printable
 
 with warnings.catch_warnings():
-    warnings.simplefilter("ignore", DeprecationWarning)  # of how the library reads its schemas on Python 3.11 and 3.12
+    warnings.simplefilter("ignore", DeprecationWarning)  # about how it reads its schemas on Python 3.11 and 3.12
     from kafka import errors
     from kafka.net.sasl.scram import ScramClient as ScramClient
     from kafka.protocol import admin, consumer, metadata, sasl
@@ -20,15 +20,15 @@ with warnings.catch_warnings():
 Fields: TypeAlias = Mapping[str, Any]
 """A request by the names of Kafka's schema, in snake case. Fields that a version lacks are not sent."""
 Response: TypeAlias = Any
-"""It has the fields as attributes. Those that its version lacks have their defaults."""
+"""A response, with its fields as attributes. Fields that its version lacks have their defaults."""
 
 MAX_SHOWN_CHARACTERS = 300
-"""Of a broker's own text."""
+"""At most this many characters of a broker's error message are shown."""
 _MAX_HEADER_BYTES = 1024
 
 
 class ErrorCode(IntEnum):
-    """The codes that the mirror tells from others."""
+    """The Kafka error codes that the mirror handles specifically."""
 
     OFFSET_OUT_OF_RANGE = 1
     UNKNOWN_TOPIC_OR_PARTITION = 3
@@ -55,7 +55,7 @@ def error_text(code: int, message: str | None = None) -> str:
 
 
 def shown(text: str) -> str:
-    """Return a text of the source as a message may have it."""
+    """Return a text from the source in a form that is safe to put into a message."""
     return printable(text[:MAX_SHOWN_CHARACTERS])
 
 
@@ -69,12 +69,12 @@ class Api(NamedTuple):
 
     @property
     def key(self) -> int:
-        """Kafka's number of it."""
+        """Kafka's API key of the request."""
         return int(self.request.API_KEY)
 
     @property
     def name(self) -> str:
-        """Kafka's name of it."""
+        """Kafka's name of the request."""
         return str(self.request.name).removesuffix("Request")
 
     def encode(self, version: int, fields: Fields, correlation_id: int, client_id: str) -> bytes:

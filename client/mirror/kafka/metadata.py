@@ -6,11 +6,11 @@ from typing import Any, NamedTuple
 from penstock.protocol.address import Address
 
 _READ = 3
-"""Kafka's number of the operation."""
+"""Kafka's code of the ACL operation READ."""
 
 
 class PartitionLeader(NamedTuple):
-    """A leader. -1: there is none, or the broker tells no epochs."""
+    """A partition's leader and its epoch. A field is -1 if there is no leader, or the broker reports no epochs."""
 
     node_id: int
     epoch: int
@@ -25,7 +25,7 @@ class TopicMetadata(NamedTuple):
     replication_factor: int = 0
     is_internal: bool = False
     is_readable: bool = True
-    """False only if the request asked for the user's rights."""
+    """Whether the user may read the topic. It can be False only if the request asked for the user's rights."""
 
 
 class ClusterMetadata(NamedTuple):
@@ -56,8 +56,8 @@ def _topic(topic: Any) -> TopicMetadata:
 def merged(answers: Mapping[Address, ClusterMetadata], known: Mapping[str, TopicMetadata]) -> ClusterMetadata:
     """Return the newest of what several brokers say at one time, and of what was known.
 
-    A broker that has lost the controller goes on to tell what it knew last. The others do not list it any more. A
-    topic is gone, or another one, only if no answer has it as it was known. A leader epoch never goes back.
+    A broker that has lost the controller goes on to tell what it knew last. The others do not list it any more. A topic
+    counts as deleted or recreated only if no answer has it as it was known. A leader epoch never goes back.
     """
     listed = [
         answer

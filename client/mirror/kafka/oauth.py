@@ -47,7 +47,7 @@ class TokenSource:
         self._token = ""
 
     async def _ask(self) -> tuple[int, bytes]:
-        """Use the event loop: the thread of a blocking request could not be ended."""
+        """Request a token. This uses the event loop, because the thread of a blocking request could not be ended."""
         url, tls = urlsplit(self._credentials.url), self._credentials.tls
         try:
             async with asyncio.timeout(TIMEOUT_S):

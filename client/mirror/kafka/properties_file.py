@@ -21,7 +21,7 @@ class PropertiesFile:
 
     @classmethod
     def read(cls, path: Path) -> Self:
-        """Raises MirrorError."""
+        """Read the file. Raises MirrorError."""
         try:
             return cls(path, parse_properties(properties_text(read_bytes(path, MAX_PROPERTIES_BYTES), str(path))))
         except FileError as error:

@@ -21,17 +21,17 @@ from penstock.protocol.address import Address
 
 MAX_FETCH_BYTES = 64 << 20
 MIN_PARTITION_BYTES = 1 << 20
-"""Kafka cuts a partition's bytes within a batch, and that part is sent in vain."""
+"""The least that is asked for per partition. Kafka cuts its answer within a batch, and that part is wasted."""
 FETCH_TIMEOUT_S = 120.0
-"""For a response that keeps coming, on a slow link. A silent broker is given up much sooner."""
+"""The timeout of a response that keeps arriving on a slow link. A silent broker is given up much sooner."""
 EMPTY_PAUSE_S = 0.05
-"""Before a Fetch is repeated that came back early and empty, as one above the last stable offset does."""
+"""The pause before repeating a Fetch that came back early and empty, as one above the last stable offset does."""
 RENEWAL_WAIT_S = 1.0
-"""A call that has nothing but faults waits so long for new metadata, so that the next one goes to the right leader."""
+"""A call that has only faults waits this long for new metadata, so that the next one goes to the right leader."""
 QUOTA_WINDOW_S = 15.0
-"""Kafka measures a quota over 11 s by default. A single batch that it holds back after so long never fits."""
+"""Kafka measures a quota over 11 s by default. A single batch that it still holds back after this time never fits."""
 OVER_QUOTA_PAUSE_S = 60.0
-"""For so long a partition whose next batch does not fit is not asked for."""
+"""A partition whose next batch does not fit into the quota is not fetched for this long."""
 _OVER_QUOTA = unavailable(
     "Kafka throttles the mirror, and the next batch does not fit into its quota: raise its consumer_byte_rate there, "
     "to above a tenth of the largest batch"
@@ -92,7 +92,7 @@ class PartitionReader:
         return [found[position] for position in positions]
 
     def _with_unreadable(self, read: SourceRead) -> SourceRead:
-        """Only a fetch sees batches. What the last one could not read at this position is still there."""
+        """Add the fault of a batch that the last fetch could not read at this position. Only a fetch sees batches."""
         known = self._progress.get(read.position.partition, _Progress()).unreadable
         is_same = known is not None and known.position[:3] == read.position[:3]
         return read._replace(fault=known.fault) if known is not None and is_same and read.fault is None else read
@@ -162,7 +162,7 @@ class PartitionReader:
                 return reads
 
     def _throttled(self, connection: Connection, first: SourcePosition, *, was_trial: bool) -> list[SourceRead]:
-        """Kafka has sent nothing in place of too much (KIP-219). Return the fault of a partition that never fits.
+        """Handle an empty answer due to a quota (KIP-219). Return the fault of a partition whose batch never fits.
 
         Each such answer halves the next request. After a whole window without records, one batch is asked for. Kafka
         holds up the connection, but counts nothing. So the other partitions go on over a new one, within the quota.

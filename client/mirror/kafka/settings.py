@@ -21,7 +21,7 @@ CLIENT_ID = "penstock-mirror"
 PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
 _TRIMMED = "".join(map(chr, range(33)))
-"""What Kafka removes around each value."""
+"""The characters that Kafka trims around each value."""
 _MODULES = ("PlainLoginModule", "ScramLoginModule", "OAuthBearerLoginModule")
 _OAUTH = "org.apache.kafka.common.security.oauthbearer."
 _CLASSES = {
@@ -33,12 +33,12 @@ _CLASSES = {
     ),
     "sasl.oauthbearer.jwt.retriever.class": (f"{_OAUTH}DefaultJwtRetriever", f"{_OAUTH}ClientCredentialsJwtRetriever"),
 }
-"""Keys that name Java's classes, and those that do what the mirror does."""
+"""The keys that name Java classes, each with the classes whose behaviour the mirror implements."""
 
 
 @dataclass(frozen=True, slots=True)
 class Password:
-    """For PLAIN and SCRAM."""
+    """The credentials for PLAIN and SCRAM."""
 
     mechanism: str
     user: str
@@ -47,7 +47,7 @@ class Password:
 
 @dataclass(frozen=True, slots=True)
 class ClientCredentials:
-    """For OAUTHBEARER."""
+    """The credentials for OAUTHBEARER."""
 
     url: str = field(repr=False)
     tls: ssl.SSLContext | None

@@ -55,7 +55,7 @@ class KafkaSource:
         return SourceCluster(self._cluster.brokers.login.cluster_id, topics)
 
     async def outline(self, is_wanted: Callable[[str], bool]) -> SourceCluster:
-        """Return the same from the metadata alone."""
+        """Like `describe`, but from the metadata alone."""
         async with time_limit():
             topics = await describe_topics(self._cluster, is_wanted, verifies=self._verifies, with_settings=False)
         return SourceCluster(self._cluster.brokers.login.cluster_id, topics)

@@ -157,7 +157,7 @@ def _binary_store(data: bytes, password: bytes | None) -> _Store:
 
 
 def _pem_store(data: bytes, password: bytes | None) -> _Store:
-    """A value that goes on over several lines of a properties file has lost their ends. They are put back."""
+    """Parse a PEM store. A value that spans lines of a properties file has lost its line breaks, so restore them."""
     certificates, private = [], None
     for label, content in _PEM_BLOCK.findall(data.translate(None, _NOT_IN_PEM).decode().replace("\\n", "\n")):
         headers, body = _PEM_HEADER.findall(content), "".join(_PEM_HEADER.sub("", content).split())

@@ -16,16 +16,16 @@ from penstock.v1.topic_service_pb2 import TopicConfig
 
 MAX_KEPT = 50
 MAX_KEPT_CHARACTERS = 500
-"""A node keeps so many settings as `name=value`, each of this length."""
+"""A node keeps at most MAX_KEPT settings as `name=value`, each of at most this length."""
 _SETTINGS = {
     setting.kafka_name: setting for setting in TOPIC_SETTINGS if setting.kafka_name and setting not in TIER_SETTINGS
 }
 _ONLY_OWN = {"min.insync.replicas", "unclean.leader.election.enable"}
-"""A broker's defaults for these suit its cluster, not the target."""
+"""These are copied only if the topic sets them. A broker's defaults for them suit its cluster, not the target."""
 _RETENTION = {"retention.ms", "retention.bytes"}
 _OF_BROKERS = {"leader.replication.throttled.replicas", "follower.replication.throttled.replicas"}
 _DIFFERENCE = "message.timestamp.difference.max.ms"
-"""Of Kafka 3. It holds where the two settings that replace it are missing, or have no limit."""
+"""A setting of Kafka 3. It applies where the two settings that replace it are missing, or have no limit."""
 _REPLACING = ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms")
 _NO_LIMIT = str(2**63 - 1)
 
@@ -92,7 +92,7 @@ def _convert(found: ConvertedConfig, setting: TopicSetting, given: KafkaSetting,
 
 
 def _number(setting: TopicSetting, text: str) -> float:
-    """Raises KeyError and ValueError."""
+    """Parse a setting's number. Raises KeyError and ValueError."""
     if setting.type is SettingType.CHOICE:
         numbers = {choice.kafka_name: choice.number for choice in setting.choices}
         return numbers[",".join(sorted({item.strip() for item in text.split(",")}))]

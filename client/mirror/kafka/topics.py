@@ -13,7 +13,7 @@ from penstock.client.mirror.source import SourceTopic
 
 TOPICS_PER_REQUEST = 200
 ATTEMPTS = 3
-"""A topic may be deleted between two requests, or be too new for the broker that gets the second."""
+"""Describing is repeated, as a topic may be deleted between two requests, or be too new for the second broker."""
 EMPTY_ATTEMPTS = 50
 """A broker with ZooKeeper hears of brokers before it hears of topics. So it is not believed at once that none exist."""
 PAUSE_S = 0.2
@@ -22,7 +22,7 @@ _TOPIC = 2
 _SET_BY_TOPIC = 1
 """Kafka's number for the source of a setting."""
 _INTERNAL = frozenset({"__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata"})
-"""Kafka's own, in case that a broker does not mark them."""
+"""Kafka's internal topics, in case a broker does not mark them."""
 _SERVICE_NAMES = frozenset({"_schemas", "__remote_log_metadata"})
 _SERVICE_PREFIXES = (
     "_confluent",

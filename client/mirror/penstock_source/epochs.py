@@ -20,7 +20,7 @@ from penstock.protocol.reasons import Reason
 _ABOVE_EVERY_LOG = (1 << 63) - 1
 
 LedPosition = tuple[SourcePosition, int]
-"""A position, and the epoch of its partition's leader. That is not below the position's."""
+"""A position, and the epoch of its partition's leader, which is not below the position's epoch."""
 
 
 class DivergenceChecker:
@@ -29,7 +29,7 @@ class DivergenceChecker:
     def __init__(self, session: ClientSession) -> None:
         self._session = session
         self._ends: dict[TopicPartition, tuple[bytes, EpochEnd]] = {}
-        """With the topic's id."""
+        """The last answer for each partition, with the topic's id."""
 
     async def faults(self, address: str, positions: Sequence[LedPosition], timeout_ms: int) -> list[SourceFault | None]:
         """Return for each position why the log at this node does not continue it, or why that is not known."""

@@ -13,12 +13,12 @@ class EpochEnd(NamedTuple):
     """What a leader says of an earlier epoch. It holds as long as this leadership lasts."""
 
     leader_epoch: int
-    """Of the leadership."""
+    """The epoch of the leader that answered."""
     asked_epoch: int
     found_epoch: int | None
-    """The highest epoch of the log that is not above the one asked for. None: it has no such epoch."""
+    """The log's highest epoch that is not above the one asked for, or None if it has no such epoch."""
     end_offset: int
-    """Where `found_epoch` ends. Without one: the log's start."""
+    """Where `found_epoch` ends, or the log's start if there is no such epoch."""
 
 
 def epoch_of(position: SourcePosition) -> int:
@@ -47,7 +47,7 @@ def divergence(position: SourcePosition, end: EpochEnd) -> SourceFault | None:
 
 
 def unavailable(message: str) -> SourceFault:
-    """Make a fault that may pass."""
+    """Make a temporary fault."""
     return SourceFault(SourceFaultKind.UNAVAILABLE, message)
 
 

@@ -25,11 +25,11 @@ GROUPS_AT_ONCE = 64
 SETTLE_MS = 1_000
 """The deadline of the first attempt. The coordinator waits for open transactions until shortly before a deadline."""
 _SLOWNESS_FACTOR = 3
-"""A later attempt also gets so many times what those before it took. So a slow source gets to say its answer."""
+"""A later attempt also gets this many times what the earlier ones took, so that a slow source can answer."""
 
 
 async def read_groups(caller: AdminCaller, group_ids: Collection[str] | None) -> list[SourceGroup]:
-    """Return those of these groups that exist, by id. None: all that the user may see. Raises PenstockError."""
+    """Return those of these groups that exist, by id. None means all that the user may see. Raises PenstockError."""
     listed = {} if group_ids is not None else {one.group_id: one.members for one in await list_groups(caller, None)}
     found: dict[str, SourceGroup] = {}
 
@@ -46,13 +46,13 @@ async def read_groups(caller: AdminCaller, group_ids: Collection[str] | None) ->
 
 
 async def _members(caller: AdminCaller, group_id: str) -> int:
-    """Ask the coordinator. The list may be behind, and lacks some of Kafka's members if that does not answer."""
+    """Return a group's member count from its coordinator. The group list may be behind, or lack Kafka's members."""
     request = pb.DescribeGroupRequest(group_id=group_id)
     return (await caller.read(lambda c: c.groups.DescribeGroup, request, pb.DescribeGroupResponse)).group.members
 
 
 async def _with_offsets(caller: AdminCaller, group_id: str, members: int, *, settled: bool) -> SourceGroup:
-    """Only the coordinator's word shows a transaction. An attempt that times out is repeated, with more time."""
+    """Read a group's offsets from its coordinator, which alone sees transactions. A timeout is retried for longer."""
     request = pb.FetchOffsetsRequest(group_id=group_id, settled=settled)
     clock = caller.open_session().clock
     began_ms = clock.monotonic_ms()

@@ -20,7 +20,7 @@ from penstock.v1 import consumer_service_pb2 as pb
 INSPECT_TIMEOUT_MS = 5_500
 """A node waits 5 s for a partition whose end it does not know yet, and then answers for the others."""
 PARTITIONS_IN_CALL = 500
-"""A node does nothing else while it answers a call."""
+"""The most partitions in one call, because a node does nothing else while it answers."""
 
 
 class PositionInspector:
@@ -103,7 +103,7 @@ class PositionInspector:
 
 
 def _bounds_of(leader_epoch: int, results: Sequence[pb.OffsetResult]) -> SourceBounds | SourceFault:
-    """`results`: for the start, the stable end and the high watermark."""
+    """Make bounds from `results`, which are for the start, the stable end and the high watermark."""
     offsets: list[int] = []
     for result in results:
         if not result.HasField("found"):

@@ -1,4 +1,4 @@
-"""Who leads the source's partitions. Owns the task that renews the metadata in the session's catalog."""
+"""Tracks the leaders of the source's partitions. Owns the task that renews the metadata in the session's catalog."""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -16,7 +16,7 @@ from penstock.v1 import cluster_service_pb2 as pb
 
 RENEWAL_TIMEOUT_MS = 4_000
 BRIEF_ATTEMPT_MS = 1_500
-"""For an answer without topics. Then another node is asked."""
+"""The timeout of an attempt to read metadata without topics. Then another node is asked."""
 ATTEMPT_MS = 5_000
 RENEWAL_PAUSE_MS = 100
 """The least time between two renewals in the background."""
@@ -41,9 +41,9 @@ class SourceLeaders:
         self._names: dict[str, None] = {}
         """The topics in use."""
         self._unasked: set[str] = set()
-        """Those of them about which no answer has come yet."""
+        """The topics in use about which no answer has come yet."""
         self._version = -1
-        """At which all of them were read."""
+        """The metadata version at which all topics in use were read."""
         self._failure = "the source has not answered yet"
         self._renewed_ms = session.clock.monotonic_ms()
         self._renewal: asyncio.Task[None] | None = None
@@ -51,7 +51,7 @@ class SourceLeaders:
 
     async def describe(self, timeout_ms: int) -> pb.ClusterMetadata:
         """Return the metadata of all topics that the user may see. Raises PenstockError."""
-        await self._read((), CallRetryPolicy(timeout_ms, BRIEF_ATTEMPT_MS))  # for who the controller is
+        await self._read((), CallRetryPolicy(timeout_ms, BRIEF_ATTEMPT_MS))  # to find the controller
         self._catalog.check_own_addresses()
         return await self._read(None, CallRetryPolicy(timeout_ms, ATTEMPT_MS))
 
@@ -136,7 +136,7 @@ class SourceLeaders:
                 self._version = metadata.metadata_version
 
     async def _read(self, names: Sequence[str] | None, policy: CallRetryPolicy) -> pb.ClusterMetadata:
-        """Read topics into the catalog. None: all."""
+        """Read these topics into the catalog, or all if `names` is None."""
         while True:  # again only if a newer answer has overtaken this one
             request = pb.GetMetadataRequest(min_metadata_version=self._catalog.version)
             if names is not None:

@@ -17,11 +17,11 @@ from penstock.protocol.reasons import Reason
 
 CHECK_TIMEOUT_MS = 5_000
 HOLD_MS = 300
-"""For so long a partition that calls leave out may keep others from being read. Then its batches are dropped."""
+"""A partition that calls leave out may keep others from being read for this long. Then its batches are dropped."""
 LEAST_RESPONSE_BYTES = 1024 * 1024
-"""A stream keeps its limit, but the window may grow. The credit limits a response too."""
+"""The lowest limit for responses. A stream keeps its limit while the window may grow. Credit limits them too."""
 RESPONSES_IN_WINDOW = 4
-"""So the node reads the next response while this one is checked."""
+"""The window holds this many responses, so that the node reads the next one while this one is checked."""
 _TOO_MANY = f"a mirror reads at most {STREAM_ASSIGNMENTS} partitions of one node: run another one for the rest"
 
 

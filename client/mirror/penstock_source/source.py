@@ -23,7 +23,7 @@ from penstock.v1.topic_service_pb2 import Topic, TopicConfig
 
 CALL_TIMEOUT_MS = 30_000
 METADATA_AGE_MS = 3_000
-"""Reading renews older metadata: a leader that is frozen reports no fault."""
+"""A read renews metadata that is older than this, because a frozen leader reports no fault."""
 _INTERNAL_PREFIX = "__"
 
 
@@ -72,7 +72,7 @@ class PenstockSource:
     outline = describe
 
     async def _internal(self, names: set[str]) -> set[str]:
-        """Not every such name is reserved, and only the list of topics tells which are the users'."""
+        """Return the internal topics among these names. Not all such names are reserved, so the topic list decides."""
         possible = {name for name in names if name.startswith(_INTERNAL_PREFIX)}
         if possible <= INTERNAL_TOPICS:
             return possible
@@ -148,7 +148,7 @@ def _topic_of(topic: Topic) -> SourceTopic:
 
 
 async def _left_behind(listing: Awaitable[Sized], noun: str, more: str) -> str:
-    """Return the sentence about things of one kind. Empty: the source has none."""
+    """Return a sentence about the things of one kind that are not copied, or "" if the source has none."""
     try:
         count = len(await listing)
     except AccessDeniedError as error:

@@ -9,9 +9,9 @@ from penstock.protocol.limits import MAX_SCHEMA_VERSIONS
 from penstock.v1 import schema_service_pb2 as pb
 
 MAX_SOURCE_SCHEMA_BYTES = 256 * 1024 * 1024
-"""Of all versions of a source. The mirror has them in memory."""
+"""The limit for the size of all of a source's versions together, because the mirror holds them in memory."""
 PORTION_VERSIONS = 50
-"""In a request, not counting what they refer to. Each is a command of the target's metadata."""
+"""The most versions in a request, not counting those they refer to. Each is a command in the target's metadata."""
 PORTION_BYTES = 2 * 1024 * 1024
 
 
@@ -23,7 +23,7 @@ class VersionKey(NamedTuple):
 
 
 def key_of(named: pb.SchemaVersion | pb.SchemaReference) -> VersionKey:
-    """Return which version it is, or refers to."""
+    """Return the key of a version, or of the version that a reference names."""
     return VersionKey(named.subject, named.version)
 
 
@@ -32,9 +32,9 @@ class RegistryContents:
     """The versions and settings of a source's registry. It may keep some that the source has deleted for good."""
 
     versions: dict[VersionKey, pb.SchemaVersion] = field(default_factory=dict)
-    """Changed by `put` alone. The messages never change."""
+    """The versions, which only `put` changes. The messages themselves never change."""
     compatibility: "dict[str, pb.Compatibility.ValueType]" = field(default_factory=dict)
-    """By subject. The empty name: that of the registry."""
+    """The compatibility levels by subject. The empty name has the registry's own level."""
     last_id: int = 0
     """The highest id that the source is known to have given out."""
     release_epoch: int = 0

@@ -12,7 +12,7 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import schema_service_pb2 as pb
 
 ROUNDS = 20
-"""Of reading several pages, while so much changes at the source that the changes again have several."""
+"""The most rounds of reading changes, while the source changes so fast that each round has several pages."""
 
 
 class PenstockSchemaCopier:
@@ -22,12 +22,12 @@ class PenstockSchemaCopier:
     """
 
     def __init__(self, source: BackupAdmin, target: BackupAdmin, *, tell: Callable[[str], None] | None = None) -> None:
-        """`tell` gets sentences about what cannot be copied as it is. None: they are logged."""
+        """`tell` gets sentences about what cannot be copied as it is. Without it, they are logged."""
         self._source = source
         self.writer = SchemaWriter(target, tell)
         self._contents = RegistryContents()
         self._version = 0
-        """Of the source's metadata: `_contents` has all changes up to it."""
+        """The source's metadata version up to which `_contents` has all changes."""
         self._is_written = True
         self._cluster_uuid = ""
 

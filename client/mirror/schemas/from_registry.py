@@ -24,10 +24,10 @@ from penstock.client.mirror.schemas.registry_settings import RegistrySettings
 from penstock.client.mirror.schemas.writer import SchemaPlan, SchemaWriter
 
 READ_ALL_S = 30.0
-"""Between two whole readings. For a large registry: `READ_ALL_PAUSE` times as long as the last one took."""
+"""The pause between two full reads. For a large registry, it is READ_ALL_PAUSE times the duration of the last one."""
 READ_ALL_PAUSE = 20
 SINGLE_IDS = 50
-"""So many new ids are read one by one; for more, the whole registry is read."""
+"""Up to this many new ids are read one by one. For more, the whole registry is read."""
 AWAITED_IDS = 8
 AWAITED_S = 30.0
 """Confluent's registry counts an id before it has stored the schema. So the highest ids that have no schema are asked
@@ -48,7 +48,7 @@ class RegistrySchemaCopier:
         tell: Callable[[str], None] | None = None,
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`tell` gets sentences about what cannot be copied as it is. None: they are logged."""
+        """`tell` gets sentences about what cannot be copied as it is. Without it, they are logged."""
         self._http = RegistryHttpClient(settings)
         self._reader = RegistryReader(self._http)
         self.writer = SchemaWriter(target, tell)
@@ -56,7 +56,7 @@ class RegistrySchemaCopier:
         self._contents: RegistryContents | None = None
         self._is_written = True
         self._known_id = 0
-        """Of a small schema, for the probe. 0: the registry has none, or does not tell its highest id."""
+        """The id of a small schema, for the probe. 0 if the registry has none, or does not report its highest id."""
         self._awaited: dict[int, float] = {}
         """Ids without a schema, and until when they are asked for."""
         self._read_all_at_s = 0.0
@@ -98,7 +98,7 @@ class RegistrySchemaCopier:
     # ---- the probe
 
     async def _read_new_ids(self, contents: RegistryContents) -> bool:
-        """Add the schemas with new ids. False: that takes a whole reading."""
+        """Add the schemas with new ids. Return False if that needs a full read."""
         if not self._known_id:
             if contents.last_id < MAX_NUMBER and await self._reader.has_id(contents.last_id + 1):
                 self._reserve(contents.last_id + 1, contents)  # the probe goes on even if no subject has it
@@ -113,7 +113,7 @@ class RegistrySchemaCopier:
         return await self._read_awaited(contents)
 
     async def _read_awaited(self, contents: RegistryContents) -> bool:
-        """Add the schemas of the awaited ids. False: they refer to versions that are not known."""
+        """Add the schemas of the awaited ids. Return False if they refer to unknown versions."""
         if not self._awaited:
             return True
         found = RegistryContents()
@@ -196,7 +196,7 @@ class RegistrySchemaCopier:
             await asyncio.wait([reading])
 
     def _merge(self, found: RegistryContents, contents: RegistryContents, *, reserves: bool = True) -> None:
-        """Without `reserves`, the highest id stays: the probe must still look at those above it."""
+        """Merge a full read. Without `reserves`, the highest id stays, so that the probe still checks those above."""
         last_id = contents.last_id
         for version in found.versions.values():
             contents.put(version)

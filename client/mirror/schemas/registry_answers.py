@@ -8,9 +8,9 @@ from penstock.protocol.limits import MAX_SCHEMA_BYTES
 from penstock.v1 import schema_service_pb2 as pb
 
 MAX_NUMBER = 2**31 - 1
-"""Of an id or a version."""
+"""The highest valid id or version."""
 LATEST = 0
-"""As the version of a reference."""
+"""The version number with which a reference names the latest version."""
 _TYPES = {"AVRO": pb.SCHEMA_TYPE_AVRO, "JSON": pb.SCHEMA_TYPE_JSON, "PROTOBUF": pb.SCHEMA_TYPE_PROTOBUF}
 T = TypeVar("T")
 
@@ -19,9 +19,9 @@ class ListedVersion(NamedTuple):
     """A version as a registry shows it."""
 
     message: pb.SchemaVersion
-    """Without a text if it has a type or a size that no node takes. The target then reports it."""
+    """The version's message. It has no text if no node accepts its type or size; the target then reports that."""
     tells_deletion: bool
-    """Karapace, and older versions of Confluent's registry, do not say whether a version is deleted."""
+    """Whether the answer says if the version is deleted. Karapace and older Confluent registries do not."""
     has_contract: bool
     """It has `metadata` or a `ruleSet`."""
 
@@ -85,7 +85,7 @@ def _reference(value: object, context: str) -> pb.SchemaReference:
 
 
 def level_of(config: Mapping[str, Any]) -> "pb.Compatibility.ValueType":
-    """Return the level of compatibility in an answer of /config. UNSPECIFIED: it has none that is known here."""
+    """Return the compatibility level in an answer of /config, or UNSPECIFIED if it has none that is known here."""
     name = f"COMPATIBILITY_{config.get('compatibilityLevel') or config.get('compatibility') or ''}".upper()
     return dict(pb.Compatibility.items()).get(name, pb.COMPATIBILITY_UNSPECIFIED)
 

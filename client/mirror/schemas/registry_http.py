@@ -18,9 +18,9 @@ from penstock.protocol.printable import printable
 
 MAX_ANSWER_BYTES = 128 * 1024 * 1024
 SILENCE_S = 10.0
-"""For connecting, and between two parts of an answer."""
+"""The timeout for connecting, and between two parts of an answer."""
 ANSWER_S = 30.0
-"""For the body of an answer."""
+"""The timeout for the body of an answer."""
 _READ_BYTES = 256 * 1024
 _ACCEPT = "application/vnd.schemaregistry.v1+json, application/json"
 _ABSENT = {HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED, HTTPStatus.NOT_IMPLEMENTED}
@@ -32,7 +32,7 @@ class RegistryDeniedError(MirrorError):
 
 
 class HttpAnswer(NamedTuple):
-    """An answer. `content`: its JSON value; None if it has none."""
+    """An HTTP answer. `content` is its JSON value, or None if it has none."""
 
     status: int
     content: Any
@@ -47,7 +47,7 @@ class RegistryHttpClient:
         self._idle: dict[RegistryAddress, deque[http.client.HTTPConnection]] = {
             address: deque() for address in settings.addresses
         }
-        """Threads take and return connections; each operation of a deque is atomic."""
+        """The idle connections. Threads take and return them without a lock, as each operation of a deque is atomic."""
         self._is_closed = False
         self.address = settings.addresses[0]
 

@@ -60,7 +60,7 @@ class RegistryReader:
         return await self._http.get(f"/schemas/ids/{schema_id}") is not None
 
     async def max_id(self, known_id: int) -> int | None:
-        """Return the highest id that was given out. None: the registry does not tell it, or lacks `known_id`."""
+        """Return the highest id given out, or None if the registry does not report it or lacks `known_id`."""
         answer = await self._http.get(f"/schemas/ids/{known_id}?fetchMaxId=true")
         found = None if answer is None else of_type(answer, dict, "a schema").get("maxId")
         return None if found is None else number_of(found, "a highest id")
@@ -120,7 +120,7 @@ class RegistryReader:
         return tells_deletions is not None
 
     async def _list(self, query: str, into: RegistryContents) -> bool | None:
-        """Add what `GET /schemas` shows. Return whether each says if it is deleted. None: there is no such list.
+        """Add what `GET /schemas` lists. Return whether entries say if they are deleted, or None without such a list.
 
         Each page begins with the last version of the one before. If it does not begin with a known one, a deletion has
         moved the others forward, and one may have been skipped. A short page does not prove the end.

@@ -29,7 +29,7 @@ class RegistryAddress(NamedTuple):
     host: str
     port: int
     path: str
-    """Without a slash at its end."""
+    """The URL's path, without a trailing slash."""
 
     def __str__(self) -> str:
         host = f"[{self.host}]" if ":" in self.host else self.host
@@ -38,13 +38,13 @@ class RegistryAddress(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class RegistrySettings:
-    """The addresses of one registry, and what proves who calls."""
+    """The addresses of one registry, and the credentials for it."""
 
     addresses: tuple[RegistryAddress, ...]
-    """The next one is used when one fails."""
+    """The registry's addresses. When one fails, the next is used."""
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)
     ssl_context: ssl.SSLContext | None = None
-    """For `https`. None: trust the system's CAs."""
+    """The TLS context for `https`. With None, the system's CAs are trusted."""
 
     @classmethod
     def from_url(
@@ -76,7 +76,7 @@ class RegistrySettings:
 
     @classmethod
     def from_properties(cls, properties: Mapping[str, str], url: str | None = None) -> Self | None:
-        """Read the properties of Confluent's clients. None: they name no registry. Raises MirrorError.
+        """Read the properties of Confluent's clients. Return None if they name no registry. Raises MirrorError.
 
         `url` stands in for `schema.registry.url`.
         """
@@ -98,7 +98,7 @@ class RegistrySettings:
 
 
 def _ssl_context(own: Mapping[str, str]) -> ssl.SSLContext | None:
-    """`own`: the keys with the registry's prefix, without it. Those for the brokers do not count."""
+    """Make a TLS context from `own`, the registry's keys without their prefix. The brokers' keys do not count."""
     if not any(key.startswith("ssl.") for key in own):
         return None
     if find_spec("cryptography") is None:
@@ -131,7 +131,7 @@ def _header_value(text: str, what: str) -> str:
 
 
 def _split(url: str) -> SplitResult:
-    """Errors do not repeat the URL: in a malformed one, nobody can tell which part is the password."""
+    """Split a URL. Errors do not repeat it, because in a malformed URL any part could be the password."""
     try:
         parts = urlsplit(url)
         is_plain = all(

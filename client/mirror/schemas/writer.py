@@ -25,11 +25,11 @@ from penstock.v1 import schema_service_pb2 as pb
 log = logging.getLogger("penstock.client")
 
 NAMED_CONFLICTS = 3
-"""In the message of an error."""
+"""An error message names at most this many conflicts."""
 IDS_OF_EMPTY_SOURCE = 1_000_000
-"""Left to a source that has no schemas yet. The registry here is not locked, and must not give out its next ids."""
+"""The ids reserved for a source without schemas. The registry here is not locked, and must not give those out."""
 HIGHEST_LEFT_ID = 100 * IDS_OF_EMPTY_SOURCE
-"""Two such registries that mirror each other would go on until no id is left."""
+"""The limit of such reservations. Without it, two empty registries that mirror each other would use up all ids."""
 _PROMOTED = (
     "the registry here was promoted: it gives out its own ids, and takes only new versions from the source. If this "
     "cluster stands by, run `penstock mirror lock-schemas` and start the mirror again"
@@ -44,12 +44,12 @@ class SchemaPlan:
     """What copying the schemas would do."""
 
     subjects: int
-    """Of the source, as are the next two. Deleted ones count."""
+    """The number of the source's subjects. This and the next two fields include deleted ones."""
     versions: int
     schemas: int
-    """Different ids."""
+    """The number of distinct schema ids."""
     new_versions: int
-    """Those that would be added here."""
+    """The number of versions that would be added here."""
     conflicts: Sequence[str] = ()
     """A sentence for each version that would stop the mirror."""
     notes: Sequence[str] = ()
@@ -79,9 +79,10 @@ class SchemaWriter:
     """The writer of one source's schemas. It remembers what the target has taken, and sends only the rest."""
 
     def __init__(self, target: BackupAdmin, tell: Callable[[str], None] | None) -> None:
-        """`tell` gets each sentence for the operator once. None: they are logged as warnings."""
+        """`tell` gets each sentence for the operator once. Without it, they are logged as warnings."""
         self.are_topics_own: Callable[[], Awaitable[list[bool]]] | None = None
-        """Tells for each mirrored topic of the target whether it is from this source. None: there is no other."""
+        """Says for each mirrored topic of the target whether it is from this source. None if there is no other
+        source."""
         self._target = target
         self._tell = tell or log.warning
         self._versions: dict[VersionKey, pb.SchemaVersion] = {}
@@ -186,7 +187,7 @@ def _requests(
 def _usable(
     source: RegistryContents, judged: _Outcomes, blocked: Collection[str]
 ) -> dict[VersionKey, pb.SchemaVersion]:
-    """Return the versions that may be sent. Of a subject with a conflict: only those that would change nothing."""
+    """Return the versions that may be sent. For a subject with a conflict, only those that would change nothing."""
     return {
         key: version
         for key, version in source.versions.items()
@@ -208,7 +209,7 @@ def _conflicts(outcomes: _Outcomes, source: RegistryContents) -> dict[VersionKey
 
 
 def _lack_of_room(outcomes: _Outcomes, source: RegistryContents, target: pb.ImportSchemasResponse) -> list[str]:
-    """The target judges each portion as if it were the only one."""
+    """Check whether all new versions fit into the target, which judges each portion as if it were the only one."""
     sizes = {source.versions[key].id: one.stored_bytes for key, one in outcomes.items() if one.stored_bytes}
     needed = sum(sizes.values())
     if needed <= target.free_bytes:

@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 _MAPPED = "::ffff:"
 _RESOLVER = re.compile(r"^(?:(?:dns|xds)://[^/]*/|(?:dns|ipv[46]):(?![0-9]*$|/))")
-"""How a target of gRPC begins. In `dns:9092`, the first word is a host."""
+"""Matches the resolver prefix of a gRPC target. In `dns:9092`, the first word is a host."""
 _PROTOCOL = re.compile(r"^[\w+-]+://(?!.*/)")
-"""As in `SASL_SSL://host:9092`. Kafka's clients also allow the name of a listener there."""
+"""Matches a protocol prefix, as in `SASL_SSL://host:9092`. Kafka's clients also allow a listener's name there."""
 
 
 class Address(NamedTuple):
@@ -75,7 +75,7 @@ def without_protocol(entry: str) -> str:
 
 
 def agreed_addresses(entries: Iterable[str], *, has_tls: bool, advice: str) -> tuple[str, ...]:
-    """Return them without their protocols. Raises ValueError if one says the opposite of `has_tls`.
+    """Return the entries without their protocols. Raises ValueError if one contradicts `has_tls`.
 
     A protocol never turns TLS on or off. `advice` says what turns it on.
     """

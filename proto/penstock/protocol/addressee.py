@@ -1,15 +1,16 @@
 """The gRPC metadata with which a client says whom a call is for: docs/protocol.md, "Whom a call is for"."""
 
 CLUSTER_ID_KEY = "penstock-cluster-id-bin"
-"""In UTF-8."""
+"""The key of the cluster id, whose value is in UTF-8."""
 CLUSTER_UUID_KEY = "penstock-cluster-uuid"
 NODE_ID_KEY = "penstock-node-id"
 FORWARD_KEY = "penstock-forward"
-"""Beside NODE_ID_KEY: another node may pass the call on to that one."""
+"""Sent together with NODE_ID_KEY, it allows another node to forward the call to that one."""
 ASKING = "unknown"
-"""In place of the UUID. The trailing metadata of a unary call then names the cluster, with the same keys."""
+"""Sent in place of the UUID to ask for it. A unary call's trailing metadata then names the cluster, with the same
+keys."""
 UPGRADED = "upgraded:"
-"""In place of the UUID of a cluster that has none yet. The one that it gets begins with this. It asks, too."""
+"""Sent in place of the UUID of a cluster that has none yet, whose UUID will begin with this. It also acts as ASKING."""
 
 WENT_BACK = "went_back"
 """A key in the metadata of METADATA_BEHIND: no node has the version any more that the caller has seen."""
@@ -18,9 +19,10 @@ WRONG_ADDRESSEE = "wrong_addressee"
 OTHER_CLUSTER = "cluster"
 OTHER_NODE = "node"
 SUCCESSOR = "successor"
-"""A key beside OTHER_CLUSTER: a forced recovery has made this node's cluster of the caller's. It has the new UUID."""
+"""A key that comes with OTHER_CLUSTER if this node's cluster is a forced recovery of the caller's. It has the new
+UUID."""
 SHOWN_CHARACTERS = 255
-"""Of a name in a message."""
+"""At most this many characters of a name are shown in a message."""
 
 
 def other_cluster(cluster_id: str, cluster_uuid: str) -> str:

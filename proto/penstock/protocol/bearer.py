@@ -1,6 +1,6 @@
 """How large a token may be, for nodes and clients."""
 
 MAX_TOKEN = 32 * 1024
-"""Characters, at every port. An identity provider that lists 200 groups makes tokens of about 12,000."""
+"""The longest token in characters, at every port. A provider that lists 200 groups makes tokens of about 12,000."""
 MAX_HEADERS_BYTES = 2 * MAX_TOKEN
-"""All headers of a request, or all metadata of a call. A token that is somewhat too large arrives, and is told so."""
+"""The limit for all headers of a request, or metadata of a call. A somewhat oversized token gets a clear error."""

@@ -1,4 +1,4 @@
-"""What nodes and clients want to know of a certificate: whose it is, when it ends, and whether gRPC can use it.
+"""Reads what nodes and clients need of a certificate: its subject, its expiry, and whether gRPC can use it.
 
 Reads certificates that OpenSSL has taken, in DER (X.690). `ssl` shows the subject without the types of its values,
 which a name in Kafka's form needs.
@@ -13,7 +13,7 @@ from typing import Literal, NamedTuple
 
 _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 VERSION, UTC_TIME = 0xA0, 0x17
-"""Tags: of the optional first field, and of a time with a year of two digits."""
+"""The DER tags of the optional first field, and of a time with a two-digit year."""
 _EC = "2a8648ce3d0201"
 _KEY_KINDS = {
     "2a864886f70d010101": "RSA",
@@ -27,11 +27,11 @@ _KEY_KINDS = {
     "2b81040023": "P-521",
     "2b8104000a": "secp256k1",
 }
-"""By the object identifier of the algorithm or of the curve, in DER."""
+"""The kinds of keys, by the object identifier of the algorithm or of the curve, in DER."""
 OWN_KEYS = ("RSA", "P-256", "P-384")
-"""With which gRPC's BoringSSL makes handshakes. OpenSSL takes many more."""
+"""The kinds of keys with which gRPC's BoringSSL makes handshakes. OpenSSL takes many more."""
 ISSUERS_KEYS = (*OWN_KEYS, "P-521", "P-224", "Ed25519")
-"""Whose signatures in certificates it can check."""
+"""The kinds of keys whose signatures in certificates BoringSSL can check."""
 _EXTENSIONS, _KEY_USAGE, _EXTENDED_KEY_USAGE = 0xA3, "551d0f", "551d25"
 _DIGITAL_SIGNATURE = 0x80
 _PURPOSES = {"serverAuth": "2b06010505070301", "clientAuth": "2b06010505070302"}
@@ -40,7 +40,7 @@ _WEAK = {
     "CA_KEY_TOO_SMALL": "has the certificate of an issuer whose key is too short: RSA needs 2,048 bits",
     "CA_MD_TOO_WEAK": "has a signature with a weak hash, such as SHA-1: have it signed with SHA-256",
 }
-"""By the reason with which OpenSSL refuses to load a chain."""
+"""What is too weak in a chain, by the reason with which OpenSSL refuses to load it."""
 
 
 class Element(NamedTuple):
@@ -49,7 +49,7 @@ class Element(NamedTuple):
     tag: int
     content: bytes
     encoded: bytes
-    """With tag and length."""
+    """The whole element, including its tag and length."""
 
 
 class Certificate(NamedTuple):
@@ -59,7 +59,7 @@ class Certificate(NamedTuple):
     ends: dt.datetime
     begins: dt.datetime
     key_kind: str = ""
-    """As `P-256`."""
+    """The kind of the public key, such as `P-256`."""
     issuer: Element | None = None
     extensions: bytes = b""
 
@@ -101,7 +101,7 @@ def read_all(pem: bytes) -> list[Certificate]:
 
 
 def problem_of_chain(pem: bytes) -> str | None:
-    """Return why gRPC cannot use a certificate, with those between it and its CA. To stand behind the file's name."""
+    """Return why gRPC cannot use a certificate with its chain, as a text that follows the file's name."""
     for number, one in enumerate(read_all(pem)):
         if one.key_kind not in (ISSUERS_KEYS if number else OWN_KEYS):
             return _unusable("the certificate of an issuer with a key" if number else "a key", one.key_kind)
@@ -109,7 +109,7 @@ def problem_of_chain(pem: bytes) -> str | None:
 
 
 def problem_of_order(pem: bytes) -> str | None:
-    """Return whether the order explains why a key does not fit a chain. To stand behind the file's name."""
+    """Return a text to follow the file's name if the chain's order explains why a key does not fit it."""
     chain = read_all(pem)
     if any(one.issuer == chain[0].subject != one.subject for one in chain):
         return "begins with the certificate of a CA: put the holder's own first, and its issuers after it"
@@ -117,12 +117,12 @@ def problem_of_order(pem: bytes) -> str | None:
 
 
 def problem_of_strength(error: ssl.SSLError) -> str | None:
-    """Return what is too weak in a chain that OpenSSL does not load, if that is why. To stand behind its name."""
+    """Return what is too weak in a chain that OpenSSL does not load, if anything, to follow the file's name."""
     return _WEAK.get(error.reason)
 
 
 def problem_of_usage(certificate: Certificate, purpose: Literal["serverAuth", "clientAuth"]) -> str | None:
-    """Return why its extensions forbid this side of TLS (RFC 5280, 4.2.1.3 and 12). To stand behind its name."""
+    """Return why the extensions forbid this side of TLS (RFC 5280, 4.2.1.3 and 12), to follow the file's name."""
     for extension in elements(certificate.extensions):
         with contextlib.suppress(ValueError, IndexError, StopIteration):
             name, *_critical, value = elements(extension.content)
@@ -137,7 +137,7 @@ def problem_of_usage(certificate: Certificate, purpose: Literal["serverAuth", "c
 
 
 def problem_of_time(begins: dt.datetime, ends: dt.datetime, now: dt.datetime) -> str | None:
-    """Return why a certificate is not valid now. To stand behind its name."""
+    """Return why a certificate is not valid now, as a text that follows the file's name."""
     if now < begins:
         return f"is not valid before {begins:%Y-%m-%d %H:%M:%S} UTC: wait, or correct this machine's clock"
     return f"expired on {ends:%Y-%m-%d %H:%M} UTC" if ends <= now else None
@@ -154,7 +154,7 @@ def latest_first(pem: bytes, now: dt.datetime) -> bytes:
 
 
 def problem_of_authorities(pem: bytes) -> str | None:
-    """Return why gRPC can use none of these CAs. To stand behind the file's name."""
+    """Return why gRPC can use none of these CAs, as a text that follows the file's name."""
     kinds = [one.key_kind for one in read_all(pem)]
     return _unusable("a CA with a key", kinds[0]) if kinds and set(kinds).isdisjoint(ISSUERS_KEYS) else None
 

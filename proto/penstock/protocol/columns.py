@@ -13,16 +13,16 @@ class Columns(NamedTuple):
     """Records that all have a value, and either all have a key or none has. Their offsets are 0, 1, 2 and so on."""
 
     keys: list[bytes] | None
-    """None: no record has a key."""
+    """None if no record has a key."""
     values: list[bytes]
     stamps: list[tuple[int, int]]
     """Runs of equal timestamps: index of the first record, timestamp in ms."""
 
 
 def columns_of(data: bytes, count: int, base_timestamp_ms: int, first: int = 0) -> Columns | None:
-    """Return keys, values and timestamps of a RecordSet with `count` records. None: it cannot be read as columns.
+    """Return keys, values and timestamps of a RecordSet with `count` records, or None if it does not fit columns.
 
-    `first`: offset of its first record, if it is a part of a set.
+    `first` is the offset of its first record, if it is a part of a set.
 
     Columns do not show which record has which value, and which records have no timestamp. So this assumes the most
     likely distribution, and accepts it only if encoding the result gives the same bytes.

@@ -1,4 +1,4 @@
-"""What is compiled, where it was built (setup.py). Elsewhere, and with PENSTOCK_PURE=1, its functions decline."""
+"""The compiled functions, if setup.py has built them. Otherwise, and with PENSTOCK_PURE=1, stand-ins return None."""
 
 import os
 from collections.abc import Callable, Mapping, Sequence
@@ -24,8 +24,9 @@ def decline(data: bytes, count: int, like: R, has_own_times: bool, /) -> list[R]
     """Return the records of a serialized RecordSet as tuples `like` this one, which has the fields of a client's
     Record: its offset and timestamp are those that the deltas count from.
 
-    Without `has_own_times`, all records have that timestamp. None: there are not `count` records, or they are not
-    written as encoders do it. Then the caller must read them by itself, as it must where nothing is compiled.
+    Without `has_own_times`, all records have that timestamp. The result is None if there are not `count` records, or
+    they are not encoded in the usual way. Then the caller must read them by itself, as it must where nothing is
+    compiled.
     """
     return None
 
@@ -39,21 +40,21 @@ def decline_to_write(
     base_timestamp_ms: int,  # noqa: ARG001
     /,
 ) -> bytes | None:
-    """Return what `record_set.encode_record_set` returns. None: the arguments are not lists and a dict."""
+    """Return what `record_set.encode_record_set` returns, or None if the arguments are not lists and a dict."""
     return None
 
 
 def decline_header(payload: bytes, kind: type[R], extend: Callable[[int, bytes], int], /) -> R | None:
     """Return the header of a batch whose form and CRC are right. `extend` continues a CRC-32C.
 
-    None: it is not as producers write it, or not intact.
+    The result is None if the batch is damaged, or not encoded as producers do it.
     """
     del payload, kind, extend
     return None
 
 
 def decline_message(form: object, given: Any, /) -> Any:
-    """Return the tuple of a serialized message, or the other way round (see `messages`). None: it is not usual."""
+    """Convert a serialized message to its tuple or back (see `messages`). Return None for an unusual message."""
     del form, given
 
 

@@ -16,7 +16,7 @@ COMPRESSIONS: dict[str, "pb.Compression.ValueType"] = {
 """Names of the compressions in user settings."""
 
 LZ4_LEVEL = 1
-"""The library's own choice is 10 times slower, and 13 % smaller (measured with JSON)."""
+"""The library's default level is 10 times slower, and its output only 13 % smaller (measured with JSON)."""
 
 _COMPRESS: dict[int, Callable[[bytes], bytes]] = {
     pb.COMPRESSION_NONE: lambda data: data,

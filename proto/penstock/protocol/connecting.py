@@ -3,11 +3,11 @@
 import re
 
 _CLOSED = ("socket closed", "connection reset", "cancelling all calls", "already finished", "internal error from core")
-"""The last is what gRPC says to a write that still waited when its call ended."""
+"""gRPC's texts for a closed connection. The last is for a write that still waited when its call ended."""
 CAUSES = 10
-"""So many different ones are told of one outage."""
+"""At most this many different causes are logged for one outage."""
 REPEAT_S, LONGEST_REPEAT_S = 60.0, 960.0
-"""A cause that comes and goes is told again after the first of these times, and then ever later."""
+"""A cause that comes and goes is logged again after REPEAT_S, and then at growing pauses up to LONGEST_REPEAT_S."""
 UNTRUSTED = "unable to get .*issuer|unable to verify the first|self.signed|certificate signature failure"
 _TLS_CAUSES = {
     "alert unknown ca": "it does not trust the CA of the certificate that it was shown, or misses an intermediate one",
@@ -22,17 +22,17 @@ _TLS_CAUSES = {
     "wrong version number": "it does not use TLS",
     "unsupported protocol|protocol version": "it has no version of TLS in common with this side",
 }
-"""By a pattern for the words of OpenSSL and of gRPC's BoringSSL. An alert comes from the other side."""
+"""The causes of TLS failures, by a pattern for the texts of OpenSSL and BoringSSL. An alert comes from the peer."""
 
 
 def tls_reason(details: str) -> str | None:
-    """Return what is wrong with the other side of a handshake. None: the text names no cause that is known here."""
+    """Return what is wrong with the peer of a handshake, or None if the text names no known cause."""
     words = details.lower().replace("_", " ")
     return next((cause for pattern, cause in _TLS_CAUSES.items() if re.search(pattern, words)), None)
 
 
 def plain_reason(details: str) -> str:
-    """Return a few words for it. What is not known here stays as it is, without the addresses."""
+    """Return a few words for a failure. An unknown text stays as it is, without the addresses."""
     lower = details.lower()
     if "resolving" in lower or "resolution" in lower or "lookup" in lower:
         return "the name of the host is unknown here"
@@ -49,7 +49,7 @@ def plain_reason(details: str) -> str:
 
 
 class Outage:
-    """The time for which something fails again and again, so that a log tells each cause once, and the end."""
+    """Tracks a period of repeated failures, so that the log reports each cause once, and then the recovery."""
 
     def __init__(self) -> None:
         self._began_s: float | None = None
@@ -58,7 +58,7 @@ class Outage:
         """When each recent cause may be told again, and after what pause."""
 
     def is_news(self, cause: str, now_s: float) -> bool:
-        """It has failed. Return whether to tell that: this cause was told neither since it last worked, nor of late."""
+        """Note a failure. Return whether to log it: its cause was logged neither in this outage nor recently."""
         if self._began_s is None:
             self._began_s = now_s
         self._told = {told: times for told, times in self._told.items() if now_s < sum(times)}
@@ -71,7 +71,7 @@ class Outage:
         return True
 
     def end(self, now_s: float) -> float | None:
-        """It works. Return for how many seconds it had not; None if it had, or if nothing was told."""
+        """Note a success. Return the outage's length in seconds, or None if there was none or nothing was logged."""
         began_s, self._began_s = self._began_s if self._causes else None, None
         self._causes.clear()
         return None if began_s is None else now_s - began_s

@@ -19,10 +19,10 @@ _DELETE_SCHEMAS = (
 
 
 class CountLimit(Enum):
-    """A count that has a limit.
+    """A count that has a limit. `things` names what is counted.
 
-    `things`: what is counted. `stops_programs`: at the limit, programs are refused that do what they did before; the
-    others are met by whoever adds something, who sees the refusal.
+    `things`: what is counted. With `stops_programs`, reaching the limit makes running programs fail. Other limits only
+    refuse an addition, and whoever makes it sees the error.
     """
 
     TRANSACTIONAL_IDS = (

@@ -55,7 +55,7 @@ _BEGINNINGS = {
 
 
 def kind_of(head: bytes) -> Kind | None:
-    """Return what a file with this beginning is. None: text, or nothing that is known."""
+    """Return the kind of a file with this beginning, or None for text and unknown formats."""
     if head.startswith(_TAR_MARKS, _TAR_MARK_AT):
         return _TAR
     return next((kind for beginning, kind in _BEGINNINGS.items() if head.startswith(beginning)), None)

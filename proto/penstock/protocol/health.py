@@ -20,7 +20,7 @@ _OPTIONS = [("grpc.enable_http_proxy", 0)]
 
 
 def serves(address: str, credentials: grpc.ChannelCredentials | None = None, cluster_id: str = "") -> bool:
-    """Return whether the node at this client address serves, and has `cluster_id` if given. `credentials`: for TLS."""
+    """Return whether the node at this address serves, and has `cluster_id` if given. `credentials` are for TLS."""
     dialled = (
         grpc.insecure_channel(address, _OPTIONS)
         if credentials is None

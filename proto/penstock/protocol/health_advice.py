@@ -7,9 +7,9 @@ from typing import NamedTuple, Protocol
 from penstock.protocol.printable import command_line, shell_word
 
 ATTACHING, SKIPPING = " --attach", " --skip-damaged"
-"""They follow the backup's name in a topic's setting `restoring`, if the restore was begun with these options."""
+"""These suffixes follow the backup's name in a topic's setting `restoring`, if the restore began with these options."""
 _PLACES = re.compile(r"(?P<command>penstock \w+ [\w-]+) \{(?P<argument>\w+)\} ?(?P<options>[^`{]*)|\{(?P<word>\w+)\}")
-"""Where a remedy has a name: as the argument of a command, or elsewhere."""
+"""Matches a placeholder for a name in a remedy, as the argument of a command or elsewhere."""
 
 
 class Problem(Protocol):
@@ -17,7 +17,7 @@ class Problem(Protocol):
 
     @property
     def reason(self) -> str:
-        """Its name."""
+        """The problem's name."""
 
     @property
     def message(self) -> str:
@@ -25,7 +25,7 @@ class Problem(Protocol):
 
     @property
     def metadata(self) -> Mapping[str, str]:
-        """What it is about."""
+        """The topics, nodes and other things that the problem concerns."""
 
 
 class Advice(NamedTuple):
@@ -352,7 +352,7 @@ ADVICE: Mapping[str, Advice] = {
         "nobody needs the queue any more: `penstock queue delete {queue}`",
     ),
 }
-"""By reason."""
+"""The advice for each reason."""
 
 
 class _AdvicePlaceholders(dict[str, str]):
@@ -363,7 +363,7 @@ class _AdvicePlaceholders(dict[str, str]):
 
 
 def advice_for(problem: Problem) -> Advice | None:
-    """Return the advice for a problem. None: a newer server reports it."""
+    """Return the advice for a problem, or None for a reason that only a newer server knows."""
     found = ADVICE.get(problem.reason)
     if found is None:
         return None
@@ -373,7 +373,7 @@ def advice_for(problem: Problem) -> Advice | None:
 
 
 def _filled(place: re.Match[str], names: Mapping[str, str]) -> str:
-    """Users choose these names, and an administrator runs the commands."""
+    """Fill in a placeholder safely, because users choose these names and an administrator runs the commands."""
     if place["command"]:
         return command_line(place["command"], names[place["argument"]], options=place["options"])
     text = names[place["word"]]

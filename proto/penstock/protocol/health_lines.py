@@ -10,7 +10,7 @@ from penstock.protocol.health_advice import Problem
 from penstock.protocol.health_of_nodes import detail_of, of_nodes
 
 NAMED_TOPICS = 3
-"""So many topics of a line are named."""
+"""A line names at most this many topics."""
 _PLURALS = {"has ": "have ", "is ": "are ", "refuses ": "refuse "}
 
 P = TypeVar("P", bound=Problem)
@@ -33,7 +33,7 @@ def health_lines(problems: Iterable[P]) -> Sequence[Line[P]]:
 
 
 def _shared(problem: Problem) -> str | None:
-    """Return the words that the problems of a line have in common. None: it is a line of nodes."""
+    """Return the words that the problems of a line have in common, or None for a line about nodes."""
     if detail_of(problem) is not None:
         return None
     subject, text = _divided(problem)

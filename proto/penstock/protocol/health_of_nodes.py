@@ -10,7 +10,7 @@ from typing import NamedTuple
 from penstock.protocol.health_advice import Problem, nodes_of
 
 NAMED_DETAILS = 3
-"""So many details of a line are shown."""
+"""A line shows at most this many details."""
 
 
 class _ProblemTextPatterns(NamedTuple):
@@ -19,9 +19,9 @@ class _ProblemTextPatterns(NamedTuple):
     one: str
     """The pattern of one node's message, in which N is its id. The groups are the node's own details."""
     many: str
-    """Begins the line."""
+    """The beginning of the line for several nodes."""
     joint: str = " "
-    """Between the groups."""
+    """The text between the groups."""
 
 
 _SPACE = "delete or trim topics, or add space"
@@ -73,11 +73,11 @@ _WORDINGS: Mapping[str, _ProblemTextPatterns] = {
         "coordinators have failed on {} in the last 10 minutes, because of unexpected errors",
     ),
 }
-"""By reason."""
+"""The patterns for each reason."""
 
 
 def detail_of(problem: Problem) -> str | None:
-    """Return what only this node's message says, which may be nothing. None: it cannot share a line."""
+    """Return what only this node's message says, which may be "". Return None if it cannot share a line."""
     wording = _WORDINGS.get(problem.reason)
     if wording is None or not problem.metadata.get("node_id", "").isdecimal():
         return None

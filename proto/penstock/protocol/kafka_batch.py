@@ -26,7 +26,7 @@ from penstock.v1 import record_pb2 as pb
 MAGIC = 2
 PREFIX_BYTES = 16
 HEADER_BYTES = 45
-"""Of the payload. The records follow."""
+"""The size of the payload's header. The records follow it."""
 
 # magic, CRC, attributes, last offset delta, base and max timestamp, producer id, epoch, base sequence, record count
 _HEADER = struct.Struct(">BIhiqqqhii")

@@ -17,7 +17,7 @@ from penstock.protocol.limits import MAX_RECORDS_SIZE
 from penstock.v1 import record_pb2 as pb
 
 _PRIVATE = {"flags": mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS} if hasattr(mmap, "MAP_PRIVATE") else {}
-"""Of memory that no other process shares. Windows has no other kind."""
+"""The flags for memory that no other process shares. Windows has no other kind."""
 _XERIAL = b"\x82SNAPPY\x00"
 _XERIAL_HEAD = Struct(">8sii")  # magic, version, lowest version of a reader
 _XERIAL_BLOCK = 32 * 1024
@@ -37,7 +37,7 @@ _DECOMPRESS_INTO: dict[int, Callable[[Any, mmap.mmap], int]] = {
 
 
 def compress_for_kafka(data: bytes, compression: int) -> bytes:
-    """Compress records in a form that all of Kafka's clients read. `compression`: as in `BatchHeader`."""
+    """Compress records in a form that all of Kafka's clients read. `compression` is as in `BatchHeader`."""
     if compression == pb.COMPRESSION_SNAPPY:
         return b"".join(_xerial_frames(data))
     if compression == pb.COMPRESSION_LZ4:

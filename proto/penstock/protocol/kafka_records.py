@@ -26,11 +26,11 @@ class KafkaRecords(NamedTuple):
 
     offset_deltas: Sequence[int]
     timestamp_deltas: Sequence[int]
-    """To the base timestamp of the batch, in ms."""
+    """The differences to the base timestamp of the batch, in ms."""
     keys: Sequence[bytes | None]
     values: Sequence[bytes | None]
     headers: dict[int, bytes]
-    """By index of the record: headers as they are encoded. Only of records that have some."""
+    """The encoded headers by the record's index, for the records that have any."""
 
 
 def decode_records(data: bytes, count: int) -> KafkaRecords:

@@ -11,10 +11,10 @@ ChannelOptions = tuple[tuple[str, int], ...]
 RESOLVE_AGAIN_MS = 1_000
 """Shortest time between two lookups of a host name. gRPC's own is 30 s, for which it dials a former address."""
 PING_TIMEOUT_MS = 12_000
-"""A connection ends when a ping has no answer for so long, whatever else arrives. On a slow link the ping or its
+"""A connection ends when a ping has no answer for this long, whatever else arrives. On a slow link the ping or its
 answer waits behind all data that was written before, so this is also the longest queue that a healthy link may have."""
 BETWEEN_NODES: ChannelOptions = (("grpc.http2.ping_timeout_ms", 60_000),)
-"""In place of PING_TIMEOUT_MS, for the side that sends records to another node: nobody can shorten that queue."""
+"""Options that replace PING_TIMEOUT_MS for a node that sends records to another, as that queue cannot be shortened."""
 WINDOW_BYTES = 4 * 1024 * 1024
 """The flow-control window that gRPC chooses by itself, unless more than half of it is under way at a time."""
 FIXED_WINDOW: ChannelOptions = (
@@ -22,7 +22,8 @@ FIXED_WINDOW: ChannelOptions = (
     ("grpc.http2.lookahead_bytes", WINDOW_BYTES),
     ("grpc.http2.max_frame_size", WINDOW_BYTES),
 )
-"""For a side that must not cut off a slow sender. Otherwise it pings while data arrives, to measure the link."""
+"""Options for a side that must not cut off a slow sender. Otherwise gRPC pings while data arrives, to measure the
+link."""
 
 
 def keepalive_options(time_ms: int, timeout_ms: int) -> ChannelOptions:

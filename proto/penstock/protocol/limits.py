@@ -37,7 +37,7 @@ MAX_GROUP_PARTITIONS = 10_000
 """Most partitions in a group's assignment. All of them may change in one command."""
 MAX_GROUP_ID = 249
 MAX_MEMBER_ID = 249
-"""Characters of a member_id, an instance_id or a client_id."""
+"""Most characters of a member_id, an instance_id or a client_id."""
 MAX_MEMBER_HOST = 255
 MAX_SUBSCRIBED_TOPICS = 1_000
 """Topics that a subscription may name."""
@@ -61,12 +61,12 @@ DEFAULT_TRANSACTION_TIMEOUT_MS = 60_000
 MAX_TRANSACTION_TIMEOUT_MS = 900_000
 """Longest timeout of a transaction, if the node's `transaction_max_timeout_ms` does not say otherwise."""
 TRANSACTION_TIMEOUT_CEILING_MS = 2**31 - 1
-"""Longest one that a node may allow, almost 25 days. Kafka's protocol cannot express more."""
+"""Longest transaction timeout that a node may allow, almost 25 days. Kafka's protocol cannot express more."""
 
 MAX_QUEUES = 10_000
 MAX_QUEUE_NAME = MAX_GROUP_ID
 MAX_QUEUE_TOPICS = 1_000
-"""Names of topics that a queue has met."""
+"""Most topics that a queue may read."""
 MAX_QUEUE_PARTITIONS = 10_000
 """Partitions of a queue's topics. A topic that would exceed this is refused; added partitions are not."""
 MAX_WORKER_NAME = 249
@@ -91,7 +91,7 @@ MAX_REASON_BYTES = 1_024
 MAX_KEPT_QUEUE_SETTINGS = 20
 """Settings of Kafka's share groups that a queue keeps without effect."""
 MAX_KEPT_QUEUE_SETTING = 100
-"""Characters of the name, and of the value, of one of them."""
+"""Most characters of the name, and of the value, of such a setting."""
 NOT_BEFORE_HEADER = "penstock.not-before"
 """A queue gives a record with this header no earlier than its value says, in decimal ms since 1970."""
 UNSETTLED_REASON = "its worker was closed before it had settled it"
@@ -109,17 +109,17 @@ MAX_SCHEMAS_BYTES = 16 * 1024 * 1024
 MAX_SCHEMA_REFERENCES = 1_000
 """References of a schema, and schemas that it uses, directly or not."""
 MAX_SCHEMA_IMPORTS = 2_000
-"""Versions in one request of a mirror: some, and all that they refer to."""
+"""Most schema versions in one request of a mirror, including all that they refer to."""
 MAX_SCHEMA_SUBJECTS = 10_000
 MAX_SCHEMA_VERSIONS = 20_000
-"""Versions of all subjects, those included that are not deleted for good."""
+"""Most versions of all subjects together, including those that are deleted, but not permanently."""
 MAX_SUBJECT_VERSIONS = 1_000
 MAX_SUBJECT_NAME = 1_000
-"""Characters."""
+"""Most characters of a subject's name."""
 
 MAX_USERS = 10_000
 MAX_USER_NAME = 1_000
-"""Characters. The name may be the whole subject of a certificate."""
+"""Most characters of a user's name, which may be the whole subject of a certificate."""
 MAX_USER_TOKENS = 100
 """Tokens of one user."""
 MAX_USER_ROLES = 100
@@ -129,9 +129,9 @@ MAX_ACL_CHANGES = 2_000
 MAX_QUOTAS = 10_000
 """Users, clients and addresses that have limits."""
 MAX_QUOTA_CHANGES = 1_000
-"""Of them in one request."""
+"""Most users, clients and addresses whose quotas one request changes."""
 MAX_QUOTA_KEYS = 20
-"""Limits of one of them."""
+"""Most limits of one user, client or address."""
 MAX_LISTENERS = 4
 """Named listeners of a node."""
 MAX_LISTENER_NAME = 32

@@ -34,11 +34,11 @@ _KINDS = {
     FieldDescriptor.TYPE_BOOL: Kind.BOOL,
     FieldDescriptor.TYPE_BYTES: Kind.BYTES,
 }
-"""With these, a repeated field is not supported."""
+"""The kinds of scalar fields. Repeated fields of these kinds are not supported."""
 
 
 class Form:
-    """Which fields of a message are in a tuple, and at which places."""
+    """Which fields of a message are in a tuple, and at which positions."""
 
     def __init__(
         self,
@@ -47,10 +47,10 @@ class Form:
         absent: Mapping[str, object] | None = None,
         **inner: "Form",
     ) -> None:
-        """`names`: separated by spaces; `_` is a place that the message does not have. `inner`: for fields that are
-        messages; repeated ones are lists.
+        """`names` are separated by spaces, and `_` marks a position that the message does not have.
 
-        `absent`: what is read for an optional field that is not set, instead of None. None is not written.
+        `inner` has the forms of fields that are messages; repeated ones are lists. `absent` is read in place of None
+        for an optional field that is not set. None is not written.
         """
         self.names = names.split()
         self.kind = kind
@@ -73,9 +73,9 @@ class Codec(Generic[M, T]):
     """An encoder and decoder for one type of protobuf message."""
 
     def __init__(self, message_type: type[M], kind: type[T], most: int | None = None, **inner: Form) -> None:
-        """`kind`: a named tuple whose fields have the names of the message's. `inner`: as for Form.
+        """`kind` is a named tuple with the field names of the message. `inner` is as for Form.
 
-        `most`: the limit for the outermost lists that are read. At least 100,000, up to which compiled code reads them.
+        `most` limits the outermost lists that are read. It is at least 100,000, up to which compiled code reads them.
         """
         self._most = most
         self._type = message_type

@@ -8,11 +8,11 @@ from urllib.parse import parse_qsl, urlencode
 
 COPYING, CLOSING = "copying", "closing"
 PROMOTED_FROM = "mirror.promoted.from="
-"""How the entry of TopicConfig.explicit begins by which a promoted topic remembers its origin."""
+"""The prefix of the entry of TopicConfig.explicit in which a promoted topic remembers its origin."""
 PROMOTED_AT = "mirror.promoted.at="
-"""The same for the sum of its partitions' ends at the promotion."""
+"""The prefix of the entry with the sum of its partitions' ends at the promotion."""
 CHOSEN_TOPICS = "mirror.chosen.topics="
-"""The same for the entry by which a mirrored topic remembers which topics its mirror copies."""
+"""The prefix of the entry in which a mirrored topic remembers which topics its mirror copies."""
 MIRROR_ENTRIES = (PROMOTED_FROM, PROMOTED_AT, CHOSEN_TOPICS)
 
 
@@ -23,7 +23,7 @@ class MirrorOrigin:
     cluster_id: str
     topic: str
     topic_id: bytes
-    """Empty: the source has no ids of topics."""
+    """Empty if the source has no topic ids."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,9 +32,10 @@ class MirrorSetting:
 
     origin: MirrorOrigin
     token: str = ""
-    """Random, of the process that may write. Empty: none may, and a running mirror takes the topic."""
+    """The random token of the process that may write. If it is empty, none may, and a running mirror takes the
+    topic."""
     is_closing: bool = False
-    """A promotion has the topic."""
+    """A promotion holds the topic."""
 
     def __str__(self) -> str:
         origin = self.origin

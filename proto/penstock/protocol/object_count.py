@@ -10,13 +10,13 @@ from google.protobuf.descriptor import FieldDescriptor
 from penstock.protocol.compiled import count_fields
 
 FIELDS_PER_OBJECT = 16
-"""So many plain fields cost as much as an object. A message may repeat one any number of times."""
+"""This many plain fields cost as much as an object. A message may repeat a field any number of times."""
 MOST_DEPTH = 32
 _NOT_PACKED = {FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES}
 _FIXED_BYTES = {1: 8, 5: 4}
 
 Layout = list[Any]
-"""By the number of a field: the layout of a message, True for a list of numbers, False for one of texts, else None."""
+"""For each field number: a nested message's layout, True for a list of numbers, False for one of texts, or None."""
 
 
 def layout_of(message: Any, depth: int = 0) -> Layout:
@@ -57,7 +57,7 @@ def _count(layout: Layout, data: memoryview, depth: int, most: int) -> tuple[int
 
 
 def _field(data: memoryview, at: int) -> tuple[int, int, int] | None:
-    """Return the tag of a field, and where its content begins and ends. None: it is malformed, or a group."""
+    """Return a field's tag, and where its content begins and ends. Return None if it is malformed, or a group."""
     tag, at = _varint(data, at)
     if not 0 <= tag < 1 << 32:
         return None

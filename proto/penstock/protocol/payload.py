@@ -41,7 +41,7 @@ from penstock.protocol.wire_format import read_message
 from penstock.v1 import record_pb2 as pb
 
 _NOT_A_RECORD_SET = b"\x0b"
-"""Readers refuse it, as they refuse what a client has sent if it is not readable."""
+"""Invalid records, which readers refuse just as they refuse unreadable records that a client has sent."""
 
 
 class Conversion(NamedTuple):
@@ -56,7 +56,7 @@ class Conversion(NamedTuple):
     pieces: Callable[[bytes], Iterator[bytes]]
     seal: Callable[[bytes], bytes]
     unreadable: Callable[[], bytes]
-    """Called instead, if one of the steps raises InvalidBatchError: a batch that tells its reader so."""
+    """Called if a step raises InvalidBatchError. It returns a batch that makes its reader report the error."""
 
     def run(self) -> bytes:
         """Convert the batch at once."""
@@ -153,8 +153,8 @@ def to_kafka(payload: bytes, last_offset_delta: int, append_time_ms: int | None 
     """Return the steps from a serialized RecordBatch to the payload of a Kafka batch. The counterpart of
     `to_record_batch`; markers become control batches.
 
-    `last_offset_delta`: the batch's last offset less its first. `append_time_ms`: the time of all records, if the topic
-    has append times.
+    `last_offset_delta` is the batch's last offset less its first. `append_time_ms` is the time of all records, if the
+    topic has append times.
     """
     batch = _parsed(payload)
     header = header_of(batch)

@@ -4,7 +4,7 @@ import re
 import shlex
 
 _CONTROLS = re.compile(r"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
-"""Control characters but for tabs and the ends of lines, and those that change the direction of text."""
+"""Matches control characters other than tabs and line ends, and those that change the direction of text."""
 
 
 def printable(text: str) -> str:

@@ -17,7 +17,7 @@ from penstock.v1 import record_pb2 as pb
 TABLE_SIZE = 4096
 """Smaller numbers are looked up in a table, larger ones are computed."""
 MIN_UNIFORM_RECORDS = 8
-"""From this many records of one size and timestamp on, all are encoded at once."""
+"""A run of at least this many records with one size and timestamp is encoded all at once."""
 OPENING_TABLES = 24
 """Number of cached tables with the first bytes of records. Each is for one record size and has up to TABLE_SIZE
 entries."""
@@ -97,9 +97,9 @@ def encode_record_set(
 ) -> bytes:
     """Serialize records in order. Offsets count from 0, and timestamps are relative to the first one.
 
-    The functions above must have checked all arguments. `keys`: None if no record has a key. `headers`: by the record's
-    index, as returned by `encode_headers`. `following`: if the records follow others in their set, the offset of the
-    first one, and the timestamp of the first record of the set.
+    The functions above must have checked all arguments. `keys` is None if no record has a key. `headers` is keyed by
+    the record's index, as returned by `encode_headers`. If the records follow others in their set, `following` has the
+    offset of the first one, and the timestamp of the first record of the set.
     """
     first, base_ms = (0, stamps[0][1]) if following is None else following
     written = write_records(values, keys, headers, stamps, first, base_ms)

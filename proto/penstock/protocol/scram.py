@@ -1,4 +1,4 @@
-"""What a server keeps of a password, so that it can check it but not say it (RFC 5802). Pure."""
+"""Derives what a server keeps of a password, so that it can check it but not recover it (RFC 5802). Pure."""
 
 import hashlib
 import hmac
@@ -7,9 +7,9 @@ from typing import NamedTuple
 MIN_ITERATIONS = 4_096
 MAX_ITERATIONS = 16_384
 ITERATIONS = 8_192
-"""For new passwords. A check takes some milliseconds."""
+"""The number of hash iterations for new passwords. A check takes some milliseconds."""
 HASHES = {1: "sha256", 2: "sha512"}
-"""By v1.ScramMechanism."""
+"""The hash function for each v1.ScramMechanism."""
 
 
 class Proof(NamedTuple):

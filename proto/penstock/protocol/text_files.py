@@ -29,9 +29,9 @@ _UNMARKED = {
     re.compile(rb"(?:\0[\t-\r -\xff]){4}"): "utf-16-be",
 }
 _LINE_END = re.compile(r"\r\r\n|\r\n?")
-"""The first is what a second conversion for Windows makes of a line's end."""
+"""Matches line ends. A second conversion for Windows makes the first form."""
 _NOT_IN_PEM = bytes((0, *range(0x80, 0x100)))
-"""Without these, PEM is the same in each encoding, also where files of several were joined."""
+"""With these bytes removed, PEM is the same in each encoding, even if files of several encodings were joined."""
 _DER = re.compile(rb"\x30[\x80-\x83]")
 
 

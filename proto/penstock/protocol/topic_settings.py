@@ -58,25 +58,25 @@ class TopicSetting:
     """The definition of one topic setting."""
 
     name: str
-    """In the Python client, the command line, the console and backups."""
+    """The name in the Python client, the command line, the console and backups."""
     type: SettingType
     _: KW_ONLY
     default: int | float | str | None
-    """As a node keeps it: of a choice, the number."""
+    """The default as a node stores it. For a choice, that is its number."""
     feature_level: int
-    """The first one whose nodes know the setting."""
+    """The first feature level whose nodes know the setting."""
     text: str
-    """For the manual and the client's docstring, in Markdown."""
+    """The description for the manual and the client's docstring, in Markdown."""
     summary: str = ""
     """Plain text for the console, which shows only settings that have one."""
     kafka_name: str = ""
-    """Empty: Kafka's port does not offer the setting."""
+    """The name in Kafka's protocol. Empty if Kafka's port does not offer the setting."""
     aliases: tuple[str, ...] = ()
     """Names that clients take besides `name`, `kafka_name` and `field`."""
     api_name: str = ""
-    """Only where `field` does not follow from `name`."""
+    """The name in the API. It is set only where `field` does not follow from `name`."""
     stored_name: str = ""
-    """Only where `attribute` is not `name`."""
+    """The stored name. It is set only where `attribute` is not `name`."""
     least: int = 0
     most: int = 2**31 - 1
     choices: tuple[SettingChoice, ...] = ()
@@ -85,7 +85,7 @@ class TopicSetting:
     kafka_unlimited: int = 2**63 - 1
     """How Kafka writes a duration of None, or a byte limit of 0."""
     console_unlimited: str = "any"
-    """How the console shows it."""
+    """How the console shows a value without a limit."""
     affects_old_records: bool = False
     """The setting would change or refuse the records of a topic that is copied, so the copy is created without it."""
 

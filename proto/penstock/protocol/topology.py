@@ -14,15 +14,15 @@ class LocatedNode(Protocol):
 
     @property
     def node_id(self) -> int:
-        """Its id."""
+        """The node's id."""
 
     @property
     def machine(self) -> str:
-        """Empty: it names none."""
+        """The node's machine, or "" if it names none."""
 
     @property
     def rack(self) -> str:
-        """Empty: it names none."""
+        """The node's rack, or "" if it names none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class ClusterTopology:
 
     racks: Mapping[int, str] = field(default_factory=dict)
     machines: Mapping[int, str] = field(default_factory=dict)
-    """Only of the nodes that name one."""
+    """The machines of the nodes that name one."""
 
     @classmethod
     def of(cls, nodes: Collection[LocatedNode]) -> Self:
@@ -57,7 +57,7 @@ class ClusterTopology:
         return [node_id for node_id in candidates if self.machines.get(node_id, node_id) not in used]
 
     def shared_machines_text(self, node_ids: Collection[int]) -> str:
-        """Say which of the nodes share a machine. Empty: none do."""
+        """Say which of the nodes share a machine. Return "" if none do."""
         names = sorted({self.machines[node_id] for node_id in node_ids if node_id in self.machines})
         groups = {name: [node_id for node_id in self.nodes_on(name) if node_id in node_ids] for name in names}
         return ", ".join(f"nodes {ids} share machine {name!r}" for name, ids in groups.items() if len(ids) > 1)

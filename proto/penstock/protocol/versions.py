@@ -11,7 +11,7 @@ class NodeVersion(NamedTuple):
 
     version: str
     commit: str
-    """Empty: it is not known."""
+    """The commit, or empty if it is not known."""
 
     @classmethod
     def of(cls, registered: str) -> Self:

@@ -14,10 +14,10 @@ from penstock.protocol.record_set import varint
 
 M = TypeVar("M", bound=Message)
 Nesting: TypeAlias = Mapping[int, "Nesting"]
-"""By their numbers, the fields of a message that are messages, and theirs."""
+"""The fields of a message that are messages, by their numbers, each with its own nesting."""
 
 MAX_FIELDS = 64
-"""Of a batch. It has 12 today."""
+"""The most fields that a batch may have. It has 12 today."""
 _VARINT, _LENGTH, _START_GROUP, _END_GROUP = 0, 2, 3, 4
 _VARINT_BYTES = 10
 _FIXED_BYTES = {1: 8, 5: 4, _START_GROUP: 0, _END_GROUP: 0}

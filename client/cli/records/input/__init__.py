@@ -1,4 +1,4 @@
-"""What `penstock produce` reads: bytes in any form that people have, turned into entries, the records to publish.
+"""The input of `penstock produce`: turns bytes in the common formats into entries, the records to publish.
 
 `text` decompresses and finds the encoding; `by_line`, `csv_rows` and `json_objects` find the entries. They are
 iterators without IO: `source` is the shell that reads files and standard input. Everything is read as a stream, so

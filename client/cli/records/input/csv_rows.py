@@ -18,9 +18,9 @@ from penstock.protocol.printable import shell_word
 
 SEPARATORS = ",;\t"
 MAX_TITLES = 20
-"""Rows above the names of the columns, such as a title, that are looked at."""
+"""At most this many rows above the header row, such as a title, are examined."""
 MAX_LINES = 100
-"""Lines of the row with the names."""
+"""The most lines that the header row may span."""
 _OR_TEXT = "; if quotes in this input are only text, add --no-quoting"
 NO_END = "begins a cell in quotes that does not end"
 _OR_DATA = "if this row is data, name the columns with --columns"
@@ -36,7 +36,7 @@ class CsvHeader(NamedTuple):
     """Whether a space after a separator belongs to the separator."""
     line: int
     lines: int
-    """Lines up to the first row of data."""
+    """The number of lines before the first row of data."""
 
 
 def find_head(
@@ -66,7 +66,7 @@ def find_head(
         columns = ", ".join(map(repr, head.names))
         problem = problem or InputError(head.line, f"has no column {missing!r}; its columns are {columns}")
         if len(head.names) > 1 and {name.casefold() for name in wanted} <= {name.casefold() for name in head.names}:
-            raise problem  # these are the names, in other letters, and no title
+            raise problem  # this is the header row in other letter case, not a title
         read, titles = head.lines, titles + 1
     if problem or progress.titles:
         raise problem or InputError(None, f"no row with the names of columns follows --skip-lines {skip_lines}")
@@ -85,7 +85,7 @@ def width_of(text: str, separator: str) -> int:
     """Return the number of cells in a line, without empty ones at its end."""
     try:
         return len(_names(_cells(text, separator)))
-    except csv.Error:  # a cell that is too long, which is said when its row is read
+    except csv.Error:  # a cell is too long, which is reported when its row is read
         return 1
 
 
@@ -126,7 +126,7 @@ def _checked(head: CsvHeader) -> CsvHeader:
 
 
 def _separator(text: str, line: int, columns: int = 0) -> str:
-    """Return the separator that finds so many columns, or else the one that finds most."""
+    """Return the separator that gives this number of columns, or else the one that gives the most."""
     if columns == 1:
         return "\x1f"  # the reader needs a separator, and texts do not hold this one
     found = [(len(_cells(text, one)), one) for one in SEPARATORS]
@@ -146,27 +146,27 @@ def _cells(text: str, separator: str, *, strict: bool = False) -> list[str]:
 
 # ---- A table of one column whose rows hold a separator: probably a title was taken for its name.
 #
-# It may also be what it seems, so it is never read in another way. It is refused where the first rows show it, and
-# else the summary says so.
+# The file may really have one column, so it is never read in another way. It is refused if the first rows show a
+# separator; otherwise the summary mentions the doubt.
 
 ROWS_AHEAD = 2 * MAX_TITLES
 _USUAL = SEPARATORS + "|\x01\x1f"
 _RARE = ":^~¦§\N{FULLWIDTH COMMA}\N{FULLWIDTH SEMICOLON}"
-"""Also found within texts, so they count only if the column's name has them too, or a first row that is like names."""
+"""These also occur in ordinary text, so they count only if the column's name, or a header-like first row, has them."""
 _NOT_IN_NAMES = re.compile(r"\d\d|/")
 _OPENS = re.compile(f'(?:^|[{SEPARATORS}])"')
 _SHOWN = 40
 
 
 def suspects(name: str) -> str:
-    """Return the characters that may separate cells below a row with this one name."""
+    """Return the characters that might be separators in a file whose header has only this one name."""
     return _USUAL + "".join(one for one in _RARE if one in name)
 
 
 def first_rows(lines: Iterator[tuple[str, bool]], separators: str) -> list[str]:
     """Read the lines that have arrived, and wait for more only while they hold separators or nothing.
 
-    `lines`: each with whether the next may have to arrive first.
+    Each of `lines` comes with a flag that says whether reading the next one may block.
     """
     found: list[str] = []
     for line, is_last_yet in lines:
@@ -248,11 +248,11 @@ class CsvSeparatorCounter:
 # ---- The rows, as entries.
 
 MAX_CELL_CHARACTERS = 16 * 1024 * 1024
-"""A longer cell has lost its closing quote."""
+"""A longer cell is assumed to lack its closing quote."""
 _DATE = re.compile(r"\d{4}-\d\d-\d\d|\d\d?[./]\d\d?[./]\d\d")
 _YEAR = re.compile(r"(1[89]|2[01])\d\d")
 _VALUE = re.compile(rf"(?i)[-+]?\.?\d[\d.,]*(e[-+]?\d+)?|({_DATE.pattern}).*|[^@ ]+@[^@ .]+\.\S+|[\da-f-]{{36}}")
-"""A number, a date, an e-mail address or a UUID."""
+"""Matches a number, a date, an e-mail address or a UUID."""
 
 
 def entries(
@@ -266,7 +266,7 @@ def entries(
 ) -> Iterator[InputRecord | None]:
     """Read the rows that begin at `from_line` or later. `groups` are lines with their ends.
 
-    `skip_lines`: how many are above the names of the columns. None: not said.
+    `skip_lines` is the number of lines above the header row, or None if it was not given.
     """
     csv.field_size_limit(MAX_CELL_CHARACTERS)
     lines = _CsvLineIterator(groups)
@@ -363,9 +363,9 @@ class _CsvLineIterator:
 
     def __init__(self, groups: Iterable[list[bytes]]) -> None:
         self.is_last_yet = False
-        """Whether the next line may have to arrive first."""
+        """Whether reading the next line may block until more input arrives."""
         self.ahead: list[str] = []
-        """Lines that were looked at, and come once more."""
+        """Lines that were peeked at, and will be returned again."""
         self._lines = self._texts(groups)
 
     def __iter__(self) -> Iterator[str]:
@@ -395,7 +395,7 @@ class _CsvRowConverter:
         """The JSON of a row, without its cells."""
         is_only = len(columns.names) == len(columns.key) == 1 and columns.null_marker is None
         self._only_key = self._places[columns.key[0]] if is_only else None
-        """Place of the key, if nothing else is wanted: most files are read so, and faster."""
+        """The index of the key's column, if no other column is wanted. This is a fast path for most files."""
 
     def entry(self, line: int, row: list[str]) -> InputRecord:
         """Make an entry of a row."""

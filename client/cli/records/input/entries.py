@@ -20,7 +20,7 @@ class InputRecord(NamedTuple):
     """A record to publish, and where it is in the input."""
 
     line: int
-    """Where it begins, from 1. For whole files, the number of the file."""
+    """The line where the record begins, from 1. For whole files, it is the number of the file."""
     key: bytes | None
     value: bytes | None
     headers: Headers = ()
@@ -34,7 +34,7 @@ class InputError(ValueError):
     def __init__(self, line: int | None, message: str) -> None:
         super().__init__(f"line {line} {message}" if line else message)
         self.line = line
-        """Where to go on; None if the input itself failed."""
+        """The line at which to resume, or None if the input itself failed."""
 
 
 @dataclass(slots=True)
@@ -45,18 +45,18 @@ class InputProgress:
     skipped: int = 0
     """Blank lines that are no records."""
     passed_by: int = 0
-    """Records that were read and left out."""
+    """Records that were read and skipped."""
     shares_lines: bool = False
-    """Whether several records may begin on one line, so that its number does not say where to go on."""
+    """Whether several records may begin on one line, so that a line number does not say where to resume."""
     titles: int = 0
-    """Rows above the names of the columns."""
+    """The number of rows above the header row."""
     files: Sequence[str] = ()
     """Names of the files, if each is an entry."""
     notes: dict[str, str] = field(default_factory=dict)
-    """What may have been read in another way than was meant, by its kind. An empty note says nothing."""
+    """Warnings about input that may have been misread, by kind. An empty note is not shown."""
 
     def place(self, line: int) -> str:
-        """Return what people call the place of an entry."""
+        """Return an entry's location for messages: its line, or its file."""
         return self.files[line - 1] if self.files else f"line {line}"
 
 
@@ -72,7 +72,7 @@ def later(
 
 
 def batches(entries: Iterable[InputRecord | None]) -> Iterator[list[InputRecord]]:
-    """Group entries. None in between says that everything that has arrived was read, so nothing waits for more input.
+    """Group entries into batches. A None among them means that no more input has arrived, and ends the batch.
 
     What comes before an error is returned before the error is raised.
     """
@@ -98,14 +98,14 @@ def batches(entries: Iterable[InputRecord | None]) -> Iterator[list[InputRecord]
 
 MIN_TIMESTAMP_MS = 100_000_000_000
 MAX_TIMESTAMP_MS = 99_999_999_999_999
-"""A number outside these (the years 1973 and 5138) is no time in ms, but one in seconds, or in µs."""
+"""A number outside this range (the years 1973 to 5138) is not a time in ms, but one in seconds or µs."""
 
 Cell = Callable[[str], str | None]
-"""Returns the text of a column; None if it is null. Raises ColumnError."""
+"""A function that returns the text of a column, or None if it is null. It raises ColumnError."""
 
 
 class ColumnError(ValueError):
-    """A column is missing, or its text is no such value. The message completes "line N ..."."""
+    """A column is missing, or its text is not a valid value. The message completes "line N ..."."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,13 +117,13 @@ class ColumnMapping:
     timestamp: str | None = None
     headers: Sequence[str] = ()
     value: str | None = None
-    """None: the whole row or object."""
+    """The column of the value. None means the whole row or object."""
     null_marker: str | None = None
     """A column with this text is null."""
     given: Sequence[str] = ()
-    """The names of all columns of CSV that has no row of names."""
+    """The column names for a CSV file without a header row."""
     has_quoting: bool = True
-    """False: a quote in CSV is a character like any other."""
+    """If False, a quote in CSV is an ordinary character."""
 
     @property
     def names(self) -> list[str]:
@@ -146,7 +146,7 @@ class ColumnMapping:
         return None if text == self.null_marker else text
 
     def _key(self, cell: Cell) -> bytes | None:
-        """Return the text of one column, or a JSON array of several: it is never the same for different rows."""
+        """Return the key: the text of one column, or a JSON array of several, so that different keys never collide."""
         if len(self.key) > 1:
             texts = [cell(name) for name in self.key]
             return _encoded(json.dumps(texts, ensure_ascii=False, separators=(",", ":")))

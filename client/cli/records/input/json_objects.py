@@ -21,12 +21,12 @@ from penstock.client.cli.records.input.entries import (
 LONG = 1 << 20
 """A value above this length is parsed again only when the text has doubled, so long ones take no quadratic time."""
 ENDS = ("}\n", "}\r\n", "]\n", "]\r\n")
-"""After these the value may be complete, and a program that writes one after another may wait. Few chunks end so."""
+"""After one of these endings, the value may be complete and the writing program may pause. Few chunks end with one."""
 LONGEST_TOKEN = 16
-"""An error so near to the end of what has arrived may only say that the rest is missing."""
+"""An error this close to the end of the text so far may only mean that the rest has not arrived."""
 SHOWN = 20
 _DECODER = json.JSONDecoder(parse_int=str.encode, parse_float=str.encode, parse_constant=str.encode)
-"""Numbers stay their text, as bytes to tell them from strings."""
+"""The decoder keeps numbers as their text, in bytes to tell them from strings."""
 _SPACE = re.compile(r"[ \t\r\n]*")
 _STRING_OR_SPACE = re.compile(r'("[^"\\]*(?:\\.[^"\\]*)*")|[ \t\r\n]+')
 
@@ -93,7 +93,7 @@ class _JsonTextBuffer:
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self.line = 1
-        """Where the next character is."""
+        """The line of the next character."""
         self._chunks = iter(chunks)
         self._decoder = codecs.getincrementaldecoder("utf-8")()
         self._text = ""
@@ -115,7 +115,7 @@ class _JsonTextBuffer:
         return f"at {self._text[self._at : self._at + SHOWN]!r}"
 
     def take(self, character: str) -> bool:
-        """Pass by this character, if it is the next one."""
+        """Skip this character if it is the next one."""
         if self.next != character:
             return False
         self._at += 1

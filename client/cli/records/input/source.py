@@ -103,7 +103,7 @@ async def ahead(items: Iterator[T]) -> AsyncIterator[T]:
 
 
 HEAD_BYTES = 1 << 16
-"""How much is read at most to find out the form."""
+"""At most this much is read to detect the format."""
 _JSON = re.compile(rb'\s*(\{\s*["}]|\[\s*([\[{"\]0-9-]|true|false|null))')
 
 
@@ -117,7 +117,7 @@ class InputFormat(StrEnum):
     PENSTOCK = "penstock"
     """What `penstock consume --format jsonl` writes."""
     AUTO = "auto"
-    """JSON if it begins so, else CSV."""
+    """JSON if the input begins like JSON, otherwise CSV."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,20 +125,20 @@ class InputSource:
     """The input files, with the options that say how they are read."""
 
     files: Sequence[Path | None]
-    """None is standard input. One, unless whole files are entries."""
+    """The files, with None for standard input. There is only one, unless each whole file is an entry."""
     parser: LineParser
-    """For lines."""
+    """The parser for input that consists of lines."""
     columns: ColumnMapping = field(default_factory=ColumnMapping)
-    """For the other forms."""
+    """The columns to use in the other formats."""
     form: InputFormat = InputFormat.LINES
     whole_files: bool = False
     encoding: str | None = None
     delimiter: str | None = None
-    """What ends a line, or a cell, instead of the usual."""
+    """A custom delimiter of lines or cells."""
     from_line: int = 1
     from_record: int = 1
     skip_lines: int | None = None
-    """Lines above the names of the columns. None: not said."""
+    """The number of lines above the header row, or None if it was not given."""
 
     def entries(self, reading: InputProgress) -> Iterator[InputRecord | None]:
         """Read the entries as they arrive."""
@@ -231,7 +231,7 @@ def _can_separate(text: str) -> bool:
 
 
 def _found(chunks: Iterator[bytes]) -> tuple[InputFormat, Iterator[bytes]]:
-    """Find out the form from how the text begins. Returns the text whole."""
+    """Detect the format from the beginning of the text. Return the complete text with it."""
     head = b""
     for chunk in chunks:
         head += chunk

@@ -16,14 +16,14 @@ from penstock.protocol.text_files import MARKS, encoding_of
 # The first bytes decide, never the name of a file, so standard input is treated like a file.
 
 PIECE_BYTES = 1 << 20
-"""Most that is decompressed at a time."""
+"""The most bytes that are decompressed at a time."""
 MAX_XZ_MEMORY_BYTES = 256 << 20
-"""Four times what `xz -9` asks of a reader."""
+"""Four times the memory that decompressing `xz -9` needs."""
 _AS_IT_IS = "To publish its bytes as they are, use --whole-file, or --encoding binary for lines"
 
 
 def unpacked(chunks: Iterable[bytes], *, decompresses: bool = True) -> Iterator[bytes]:
-    """Return the text that the input is, or that it has in it. Raises InputError, after what could be read."""
+    """Return the input, decompressed if necessary. Raises InputError after yielding what could be read."""
     kind, whole = _recognized(iter(chunks))
     where = "the input"
     if decompresses and kind is not None and kind in {GZIP, BZIP2, XZ}:
@@ -35,7 +35,7 @@ def unpacked(chunks: Iterable[bytes], *, decompresses: bool = True) -> Iterator[
 
 
 def _recognized(chunks: Iterator[bytes]) -> tuple[Kind | None, Iterator[bytes]]:
-    """Read only as much as is needed: a terminal has one line at a time. Returns the input whole."""
+    """Detect compression from as few bytes as possible, as a terminal sends line by line. Return all input too."""
     head = b""
     for chunk in chunks:
         head += chunk
@@ -70,7 +70,7 @@ def _pieces(decompressor: Any, data: bytes) -> Iterator[bytes]:
 
 
 def _decompressor(kind: Kind) -> tuple[Any, type[Exception]]:
-    """Return one, and what it raises."""
+    """Return a decompressor, and the exceptions that it raises."""
     try:
         if kind is BZIP2:
             import bz2  # noqa: PLC0415  a Python may be built without it
@@ -91,9 +91,9 @@ def _decompressor(kind: Kind) -> tuple[Any, type[Exception]]:
 # unless an encoding was named, or the caller needs text.
 
 BINARY = "binary"
-"""Instead of an encoding: these bytes are no text, so nothing is decoded, checked or taken away."""
+"""The pseudo-encoding of bytes that are not text. Nothing is decoded, checked or removed."""
 SHOWN_BEFORE = 20
-"""Characters of a line that an error shows before the first wrong byte."""
+"""How many characters of a line an error shows before the first invalid byte."""
 _LATER_MARKS = re.compile(rb"([\r\n])(?:\xef\xbb\xbf)+")
 _WITHOUT_MARK = "name the input's encoding, for example --encoding cp1252"
 _AFTER_A_MARK = f"its byte-order mark says so; if it is no text, add --encoding {BINARY}"
@@ -113,7 +113,7 @@ def check_encoding(name: str) -> str:
 
 
 def as_utf8(chunks: Iterable[bytes], encoding: str | None, *, must_be_text: bool) -> Iterator[bytes]:
-    """Return the text in UTF-8, without its mark. Raises InputError, after what comes before the wrong byte."""
+    """Return the text in UTF-8, without a byte-order mark. Raises InputError after yielding the valid part."""
     if encoding == BINARY:
         yield from chunks
         return
@@ -130,7 +130,7 @@ def as_utf8(chunks: Iterable[bytes], encoding: str | None, *, must_be_text: bool
 
 
 def _without_later_marks(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Leave out the marks at the beginnings of lines: files that were joined have one each."""
+    """Remove byte-order marks at the beginnings of lines. Concatenated files have one each."""
     before, held = b"\n", b""
     for chunk in chunks:
         text = before + held + chunk
@@ -163,7 +163,7 @@ def _check_head(head: bytes, encoding: str | None) -> None:
 
 
 def _head(chunks: Iterator[bytes]) -> bytes:
-    """Read until it is clear whether the input begins with a mark. One byte that begins no mark is enough."""
+    """Read until it is clear whether the input begins with a byte-order mark. One byte can be enough."""
     head = b""
     for chunk in chunks:
         head += chunk

@@ -2,4 +2,4 @@
 
 
 class SchemaParseError(ValueError):
-    """The text is no schema of its format, or above a limit. The message names the place and the rule."""
+    """The text is not a valid schema of its format, or exceeds a limit. The message names the location and the rule."""

@@ -1,6 +1,7 @@
 """Makes types from the JSON value of an Avro schema. Pure.
 
-An error names the place, as `Order.fields[2].type`. The depth of recursion is that of the JSON text, which is limited.
+An error names the location, as `Order.fields[2].type`. The depth of recursion is that of the JSON text, which is
+limited.
 """
 
 import re
@@ -23,7 +24,7 @@ from penstock.protocol.schemas.avro_types import (
 )
 
 MAX_TYPES = 10_000
-"""Records, enums and fixed types in a schema, with those of its references."""
+"""The most records, enums and fixed types in a schema, including those of its references."""
 
 _RESERVED = frozenset(("type", "name", "namespace", "doc", "aliases", "fields", "items", "values", "size", "symbols"))
 _RESERVED_IN_FIELDS = frozenset(("name", "type", "doc", "default", "order", "aliases"))
@@ -35,7 +36,7 @@ class AvroSchemaParser:
 
     def __init__(self) -> None:
         self.names: dict[str, AvroRecord | AvroEnum | AvroFixed] = {}
-        """By full name, in the order of their definitions."""
+        """The named types by their full names, in the order of their definitions."""
 
     def parse(self, schema: object, namespace: str = "", place: str = "") -> Type:
         """Return the type that a schema stands for. A simple name belongs to `namespace`."""
@@ -251,13 +252,13 @@ def _check(names: Iterable[str], place: str) -> None:
 
 _INTEGERS = {"int": 2**31, "long": 2**63}
 _NUMBER = re.compile(r"[+-]?(NaN|Infinity|\d+(\.\d*)?([eE][+-]?\d+)?)", re.ASCII)
-"""Java's library takes strings for numbers, which is the only way to write these two."""
+"""Matches a number in a string. Java's library accepts those, and NaN and Infinity can only be written so."""
 
 
 def check_finite(records: Sequence[AvroRecord], checked: Iterable[AvroRecord]) -> None:
     """Raise SchemaParseError if a record contains itself in each of its values: nobody could write one.
 
-    `records`: all that are used. `checked`: those of them that may not be so.
+    `records` has all records that are used, and `checked` those that must have a finite value.
     """
     endless = _endless(records)
     for record in checked:
@@ -288,7 +289,7 @@ def _endless(records: Sequence[AvroRecord]) -> set[int]:
 
 
 def _records_needed(type_: Type) -> list[AvroRecord] | None:
-    """Return the records of which one must have a finite value. None: the type has one whatever they have."""
+    """Return the records of which one must have a finite value, or None if the type has one in any case."""
     if isinstance(type_, AvroRecord):
         return [type_]
     if isinstance(type_, AvroUnion):
@@ -298,7 +299,7 @@ def _records_needed(type_: Type) -> list[AvroRecord] | None:
 
 
 _Use: TypeAlias = tuple[int, int]
-"""A value that is used as one of a type: the ids of type and value."""
+"""A value that is used as a value of some type: the ids of the type and of the value."""
 
 
 class FieldDefaultChecker:
@@ -306,7 +307,7 @@ class FieldDefaultChecker:
 
     def __init__(self) -> None:
         self._parts: dict[_Use, list[_Use] | None] = {}
-        """What a value consists of, with the defaults of fields that it leaves out. None: it is not of the type."""
+        """The parts of each value, with the defaults of fields that it leaves out. None if it does not fit the type."""
 
     def check(self, records: Iterable[AvroRecord]) -> None:
         """Raise SchemaParseError if a default is no value of its field's type, or needs itself."""

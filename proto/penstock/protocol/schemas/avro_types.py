@@ -46,9 +46,9 @@ class AvroNamedType:
     kind: str
     """`record`, `enum` or `fixed`."""
     name: str
-    """With its namespace, as `com.example.Order`."""
+    """The full name, such as `com.example.Order`."""
     aliases: Sequence[str]
-    """With their namespaces."""
+    """The aliases, as full names."""
     doc: str | None
     attributes: Attributes
 

@@ -74,7 +74,7 @@ def draft_of(schema: object, default: JsonSchemaDraft = DEFAULT) -> JsonSchemaDr
 
 
 def dialect_note(schema: object) -> str:
-    """Return what to tell of a schema whose `$schema` names no draft, else nothing. Raises SchemaParseError."""
+    """Return a note for a schema whose `$schema` names no draft, or else nothing. Raises SchemaParseError."""
     if not isinstance(schema, dict) or _plain(uri := str(schema.get("$schema", DEFAULT.uri))) in _BY_URI:
         return ""
     return f"`$schema` is {uri[:100]!r}, which is no draft: the schema is read as {draft_of(schema).uri}"
