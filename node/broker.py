@@ -81,9 +81,9 @@ LEAVE_TIMEOUT_S = 1.0
 ALTER_TIMEOUT_S = 5.0
 REPORT_TIMEOUT_S = 1.0
 HEARTBEAT_MAX_S = 0.25
-"""Of consensus. A new entry does not wait for a heartbeat, and heartbeats are most of what an idle node does."""
+"""The longest Raft heartbeat interval. New entries do not wait for one, and they are most of an idle node's work."""
 HEARTBEATS = 3.1
-"""So many fit into the shortest time after which a voter starts an election. Consensus wants more than three."""
+"""The number of heartbeats in the shortest election timeout. The Raft library requires more than three."""
 LAST_APPENDS_S = 1.0
 """Appends have this time to be acknowledged after the session has ended."""
 
@@ -144,7 +144,7 @@ class Broker:
         return self._to_compact
 
     def stop(self) -> None:
-        """Begin to stop, for good."""
+        """Begin the final shutdown."""
         self._to_compact = False
         self._stopping.set()
 
@@ -161,7 +161,7 @@ class Broker:
         self._platform.end_process()
 
     def _on_damage(self, loop: asyncio.AbstractEventLoop, error: DamagedStoreError) -> None:
-        """Take damage, from any thread. A block is repaired while the node serves."""
+        """Handle a report of damage, from any thread. A block is repaired while the node serves."""
         if isinstance(error, DamagedBlockError):
             loop.call_soon_threadsafe(self._repairer.on_damage, error)
         else:
@@ -179,7 +179,7 @@ class Broker:
             raise BrokerStartError(str(error)) from error
 
     def _peer_credentials(self) -> grpc.ChannelCredentials | None:
-        """Return what a new channel to another node needs. None: no TLS."""
+        """Return the credentials for a new channel to another node, or None without TLS."""
         return None if self._peer_tls is None else self._peer_tls.channel()
 
     # ---- what is durable
@@ -599,7 +599,7 @@ class Broker:
         self._spawn(self._health.report(serving=is_ready))
 
     async def _end_waits(self) -> None:
-        """Let clients look for the next leader: this node may never learn of it, and Kafka's wait for their answer."""
+        """End waiting calls, or Kafka clients would keep waiting here. This node may never learn the next leader."""
         await asyncio.sleep(LAST_APPENDS_S)
         if not self._session.serving:
             self._replicas.end_waits()

@@ -1,4 +1,4 @@
-"""Whom a call between nodes is for: how the caller says it, and when the node that is called refuses (ADR 40).
+"""The target of a call between nodes: how the caller names it, and when the called node refuses (ADR 40).
 
 An address may belong to another node by now, also to one of another cluster. So every call on the peer listener names
 cluster and node in its metadata. Versions before 0.8 send no names, and obey whatever arrives. Once a cluster has its
@@ -31,13 +31,13 @@ CATCHING_UP_PATHS = frozenset(
         "/penstock.internal.v1.ControllerService/Heartbeat",
     }
 )
-"""What a node needs to learn the UUID. A voter with a new journal gets the log only after it has registered."""
+"""The calls that a node needs to learn the UUID. A voter with a new journal gets the log only after registering."""
 DETAILS_KEY = "grpc-status-details-bin"
 """Trailing metadata with google.rpc.Status."""
 WRONG_ADDRESSEE = "wrong_addressee"
 """A key in the metadata of the error with which a call is refused."""
 SHOWN_CHARACTERS = 255
-"""Of a name that a stranger has sent."""
+"""The maximum length at which a name from an unknown caller is shown."""
 
 Metadata = tuple[tuple[str, bytes], ...]
 
@@ -49,7 +49,7 @@ class NodeAddressee(NamedTuple):
     cluster_uuid: str
     node_id: int
     journal_ids: frozenset[bytes] = frozenset()
-    """Of the cluster's nodes, if it was founded without a UUID: see `raft.cluster_uuid`."""
+    """The journal ids of the cluster's nodes, if it was founded without a UUID: see `raft.cluster_uuid`."""
 
     def __str__(self) -> str:
         known = f" ({self.cluster_uuid[:SHOWN_CHARACTERS]!r})" if is_complete(self.cluster_uuid) else ""
@@ -61,7 +61,7 @@ class AddresseeMismatch(NamedTuple):
 
     text: str
     is_stranger: bool = True
-    """False: one of the two nodes is only behind, which passes by itself."""
+    """Whether the caller really means another node. If False, one of the two only lags, which resolves itself."""
 
 
 @lru_cache(maxsize=1024)
@@ -84,7 +84,7 @@ def method_of(path: str) -> str:
 
 
 def refusal(own: NodeAddressee, method: str, metadata: Iterable[tuple[str, str | bytes]]) -> AddresseeMismatch | None:
-    """Return why the node `own` must refuse a call. None: it is for this node."""
+    """Return why the node `own` must refuse a call, or None if the call is for this node."""
     header = next((value for key, value in metadata if key == HEADER), None)
     if header == metadata_for(own)[0][1]:
         return None
@@ -116,19 +116,19 @@ def _mismatch(own: NodeAddressee, named: NodeAddressee, method: str) -> Addresse
 
 
 def _is_namesake(own: NodeAddressee, named: NodeAddressee, method: str) -> bool:
-    """Consensus compares the journals in its greetings, because it must do that in both directions."""
+    """Detect another cluster of the same name. Raft compares journals in its greetings, as it needs both directions."""
     if is_late(own.cluster_uuid) and named.cluster_uuid == UPGRADED and method != CONSENSUS_PATH:
         return own.journal_ids.isdisjoint(named.journal_ids)
     return not may_be_same(named.cluster_uuid, own.cluster_uuid)
 
 
 def _is_catching_up(named: NodeAddressee, method: str) -> bool:
-    """A controller has applied all that is committed. If it lacks the caller's UUID, it is deposed or a namesake's."""
+    """Return whether a call serves catching up. A controller lacking the caller's UUID is deposed or foreign."""
     return method == CONSENSUS_PATH or (method in CATCHING_UP_PATHS and not is_complete(named.cluster_uuid))
 
 
 def wrong_addressee(text: str) -> PenstockError:
-    """Return the error of a call that has reached somebody else. All versions take it as "no effect, try again"."""
+    """Return the error of a call that has reached the wrong node. All versions take it as "no effect, try again"."""
     return PenstockError(Reason.NOT_SERVING, text, {WRONG_ADDRESSEE: "true"})
 
 
@@ -162,14 +162,14 @@ class _ErrorReportingUnaryCall:
 
 
 class IdentityCheckedPeerChannel:
-    """A gRPC channel whose calls name whom `addressee` returns at their time. Has what nodes use of grpc.aio.Channel.
+    """A gRPC channel whose calls name the current `addressee`. It has the part of grpc.aio.Channel that nodes use.
 
-    Who does not serve a path with PATH_PREFIX is a stranger, not a node that lacks a method.
+    A server that does not serve a path with PATH_PREFIX is the wrong server, not a node that lacks a method.
     """
 
     def __init__(self, channel: grpc.aio.Channel, addressee: Callable[[], NodeAddressee]) -> None:
         self.has_met_stranger = False
-        """It is connected to somebody else. gRPC stays there: it looks a name up only when it cannot connect."""
+        """Whether it is connected to the wrong node. gRPC stays there: it resolves a name only if it cannot connect."""
         self._channel = channel
         self._addressee = addressee
         self._streams: dict[Any, None] = {}

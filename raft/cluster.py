@@ -52,12 +52,12 @@ from penstock.raft.twins import NodeIdClaims
 __all__ = ["AppliedRaftEntry", "OutcomeUnknown", "RaftConfig", "RaftNode", "ReplicatedStateMachine", "SubmitRefused"]
 
 MAX_WAITING = 50_000  # commands submitted on this node and not answered yet
-INBOX_MESSAGES = 10_000  # reading from peers pauses when so many messages wait for the consensus thread
+INBOX_MESSAGES = 10_000  # reading from peers pauses when this many messages wait for the consensus thread
 HANDOVER_S = 0.2  # how long a transfer of leadership waits until another voter has the complete log
-MARGIN_S = 0.001  # so that what is due at a time is due when the thread wakes up
+MARGIN_S = 0.001  # added to a sleep, so that a timer is really due when the thread wakes up
 RETRY_S = 0.02  # pause before a command is tried again that was refused because there was no leader
-FAREWELL_S = 1.0  # a node with an old journal lives so long, so that the leader hears why it ends
-OUTDATED_FILE = "outdated"  # in the data directory of such a node: a later leader could not tell
+FAREWELL_S = 1.0  # a node with an old journal lives this long, so that the leader hears why it ends
+OUTDATED_FILE = "outdated"  # marks such a node's data directory, since a later leader could not tell
 _WORTH_RETRYING = frozenset({FAIL_REASON.MISSING_LEADER, FAIL_REASON.NOT_LEADER, FAIL_REASON.DISCARDED})
 _NAMES = {value: name for name, value in vars(FAIL_REASON).items() if isinstance(value, int)}
 
@@ -79,27 +79,28 @@ class RaftConfig:
     node_id: int
     data_dir: Path  # the journal is in data_dir/"raft", created by RaftJournal.format
     voters: Mapping[int, str]
-    """Node id -> "host:port" of its peer listener. Only a journal without voters takes them over. But whoever votes is
-    looked for at these addresses, too."""
+    """Node id -> "host:port" of its peer listener. Only a journal without voters adopts them. But the current voters
+    are looked for at these addresses, too.
+    """
     dial_overrides: Mapping[int, str] = field(default_factory=dict)  # addresses to connect to instead
     observer: bool = False  # receives the log, but does not vote or count until it is added as a voter
     election_timeout_s: tuple[float, float] = (0.3, 0.6)
     heartbeat_s: float = 0.05
-    tick_s: float = 0.02  # pause of a machine whose time is over, but which has no reason to act
-    snapshot_entries: int = 8192  # a snapshot is due when so many entries were applied since the last one
+    tick_s: float = 0.02  # the pause when a timer has expired but the machine has no reason to act
+    snapshot_entries: int = 8192  # a snapshot is due this many applied entries after the last one
     snapshot_tail: int = 1024  # entries kept before a snapshot, so that followers slightly behind do not need it
     registered: Callable[[int], str | None] = lambda _: None
     """Returns the peer address that a node has told the cluster. Called on the event loop."""
     applied_uuid: Callable[[], str] = lambda: UNKNOWN
     """Returns what the state machine knows of the cluster's UUID. Called on the consensus thread."""
     credentials: Credentials = None
-    seed: int | None = None  # of the random numbers for timeouts; None: random
+    seed: int | None = None  # seeds the random timeouts; None picks a random seed
     registered_journals: Callable[[], frozenset[bytes]] = frozenset
     """Returns the ids of the nodes' journals that the state machine has. Called on the event loop."""
     uuid_given_by: Callable[[bytes], str] = lambda _: UNKNOWN
     """Returns the UUID that a command gives to a cluster without one, if any. Called on the consensus thread."""
-    start_id: bytes = b""  # of this process
-    address: str = ""  # of its peer listener, as it is advertised
+    start_id: bytes = b""  # identifies this process
+    address: str = ""  # the advertised address of this node's peer listener
     registered_start: Callable[[int], bytes] = lambda _: b""
     """Returns the start id of a node's registration, if the state machine is current. Called on the event loop."""
 
@@ -135,7 +136,7 @@ class RaftNode:
         self.claims = NodeIdClaims(config.registered_start)
         self._status = _RaftStatus()
         self._cluster_uuid = UNKNOWN
-        self._logged_uuid = UNKNOWN  # what the log says of it, applied or not; may be truncated
+        self._logged_uuid = UNKNOWN  # the UUID in the log, applied or not; may be truncated
         self._announced: tuple[int | None, int] = (None, 0)
         self._servicer = RaftServicer()
         self._rng = random.Random(config.seed)  # noqa: S311  jitter, not secrets
@@ -161,7 +162,7 @@ class RaftNode:
 
     @property
     def stalled_s(self) -> float:
-        """For how long no round has ended, as when the journal's disk hangs. The status is that old."""
+        """How long no round has ended, as when the journal's disk hangs. The status is that old."""
         return self._loop.time() - self._status.at_s
 
     @property
@@ -206,7 +207,7 @@ class RaftNode:
 
     @property
     def voter_journals(self) -> Mapping[int, bytes]:
-        """The voters, with the ids of the journals that the configuration names. b"": a founding voter."""
+        """The voters, with the journal ids that the configuration names. A founding voter has b""."""
         return {voter.node_id: voter.journal_id for voter in self._status.membership.voters}
 
     @property

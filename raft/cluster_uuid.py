@@ -6,7 +6,7 @@ What a node knows of it only grows, from left to right:
 - `UPGRADED`: the cluster was founded by a version that drew none, and has not got one since.
 - complete: one of these two, and behind it a UUID that a controller has drawn.
 
-So a node that is behind knows a beginning of what the others know. But all older clusters begin with `UPGRADED`. A node
+So a node that is behind knows a prefix of what the others know. But all older clusters begin with `UPGRADED`. A node
 that knows only that shows the ids of its cluster's journals instead, which are random in every version.
 """
 
@@ -19,7 +19,7 @@ UPGRADED = "upgraded:"
 MAX_LENGTH = 64
 MAX_SHOWN_JOURNALS = 64
 _LINEAGE = re.compile(r"(?:upgraded:|recovered-([0-9]{1,9}):)?([0-9a-f-]{18})")
-"""How often a cluster was recovered, and the half of its UUID that it keeps then (ADR 65)."""
+"""Matches how often a cluster was recovered, and the half of its UUID that survives recoveries (ADR 65)."""
 
 
 def is_complete(cluster_uuid: str) -> bool:
@@ -28,34 +28,34 @@ def is_complete(cluster_uuid: str) -> bool:
 
 
 def is_late(cluster_uuid: str) -> bool:
-    """Return whether it is complete, and of a cluster that was founded without one."""
+    """Return whether the UUID is complete, and belongs to a cluster that was founded without one."""
     return cluster_uuid != UPGRADED and cluster_uuid.startswith(UPGRADED)
 
 
 def completed(cluster_uuid: str, random_bytes: bytes) -> str:
-    """Return it with a random part. If it has none, that is made of these 16 bytes."""
+    """Return the UUID with a random part. If it has none yet, that is made of these 16 bytes."""
     if is_complete(cluster_uuid):
         return cluster_uuid
     return f"{cluster_uuid}{uuid.UUID(bytes=random_bytes, version=4)}"
 
 
 def successor_of(cluster_uuid: str, random_bytes: bytes) -> str:
-    """Return the UUID that a cluster gets by a forced recovery. To the nodes of the former one it is a stranger."""
+    """Return the UUID that a cluster gets by a forced recovery. The former cluster's nodes treat it as foreign."""
     drawn, former = completed(UNKNOWN, random_bytes), _LINEAGE.match(cluster_uuid)
     return f"recovered-{int(former[1] or 0) + 1}:{former[2]}{drawn[18:]}" if former else drawn
 
 
 def succeeds(later: str, earlier: str) -> bool:
-    """Return whether forced recoveries have made the one cluster of the other."""
+    """Return whether the cluster `later` descends from `earlier` by forced recoveries."""
     new, old = _LINEAGE.match(later), _LINEAGE.match(earlier)
     return bool(new and old and new[2] == old[2] and int(new[1] or 0) > int(old[1] or 0))
 
 
 def may_be_same(one: str, other: str) -> bool:
-    """Return whether two nodes that know these can be of one cluster."""
+    """Return whether two nodes that know these UUIDs can be in the same cluster."""
     return one.startswith(other) or other.startswith(one)
 
 
 def shown_journals(journal_ids: Iterable[bytes]) -> list[bytes]:
-    """Return those that a node shows of the ones that it knows."""
+    """Return the subset of its known journal ids that a node shows to others."""
     return sorted(journal_ids)[:MAX_SHOWN_JOURNALS]

@@ -26,7 +26,7 @@ class NodeIdTakenError(RaftError):
 
 
 class TwinError(NodeIdTakenError):
-    """That process lives and is registered, so this one must end."""
+    """Another live, registered process has this node id, so this one must end."""
 
 
 class JournalError(RaftError):

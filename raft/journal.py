@@ -46,7 +46,7 @@ class RaftJournal:
         self.snapshot = image.snapshot
         self._entries = image.entries
         self.cluster_uuid = _known_uuid(image)
-        """Here as well as in the metadata, because a node must know it before it greets anybody."""
+        """The cluster's UUID. It is here as well as in the metadata, because a node needs it to greet a peer."""
         self._state = self._clamped(image.state)
         self._check_continuity()
         self._clean_to = self.last_index  # entries up to here are the same on disk
@@ -167,7 +167,7 @@ class RaftJournal:
 
     @property
     def last_index(self) -> int:
-        """Index of the last entry. 0: there is none yet, during the first start."""
+        """The index of the last entry, or 0 if there is none yet, during the first start."""
         return self._entries[-1].index if self._entries else 0
 
     @property

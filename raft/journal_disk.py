@@ -63,7 +63,7 @@ UNFINISHED = "format.tmp"
 """A journal that is being formatted. If a crash leaves it behind, it is worthless: no node has used it."""
 DATABASES = (b"log", b"meta")
 MAP_BYTES = 64 * 1024**2
-"""Address space at first, or more if the journal is larger. It is doubled whenever a commit does not fit."""
+"""The initial map size, or more if the journal is larger. It is doubled whenever a commit does not fit."""
 RESERVE_BYTES = 64 * 1024**2  # allocated in advance; many times the size of a journal between two snapshots
 SMALL_SHARE = 8
 """The default reserve takes at most one part in this many of a file system."""
@@ -95,7 +95,7 @@ class RaftJournalFile:
     """An open LMDB environment, and the lock that keeps out other processes."""
 
     def __init__(self, path: Path, reserve: int) -> None:
-        """Raises JournalNotFormattedError, JournalLockedError, DamagedJournalError, JournalError."""
+        """Open the file. Raises JournalNotFormattedError, JournalLockedError, DamagedJournalError, JournalError."""
         self.file = path / DATA_FILE
         self._reserve = reserve
         self._allocated = reserve  # from the beginning of the file

@@ -53,7 +53,7 @@ class JournalContents(NamedTuple):
     membership: bytes | None  # the founding configuration, which is needed until the first snapshot
     snapshot: StoredSnapshot | None
     entries: list[RaftLogEntry]
-    cluster_uuid: str | None  # None: only versions that keep none have written to the journal
+    cluster_uuid: str | None  # None if only versions without UUIDs have written to the journal
 
 
 class JournalWriteBatch(NamedTuple):

@@ -49,7 +49,7 @@ from penstock.raft.snapshot import CHUNK_BYTES, SnapshotChunk, SnapshotFrame, Sn
 
 MAX_COMMAND_BYTES = 1024 * 1024
 MAX_FORWARDED = 100_000  # commands forwarded by other nodes that may wait here
-BATCH_BYTES = 1024 * 1024  # of commands per message; a larger command is sent alone
+BATCH_BYTES = 1024 * 1024  # command bytes per message; a larger command is sent alone
 PIPELINE_ENTRIES = 65_536  # entries that may be sent to a follower without an acknowledgement
 APPLY_PER_ROUND = 4096
 MAX_SNAPSHOT_DELAY = 100  # rounds in which a due snapshot is prepared; then it is made, however much is left
@@ -70,7 +70,7 @@ NEVER = float("-inf")
 REOPEN_S = 0.03
 """A leader whose connection closed has this long to open it again. A dead one cannot, so nobody waits longer."""
 TURN_S = 0.03
-"""Between the questions of two voters after that. Two candidates at the same time would split the votes."""
+"""The delay between the pre-votes of two voters after that. Simultaneous candidates would split the votes."""
 
 
 FOLLOWER = pysyncobj._RAFT_STATE.FOLLOWER  # noqa: SLF001  exported by the library under this name
@@ -94,7 +94,7 @@ class ReplicatedStateMachine(Protocol):
         ...
 
     def prepare_snapshot(self) -> bool:
-        """Do a short part of the work of `snapshot` in advance. Return whether little is left."""
+        """Do a short part of the work of `snapshot` in advance. Return whether the rest is small."""
         ...
 
     def snapshot(self) -> bytes:
@@ -116,8 +116,8 @@ class RaftMachineSettings:
     heartbeat_s: float = 0.05
     snapshot_entries: int = 8192
     snapshot_tail: int = 1024
-    batch_entries: int = 4096  # per message
-    chunk_bytes: int = CHUNK_BYTES  # of a snapshot, per message
+    batch_entries: int = 4096  # the most entries in one message
+    chunk_bytes: int = CHUNK_BYTES  # the size of a snapshot chunk in one message
 
 
 class _RaftCommandQueue(deque[tuple[bytes, Any]]):
@@ -155,11 +155,11 @@ class CommandSubmission:
     entry: bytes  # kind and command
     callback: Callback
     term: int | None = None
-    """The entry is valid only if this node appends it as the leader of this term. None: any leader may append it."""
+    """If set, the entry is valid only if this node appends it as the leader of this term. Else any leader may."""
     _free: threading.Lock = field(default_factory=threading.Lock)
 
     def claim(self) -> bool:
-        """Whether this is the first call."""
+        """Claim the submission. Return whether this is the first claim."""
         return self._free.acquire(blocking=False)
 
     @property
@@ -202,7 +202,7 @@ class ReceivedRaftMessage(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class LeadershipTransfer:
-    """A request to transfer the leadership to this voter. None: to the most suitable one."""
+    """A request to transfer the leadership to this voter, or with None to the most suitable one."""
 
     to: int | None
     callback: Callback
@@ -271,12 +271,12 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
     __noopIDx: int | None
 
     _votes: frozenset[PeerNode] = frozenset()  # the nodes that voted for this node in the current term
-    _pre_votes: frozenset[int] = frozenset()  # the nodes that would, according to the answers to the last question
+    _pre_votes: frozenset[int] = frozenset()  # the nodes that granted the last pre-vote
     _may_campaign = False  # a majority would vote for this node, so the next tick starts an election
     _leader_heard_at = NEVER
     _missing: PeerNode | None = None  # the last leader whose connection closed
-    _hurries_until = NEVER  # because of that, this node asks for pre-votes often until then
-    outdated_voters: frozenset[int] = frozenset()  # their last answer to this leader was that they have an old journal
+    _hurries_until = NEVER  # after losing it, this node asks for pre-votes often until this time
+    outdated_voters: frozenset[int] = frozenset()  # voters that last told this leader of an old journal
 
     def __init__(
         self,
@@ -372,7 +372,8 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
     def pause_s(self) -> float:
         """Return how long nothing is due, unless there are events.
 
-        0 or less: look again soon. Commands wait, or a time is over without a reason to act, as where no vote counts.
+        0 or less means to check again soon: commands wait, or a timer expired with nothing to do, as where no vote
+        counts.
         """
         if self.__commandsQueue:
             return 0.0
@@ -555,7 +556,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         self._snapshot_receiver = None
 
     def _adopt_term(self, term: int) -> bool:
-        """Enter a higher term whose leader is not known yet. False: the term is not higher."""
+        """Enter a higher term whose leader is not known yet. Return False if the term is not higher."""
         if term <= self.__raftCurrentTerm:
             return False
         self.__setCurrentTerm(term, None)
@@ -858,7 +859,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
     # --- the follower receives -------------------------------------------------------------------------------------
 
     def _follow(self, node: PeerNode, message: Message) -> bool:
-        """Accept the sender as leader of its term. False: its term is over.
+        """Accept the sender as leader of its term. Return False if that term is over.
 
         Library bug: a leader of an old term is not told about the new one. With pre-vote, a node of a higher term would
         then be left out forever (stale_leader).

@@ -82,7 +82,7 @@ class RaftOutbox(Transport):  # type: ignore[misc]  # the library has no types
         self._wire.set_voters(addresses)
 
     def send(self, node: PeerNode, message: Message) -> bool:
-        """Queue a message for the end of the round. False: it cannot be sent."""
+        """Queue a message for the end of the round. Return False if it cannot be sent."""
         if node in self._nodes and self._wire.has_room(node):
             if message["type"] in _ASKS_FOR_VOTE:
                 message["journal_id"] = self.name_journal(node)

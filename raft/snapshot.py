@@ -84,7 +84,7 @@ class SnapshotSender:
         self._awaiting = False
 
     def next(self, position: int | None, now: float) -> SnapshotChunk:
-        """Return the chunk at this position. None: return the question for the position."""
+        """Return the chunk at this position. For None, return a message that asks the follower for its position."""
         self._sequence = next(self._sequences)
         self._asked_at, self._awaiting = now, True
         frame = self.snapshot.frame

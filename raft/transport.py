@@ -42,13 +42,13 @@ from penstock.raft.outbox import Message
 from penstock.raft.twins import NodeIdClaim, NodeIdClaims
 
 PROTOCOL = 1
-QUEUE_BYTES = 32 * 1024 * 1024  # for each peer, not yet passed to gRPC
-REQUEST_BYTES = 1024 * 1024  # of messages that are sent together in one request
+QUEUE_BYTES = 32 * 1024 * 1024  # the limit for each peer on bytes not yet passed to gRPC
+REQUEST_BYTES = 1024 * 1024  # the size limit of the messages that are sent together in one request
 KEEPALIVE_S = 0.9
-DEAD_S = 2.0  # a stream is closed when nothing was received for so long
+DEAD_S = 2.0  # a stream is closed when nothing was received for this long
 NEVER_S = float("inf")
 HANDSHAKE_S = 1.0
-MISSES = 3  # so many attempts to connect to a peer that has a stream to this node, then that one is used
+MISSES = 3  # after this many failed attempts to connect to a peer, its own stream to this node is used
 BACKOFF_S = (0.02, 0.2)  # pause between two attempts to connect: first, longest; with jitter
 _OF_LEADERS_AND_CANDIDATES = frozenset({"request_vote", "timeout_now", "append_entries", "snapshot_chunk"})
 _TWIN = grpc.StatusCode.ALREADY_EXISTS  # the process whose stream is refused with this status must end
@@ -60,7 +60,7 @@ _OPTIONS = (
 )
 
 Credentials = Callable[[], grpc.ChannelCredentials | None] | None
-"""Asked for each new channel, because certificates are renewed. None, or None as an answer: no TLS."""
+"""Called for each new channel, because certificates are renewed. If it is or returns None, there is no TLS."""
 Batch = raft_pb2.ExchangeRequest | raft_pb2.ExchangeResponse
 
 log = logging.getLogger("penstock.raft.transport")
@@ -113,7 +113,7 @@ class PeerSendQueue:
             self._timer.cancel()
 
     def _look_at_silence(self, keepalive_s: float) -> None:
-        """One timer watches many messages, which costs less than one for each."""
+        """Check whether a keepalive is due. One timer for many messages costs less than one for each."""
         left_s = self._sent_s + keepalive_s - self._loop.time()
         if left_s <= 0:
             self._is_silent = True
@@ -155,7 +155,7 @@ class StreamIdleTimer:
 
 
 class RaftInbox:
-    """The way of received events to the consensus thread. `room` is cleared while reading should pause."""
+    """The queue of received events for the consensus thread. `room` is cleared while reading should pause."""
 
     def __init__(self, deliver: Callable[[list[Event]], None]) -> None:
         self.deliver = deliver
@@ -167,11 +167,11 @@ class RaftInbox:
 class PeerHandshake:
     """The identities that were exchanged at the beginning of a stream."""
 
-    hello: raft_pb2.RaftHello  # the peer's
+    hello: raft_pb2.RaftHello  # the peer's greeting
     own_uuid: str  # as far as this node knew it when the stream was opened
-    is_member: bool = False  # the peer has shown that, which holds for as long as the stream lasts
-    claim: NodeIdClaim | None = None  # of the peer's process, once it is admitted
-    question: int = 0  # the peer's last one
+    is_member: bool = False  # the peer has proved its membership, which holds while the stream lasts
+    claim: NodeIdClaim | None = None  # the claim of the peer's process, once it is admitted
+    question: int = 0  # the peer's last liveness question (see `raft.twins`)
 
 
 @dataclass(eq=False)
@@ -317,7 +317,7 @@ class RaftTransport:
         self._inbox = inbox
         self._loop = asyncio.get_running_loop()
         self._voters: dict[int, str] = {}
-        self._lost: dict[int, str] = {}  # looked for, whether or not they vote
+        self._lost: dict[int, str] = {}  # lost nodes to connect to, whether or not they vote
         self._links: dict[int, OutboundPeerStream] = {}
         self._inbound: dict[int, InboundPeerStream] = {}
         self._queues: dict[int, PeerSendQueue] = {}  # by peer, for messages that are sent from now on
@@ -325,13 +325,13 @@ class RaftTransport:
         self._stopped = False
         self._refused = ""  # why a stream was refused last
         self.claims = NodeIdClaims()
-        self.start_id, self.address = b"", ""  # of this process, for its greetings
+        self.start_id, self.address = b"", ""  # this process's, for its greetings
         self.on_replaced: Callable[[str], None] = lambda _: None  # a peer says that another process is this node
         self.on_gone: Callable[[int], None] = lambda _: None  # called when no stream with a peer is left
         self.newer_addresses: Callable[[int], Iterable[str]] = lambda _: ()  # tried before the remembered one
         self.cluster_uuid: Callable[[], str] = lambda: UNKNOWN  # as far as this node knows it
         self.logged_uuid: Callable[[], str] = lambda: UNKNOWN  # as its log has it, applied or not
-        self.journal_ids: Callable[[], frozenset[bytes]] = frozenset  # of its cluster, as far as this node knows them
+        self.journal_ids: Callable[[], frozenset[bytes]] = frozenset  # the cluster's, as far as known here
 
     # --- called by the machine, on the consensus thread --------------------------------------------------------------
 
@@ -450,7 +450,7 @@ class RaftTransport:
         self._check_cluster(greeting)
 
     def _check_cluster(self, greeting: PeerHandshake) -> None:
-        """Raise HandshakeError if the peer may be a namesake's node, by what this node knows now.
+        """Raise HandshakeError if the peer may belong to another cluster of the same name, as far as this node knows.
 
         If the UUID came late and only one of the two knows it, they must know a journal in common, unless the other has
         an empty disk. A version before 0.8 greets like that too, but only on a stream from before the UUID.
@@ -469,10 +469,10 @@ class RaftTransport:
             raise HandshakeError("the cluster has got its UUID, so the peer must greet again")
 
     def _check_right_to_lead(self, greeting: PeerHandshake, batch: Batch) -> None:
-        """Raise HandshakeError if the peer leads or stands without the UUID in its log.
+        """Raise HandshakeError if the peer is a leader or candidate without the UUID in its log.
 
         That entry is committed, so every later leader has it (Raft's election restriction). A log without it is
-        outdated, or a namesake has written it.
+        outdated, or another cluster of the same name has written it.
         """
         own = self.cluster_uuid()
         if not is_late(own) or own in (greeting.hello.cluster_uuid, batch.logged_uuid):
@@ -543,7 +543,7 @@ class RaftTransport:
                 stream.enter_context(self.admitted(greeting, None, unquote(context.peer()).partition(":")[2]))
             except (HandshakeError, NodeIdTakenError) as error:
                 is_taken = isinstance(error, NodeIdTakenError)  # usually by a former process, and only for a moment
-                if str(error) != self._refused:  # who looks for another node here tries it again and again
+                if str(error) != self._refused:  # a peer that looks for another node here keeps retrying
                     log.log(logging.INFO if is_taken else logging.WARNING, "refused a consensus stream: %s", error)
                     self._refused = str(error)
                 code = _TWIN if isinstance(error, TwinError) else grpc.StatusCode.FAILED_PRECONDITION

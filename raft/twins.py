@@ -4,7 +4,7 @@ Invariant: all streams whose messages count for a node id are of one process. It
 ended, so a node that has started again waits at most until the streams of its former process are given up.
 
 An open stream does not prove that a process lives: its messages may be late. So each other process that greets causes a
-new question, which the present one repeats on its streams. Whoever greets again after that is its twin.
+new question, which the present one repeats on its streams. A process that greets again after that is its twin.
 """
 
 from collections.abc import Callable
@@ -14,14 +14,14 @@ from penstock.internal.v1 import raft_pb2
 from penstock.raft.errors import NodeIdTakenError, TwinError
 
 MAX_RIVALS = 16
-"""Refused processes that are remembered for each node id."""
+"""The number of refused processes that are remembered for each node id."""
 
 
 @dataclass(eq=False)
 class NodeIdClaim:
     """The process that counts as a peer, for as long as it has streams."""
 
-    hello: raft_pb2.RaftHello  # its first one
+    hello: raft_pb2.RaftHello  # the process's first greeting
     streams: int = 0
     question: int = 0  # the latest one, to be sent on its streams
     answered: int = 0  # the latest question that it has repeated

@@ -3,8 +3,8 @@
 Invariant: the writes of a log leave in the order in which they came. Between logs there is no order.
 
 While everything fits into a short commit, it leaves as it came. If there is more, logs with little to write go first,
-in a commit of their own, and the others take turns. For all that is in a commit waits for its end, which comes later
-the more there is to write.
+in a commit of their own, and the others take turns. This is because every write in a commit waits for its end, and a
+larger commit takes longer.
 """
 
 from collections import deque
@@ -22,7 +22,7 @@ from penstock.storage.writes import (
 )
 
 COMMIT_BYTES = 1024 * 1024
-"""Of batches in one commit. The last write may exceed it."""
+"""The size limit of the batches in one commit. The last write may exceed it."""
 SHORT_BYTES = 256 * 1024
 """A commit that has no more than this is short."""
 LITTLE_BYTES = 64 * 1024
@@ -44,7 +44,7 @@ class WriteBacklog:
 
     def __init__(self) -> None:
         self._lanes: dict[PartitionKey | None, _LogWriteQueue] = {}
-        """In the order of their turns. None: writes that concern no log."""
+        """The queue of each log, in the order of their turns. The key None has writes that concern no log."""
         self._gave_way = False
         """The last commit had only logs with little to write, so the others come next."""
 
@@ -82,7 +82,7 @@ class WriteBacklog:
             size += its_size
             lane.bytes -= its_size
             if lane.writes:
-                self._lanes[key] = lane  # behind the others
+                self._lanes[key] = lane  # it goes to the back
         return taken
 
 

@@ -25,7 +25,7 @@ class KafkaRecordContent(NamedTuple):
     key: bytes | None
     value: bytes | None
     headers: bytes | None
-    """As they are encoded. None: it has none."""
+    """The encoded headers, or None if the record has none."""
 
 
 class RetainedRecord(NamedTuple):
@@ -46,10 +46,10 @@ class RetainedRecord(NamedTuple):
 
 
 class BatchRecords:
-    """The records of a batch. Columns if every offset in it has a record with a value; otherwise only one by one."""
+    """The records of a batch: as columns if every offset has a record with a value, otherwise only one by one."""
 
     def __init__(self, batch: LogBatch, keys: list[bytes] | None, records: "bytes | KafkaRecords") -> None:
-        """`keys`: of all records, if each has key and value. An empty list: none has a key. None: neither is known."""
+        """`keys` has all keys if each record has key and value. It is empty if none has a key, and None if unknown."""
         self.keys = keys
         self._batch = batch
         self._records = records
@@ -88,7 +88,7 @@ class BatchRecords:
 
 
 def contents_of(batch: LogBatch) -> BatchRecords | None:
-    """Return the records of a batch. None: it must stay as it is, because it is a marker or is not readable.
+    """Return the records of a batch, or None if it must stay as it is, because it is a marker or is unreadable.
 
     A node does not look into the batches that it stores. So a client may have sent invalid records, or records out of
     order.

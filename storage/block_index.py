@@ -30,10 +30,12 @@ PIECE_BYTES = 4096 - 16 - layout.CRC_BYTES
 """With LMDB's header and the CRC, a piece fills a page."""
 NEVER = 2**63 - 1
 SOON_MS = 20_000
-"""A segment of which much is deleted is rewritten after this time. Often the rest of it is deleted by then."""
+"""A segment whose deleted records pass the threshold is rewritten after this time. Often the rest is gone by then."""
 LEFT_SHARE = 8
 LEFT_BYTES = 1024 * 1024
-"""Much is more than a part in LEFT_SHARE: of the segment, or at a log's start, of the log and also LEFT_BYTES."""
+"""The threshold is 1/LEFT_SHARE of the segment. At a log's start it is that share of the log, and also LEFT_BYTES or
+three quarters of the segment.
+"""
 AT_LATEST_MS = 24 * 3600 * 1000
 """Any other segment is rewritten when it has held deleted records for this long."""
 
@@ -47,10 +49,10 @@ SegmentKey = tuple[int, int]
 class SegmentRow(NamedTuple):
     """A row of `segments`."""
 
-    file_bytes: int = 0  # the file is at least this long. Of LEGACY: the size that the log had there
+    file_bytes: int = 0  # the file's minimum length; for LEGACY, the size that the log had there
     written: int = 0  # weight of all blocks that were ever in it
     live: int = 0  # weight of those that are still in the index
-    start: int = NEVER  # none of them begins before this offset
+    start: int = NEVER  # no live block begins before this offset
     due_ms: int = NEVER  # wall time at which they are moved, so that the file can go
 
     @property
@@ -207,7 +209,7 @@ class BlockIndexWriter:
         self.changed[data, segment] = self.segment(data, segment)._replace(live=0)
 
     def note_deleted(self, data: int, segment: int, now_ms: int, log_bytes: int | None) -> None:
-        """Say when a segment is rewritten, of which records were deleted.
+        """Schedule the rewrite of a segment from which records were deleted.
 
         `log_bytes`: the log's size, if they were at its start. Then retention usually deletes the rest before long, and
         copying it is worthwhile only if the log has become much smaller.
@@ -238,7 +240,7 @@ class BlockIndexWriter:
 # The rows of `segments` in memory, with the sums and lists that the store needs of them. Pure.
 
 SEGMENT_FROM_BYTES = 64 * 1024
-"""A log's blocks wait inline until they have this much. A write to a segment costs two syncs and several pages."""
+"""A log's blocks stay inline until they reach this size. A write to a segment costs two syncs and several pages."""
 
 
 class SegmentTable:
@@ -247,11 +249,11 @@ class SegmentTable:
     def __init__(self) -> None:
         self.rows: dict[SegmentKey, SegmentRow] = {}
         self.counts: Counter[int] = Counter()
-        """Of the rows, by data id. None is 0."""
+        """The number of rows of each data id. No count is 0."""
         self.file_bytes = 0
-        """Of all segments."""
+        """The total size of all segment files."""
         self.deleted_bytes = 0
-        """What they hold of blocks that are no longer in the index."""
+        """The bytes in segments that belong to blocks which are no longer in the index."""
         self.inline_full: dict[int, None] = {}
         """Data ids with enough inline blocks for a segment, in the order in which they got them."""
         self.due: dict[SegmentKey, int] = {}
@@ -259,9 +261,9 @@ class SegmentTable:
         self.legacy: dict[int, None] = {}
         """Data ids with batches in the legacy file."""
         self.legacy_changed: set[int] = set()
-        """Data ids of which `LegacySpaceReclaimer` is yet to learn what they have there."""
+        """The data ids whose ranges in the legacy file `LegacySpaceReclaimer` has yet to learn."""
         self.unnamed: list[SegmentKey] = []
-        """Segments whose files are to be removed. Data id 0: not known."""
+        """The segments whose files are to be removed. The data id is 0 if it is not known."""
 
     def update(self, changed: Mapping[SegmentKey, SegmentRow]) -> None:
         """Take over rows. One without live blocks is gone."""

@@ -31,9 +31,9 @@ BLOCK_BATCHES = 1024
 COMPRESSED_FROM = 4
 """Heads of at least this many batches are compressed. They shrink to a fifth."""
 INLINE = 0
-"""In place of a segment's id: the block is in the state store."""
+"""The pseudo segment id of blocks that are in the state store."""
 LEGACY = 1
-"""In place of a segment's id: the batches are in the file of format 3 to 5. Such a block has any size, and no sums."""
+"""The pseudo segment id of batches in the file of format 3 to 5. Such a block has any size, and no sums."""
 FIRST_SEGMENT = 2
 
 _PLAIN, _ZSTD = b"\0", b"\1"
@@ -59,7 +59,7 @@ class BlockIndexEntry(NamedTuple):
 
     @property
     def weight(self) -> int:
-        """What it counts for in its segment: bytes as stored. In the legacy file: offsets."""
+        """The block's weight in its segment: its stored bytes, or in the legacy file its number of offsets."""
         return self.end - self.base if self.segment == LEGACY else self.heads_bytes + self.payload_bytes
 
 

@@ -246,13 +246,13 @@ def checkpoint(row: LogRow, asked: int) -> LogRow:
 # Appends that continue a log in its epoch, by known producers: nearly all writes. Compiled code makes their rows.
 #
 # It declines all others, and all where nothing is compiled (setup.py). `append_batches` does the same for every append,
-# and is what counts: tests/storage/test_usual_appends.py compares the stores that both leave.
+# and is the reference: tests/storage/test_usual_appends.py compares the stores that both leave.
 
 _TOOLS = (LogRow, LogState, ProducerState, ProducerBatch, google_crc32c.extend)
 
 
 def decline(row: object, leader_epoch: int, batches: object, changed: object, cache: object, tools: object, /) -> Any:
-    """Return the log's new row, keys and rows of the batches, and the producers that change. Or None."""
+    """Return the log's new row, the keys and rows of the batches, and the producers that change; or None."""
     del row, leader_epoch, batches, changed, cache, tools
 
 
@@ -264,7 +264,7 @@ except ImportError:
 
 
 def perform_usual(row: LogRow, write: Append, producers: ProducerStateTable) -> tuple[LogRow, list[BatchRow]] | None:
-    """Return the log's new row and the rows of the batches. None: the append is not usual, and nothing has changed."""
+    """Return the log's new row and the batches' rows. Return None, with nothing changed, if the append is unusual."""
     prepared = prepare_append(row, write.leader_epoch, write.batches, producers.changed, producers.cache, _TOOLS)
     if prepared is None:
         return None
@@ -370,7 +370,7 @@ def from_offset(steps: Sequence[Compact], first_offset: int) -> list[Compact]:
 
 
 def _rest_of(step: Compact, start: int) -> Compact:
-    """`start` lies inside the step. If it lies inside a new batch, that is merged of several, and has no producer."""
+    """Return the rest of a step from `start` on. A new batch that contains `start` is merged, and has no producer."""
     data, rows = step.content[0], []
     for base, packed in step.rows:
         if base >= start:

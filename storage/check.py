@@ -11,7 +11,7 @@ from penstock.storage.memtable import ROW_WEIGHT
 from penstock.storage.repair import read_range
 
 BATCHES = 128
-"""A portion has about so many at most, of one block. Other threads wait for the GIL meanwhile."""
+"""A portion has at most about this many batches, all of one block. Other threads wait for the GIL meanwhile."""
 HOT_S = 600
 """A leader's segment stays in the page cache if it was written within this time."""
 Portion = tuple[str, int, DamagedBlockError | None]

@@ -79,8 +79,8 @@ class ActiveSegment(NamedTuple):
     """A segment to which blocks may be appended."""
 
     segment: int
-    file_bytes: int = 0  # 0: it is yet to be created
-    number: int = 0  # of its next block
+    file_bytes: int = 0  # 0 if the file is yet to be created
+    number: int = 0  # the number of its next block
 
 
 class SegmentWrite(NamedTuple):
@@ -90,8 +90,8 @@ class SegmentWrite(NamedTuple):
     row: LogRow  # as it is stored after the move
     memtable: Memtable | None  # a copy
     source: int | None  # the segment, or INLINE or LEGACY, from which stored blocks are moved
-    target: ActiveSegment | None  # None: all goes inline
-    source_bytes: int = MOVE_BYTES  # of a segment: what it still holds
+    target: ActiveSegment | None  # None if everything goes inline
+    source_bytes: int = MOVE_BYTES  # if the source is a segment, what it still holds
     is_cached: bool = True  # see Log
 
 
@@ -99,16 +99,16 @@ class SegmentWriteResult(NamedTuple):
     """The result of a move."""
 
     replaced: list[BlockIndexEntry]  # as they were in the index
-    legacy_end: int  # of a block in the legacy file, only the batches below this were moved
+    legacy_end: int  # for a legacy block, only the batches below this offset were moved
     blocks: list[EncodedBlock]
-    target: ActiveSegment | None  # as it is now. None: the blocks go inline
+    target: ActiveSegment | None  # its state now, or None if the blocks go inline
     is_refused: bool = False  # the segment could not be written, and only the memtable is moved
-    damage: DamagedBlockError | None = None  # of the source or the target, if that is why
-    shortage: str = ""  # what the node lacks, if that is why
+    damage: DamagedBlockError | None = None  # damage in the source or target that caused the refusal
+    shortage: str = ""  # the resource whose lack caused the refusal
 
 
 def perform_move(move: SegmentWrite, snapshots: LogSnapshotSource, segments: SegmentAppender) -> SegmentWriteResult:
-    """Raises DamagedStoreError, CommitFailedError."""
+    """Read a move's batches and write them to its segment. Raises DamagedStoreError, CommitFailedError."""
     pending = [] if move.memtable is None else untrimmed(move.memtable.rows, move.row)
     if move.target is None and move.source is None:
         return SegmentWriteResult([], 0, encode(pending), None)
@@ -187,7 +187,7 @@ PAUSE_FACTOR = 3
 """If there are appends, the pause after a portion is this many times as long as the portion took."""
 LONGEST_PAUSE_MS = 10_000
 RETRY_MS = 1_000
-"""After a portion did not fit, or a hole could not be made."""
+"""The pause after a portion did not fit, or a hole could not be punched."""
 
 
 class LegacyMigrationScheduler:
@@ -200,9 +200,9 @@ class LegacyMigrationScheduler:
         """Data ids that the last step was given."""
         self._failed_ms: int | None = None
         self._began: tuple[int, int] | None = None
-        """Of the portion under way: the time, and the journal's last group."""
+        """The start time of the portion in progress, and the journal's last group at that time."""
         self._pause = (0, 0)
-        """From when to when no portion begins."""
+        """The start and end of the pause during which no portion begins."""
 
     def release(self, submit: Callable[[Callable[[], bool]], "Future[bool]"], wake: Callable[[], None]) -> bool:
         """Give some space back, through `submit`. Return whether there may be more to do now.
@@ -229,7 +229,7 @@ class LegacyMigrationScheduler:
 
     @property
     def is_releasing(self) -> bool:
-        """Whether another thread may be at the file."""
+        """Whether another thread may be using the file."""
         return self._releasing is not None
 
     def _step(self, space: LegacySpaceReclaimer, changed: set[int]) -> bool:
@@ -269,7 +269,7 @@ class LegacyMigrationScheduler:
         yield from table.legacy
 
     def _fits(self, space: LegacySpaceReclaimer) -> bool:
-        """A move must not make the store full, not even where a snapshot of the file system keeps what is punched."""
+        """Return whether a move fits. It must not fill the store, even if a disk snapshot keeps the punched blocks."""
         room = self._room
         room.update()
         rest, portions = self._table.legacy_bytes(), 2 * MOVE_BYTES
@@ -286,9 +286,9 @@ T = TypeVar("T")
 
 SEGMENT_BYTES = (1024 * 1024, 64 * 1024 * 1024)
 SEGMENT_SHARE = 8
-"""A segment is closed at one part in this many of its log, within SEGMENT_BYTES. Retention leaves at most so much."""
+"""A segment is closed at 1/8 of its log's size, within SEGMENT_BYTES. Retention overshoots by at most that much."""
 MAX_BATCHES = 40_000
-"""From this many batches in all memtables on, the oldest are moved. A start performs them all again."""
+"""With this many batches in all memtables, the oldest are moved, since a restart replays them all."""
 UNPACED_FROM = 1.5
 """At this multiple of MAX_BATCHES or of half the journal (three quarters), checkpoints run as fast as they can."""
 CHECKPOINT_LOGS = 128
@@ -298,15 +298,15 @@ REMOVAL_SHARE = 32
 """One job removes one in this many of the files that wait, so that rests never let them pile up."""
 _MAX_MOVE_WEIGHT = MOVE_BYTES
 """The most that the stored blocks of one move count for in a checkpoint. It stays where tests make moves smaller."""
-_SEGMENT_WEIGHT = 256 * 1024  # what the syncs of a segment count for
+_SEGMENT_WEIGHT = 256 * 1024  # the weight of a segment's syncs
 
 
 class _SegmentWriteInFlight(NamedTuple):
     """A move that is under way, with the memtable and the journal's last group at its start."""
 
     move: SegmentWrite
-    memtable: Memtable | None  # of which the move has a copy
-    group: int  # the journal's last one when that was taken
+    memtable: Memtable | None  # the original, of which the move has a copy
+    group: int  # the journal's last group when the copy was taken
 
 
 class Checkpointer:
@@ -320,11 +320,11 @@ class Checkpointer:
         self.rewrites_all = False
         """Segments with deleted records are rewritten before they are due."""
         self.has_rested = False
-        """`rests` has said so since this was reset."""
+        """Whether `rests` has returned True since this flag was reset."""
         self._store = store
         self._next_segment = next_segment
         self._targets: dict[tuple[int, bool], ActiveSegment] = {}
-        """By data id, and whether it is for batches that were in another file. Those are deleted before new ones."""
+        """Open segments by data id, and by whether they take batches from other files, which are deleted sooner."""
         self._pacing = CheckpointThrottle(CHECKPOINT_BYTES)
         self._running: list[_SegmentWriteInFlight] = []
         self._jobs: list[Future[list[tuple[_SegmentWriteInFlight, SegmentWriteResult]]]] = []
@@ -365,7 +365,7 @@ class Checkpointer:
         return True
 
     def make_room(self, length: int) -> bool:
-        """Run checkpoints until the journal can take a group of this length. False: it cannot."""
+        """Run checkpoints until the journal can take a group of this length. Return False if that is impossible."""
         while not self._store.journal.reserve(length):
             if not self._running and not self._store.memtables:
                 return False
@@ -544,7 +544,7 @@ class Checkpointer:
         store = self._store
         local = store.locals.get(data)
         is_damaged = self._awaits_repair(data, source)
-        if local is None or (is_damaged and source != INLINE):  # of one that is dropped or reset, sweeps delete all
+        if local is None or (is_damaged and source != INLINE):  # for a dropped or reset log, sweeps delete all
             return None
         row, memtable = store.rows()[local], store.memtables.get(data)
         if source != INLINE:
@@ -563,7 +563,7 @@ class Checkpointer:
         return None if memtable is None else SegmentWrite(local, row, memtable.copy(), None, None)
 
     def _rewrite(self, move: SegmentWrite, source: int) -> SegmentWrite | None:
-        """Find a place for all that a segment still holds, because only then is its space returned.
+        """Find room for all that a segment still holds, because only then is its space returned.
 
         That may take the reserve for a moment, and on a full disk a part of the ballast.
         """
@@ -658,7 +658,7 @@ class Checkpointer:
     def _tidy(
         self, running: list[_SegmentWriteInFlight], committed: list[tuple[SegmentWrite, SegmentWriteResult]]
     ) -> None:
-        """Give the open segments back, and give up the files that were created in vain."""
+        """Give the open segments back, and discard the files that were created but not used."""
         store = self._store
         for move, moved in committed:
             target = moved.target or move.target

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("penstock.storage.commit")
 
 SWEEP_ROWS = 256
-"""The most that one sweep deletes, so that it never delays appends for long."""
+"""The maximum number of rows that one sweep deletes, so that it never delays appends for long."""
 RELEASE_MS = 10_000
 """In a running node: how often logs whose start has moved get a checkpoint, so that their files can go."""
 
@@ -89,7 +89,7 @@ class Committer:
             raise CommitFailedError("the store is closed")
 
     def _commit(self, writes: Sequence[Write], refused: StoreFullError | None = None) -> list[Outcome]:
-        """`refused`: the store is full. Appends fail, and writes that rely on them. Everything else is performed."""
+        """Commit a group. With `refused`, the store is full: appends and writes that rely on them fail, others run."""
         try:
             return self._attempt(writes, refused)
         except StoreFullError as error:
@@ -108,7 +108,7 @@ class Committer:
         return self._commit(writes, full)
 
     def _attempt(self, writes: Sequence[Write], refused: StoreFullError | None = None) -> list[Outcome]:
-        """`refused`: the error with which appends fail."""
+        """Try to commit a group once. `refused` is the error with which appends fail, if any."""
         store = self._store
         appended = appended_bytes(writes)
         if appended and refused is None:

@@ -45,7 +45,7 @@ from penstock.storage.types import APPEND_TIME, LogBatch, LogState
 # The latest offset of each key, in a table of fixed size (Kafka's OffsetMap).
 #
 # Keys are known only by a digest of 128 bits. With a secret salt, nobody can make two keys that count as one, or that
-# crowd one place of the table. Among a thousand million keys, two have the same digest with a chance of 10^-21.
+# crowd one bucket of the table. Among a thousand million keys, two have the same digest with a chance of 10^-21.
 #
 # The table has no object for an entry: the digests are in one buffer, in buckets, and the offsets in another one. An
 # entry is in the first bucket with room, from the one that its digest selects. Entries are never removed.
@@ -54,7 +54,7 @@ SALT_BYTES = blake2b.SALT_SIZE
 DIGEST_BYTES = 16
 BUCKET_SLOTS = 16
 BUCKET_KEYS = 13
-"""Keys for each bucket of a full map. With more, searches would go through many buckets."""
+"""The number of keys per bucket in a full map. With more, searches would go through many buckets."""
 ENTRY_BYTES = 30
 """Memory for a key: its share of a bucket's digests, offsets and count."""
 _BUCKET_BYTES = BUCKET_SLOTS * DIGEST_BYTES
@@ -68,7 +68,7 @@ class OffsetMap:
         self._buckets = capacity // BUCKET_KEYS + 1  # so there is always one with room
         self._digests = bytearray(self._buckets * _BUCKET_BYTES)
         self._offsets = array("q", [-1]) * (self._buckets * BUCKET_SLOTS)
-        """-1 in a slot that is free."""
+        """The offset in each slot, or -1 if the slot is free."""
         self._counts = bytearray(self._buckets)
         self._size = 0
         self._salted = blake2b(digest_size=DIGEST_BYTES, salt=salt)
@@ -77,7 +77,7 @@ class OffsetMap:
         return self._size
 
     def put_all(self, keys: list[bytes], offsets: Iterable[int]) -> bool:
-        """Store the offset of each key, in order. False: there is no room for the new keys, and nothing is stored."""
+        """Store each key's offset, in order. Return False, and store nothing, if there is no room for the new keys."""
         digests, room = self._digests_of(keys), self.capacity - self._size
         if len(digests) > room and sum(self._offsets[self._slot(each)] < 0 for each in set(digests)) > room:
             return False
@@ -131,8 +131,9 @@ MERGED_BATCHES = 512
 MAX_SPAN = 2**31 - 1
 """The most offsets in a merged batch."""
 RETENTION_PERIODS = 8
-"""Time is divided into periods, so many to a retention time. Only batches of one period are merged, because
-retention goes by a batch's latest record."""
+"""The retention time is divided into this many periods. Only batches of one period are merged, because
+retention goes by a batch's latest record.
+"""
 JOINED_BYTES = 512 * 1024
 """Neighbouring steps are joined until they have this size."""
 
@@ -146,7 +147,7 @@ class CompactionPolicy:
     passed_offset: int
     """Every replica has the records below this offset."""
     retention_ms: int = 0
-    """0: no record is deleted because of its age."""
+    """The retention time, or 0 if no record is deleted because of its age."""
 
 
 class StoredBatchRow(NamedTuple):
@@ -160,7 +161,7 @@ class StoredBatchRow(NamedTuple):
     aborted: bool = False
     """Whether the batch is part of an aborted transaction."""
     undo: bytes = b""
-    """Only of a marker: what undoes it."""
+    """The undo data, if the batch is a marker."""
 
 
 class CompactionStep(NamedTuple):
@@ -178,7 +179,7 @@ class CompactionStep(NamedTuple):
         return sum(len(row) for _, row in self.rows)
 
     def joined(self, after: "CompactionStep") -> "CompactionStep | None":
-        """Return one step that does this one and the next. None: they are no neighbours, or too much for one.
+        """Return one step that does this one and the next, or None if they are not adjacent or are too large.
 
         The store rewrites the rest of the block in which a step ends, so fewer steps write less.
         """
@@ -192,7 +193,7 @@ class CompactionStep(NamedTuple):
 class OffsetMapBuilder:
     """The first pass, which finds the latest offset of each key.
 
-    `most_keys`: no more can come, so no more memory is taken. See OffsetMap.
+    `most_keys` is an upper bound on the keys to come, and so limits the memory. See OffsetMap.
     """
 
     def __init__(self, max_bytes: int, most_keys: int = MAX_SPAN, salt: bytes = b"") -> None:
@@ -207,7 +208,7 @@ class OffsetMapBuilder:
     def add_batch(self, batch: LogBatch) -> bool:
         """Add the batch's keys.
 
-        False: there is no memory for them, and they were not added. The first batch always fits.
+        Return False, and add nothing, if there is no memory for them. The first batch always fits.
         """
         keys, offsets = _keys_of(batch)
         if not self._latest and len(keys) > self._latest.capacity:
@@ -236,7 +237,7 @@ class _BatchMerge:
 class _FilterResult(NamedTuple):
     """The records of a batch that stay, and the tombstones among them."""
 
-    kept: list[RetainedRecord] | None  # None: all of them
+    kept: list[RetainedRecord] | None  # None if all are kept
     dropped_below: int  # offset after the last tombstone that is removed because of its age; 0: none
     tombstones: int  # number of tombstones that are kept
 
@@ -251,11 +252,12 @@ class BatchRewriter:
         self._policy = policy
         self._merge = _BatchMerge()
         self._transactional: dict[int, bool] = {}
-        """The producers of which a transactional batch or a marker was found. True: one of the batches stays as it is.
+        """The producers with a transactional batch or a marker so far, each with whether such a batch stays unchanged.
         """
         self.due_ms: int | None = None
-        """Wall time at which the first of the remaining tombstones and markers may be removed. None: none of them waits
-        for its time."""
+        """Wall time at which the first of the remaining tombstones and markers may be removed. None if none of them is
+        waiting for its time.
+        """
 
     def take(self, row: StoredBatchRow) -> Iterator[CompactionStep]:
         """Take the next batch."""
@@ -323,7 +325,7 @@ class BatchRewriter:
             yield self._step(merge)
 
     def _is_new(self, merge: _BatchMerge) -> bool:
-        """A single empty batch remains as it is."""
+        """Return whether a merge changes anything. A single empty batch remains as it is."""
         if not merge.rows:
             return False
         header = merge.rows[0].batch.header
@@ -344,7 +346,7 @@ class BatchRewriter:
         return self._judge_each(row, contents.survivors(), iter(latest))
 
     def _judge_each(self, row: StoredBatchRow, records: list[RetainedRecord], latest: Iterator[int]) -> _FilterResult:
-        """`latest`: the latest offset for each record that has a key."""
+        """Decide which records stay. `latest` has the latest offset for each record that has a key."""
         aged = self._is_aged(row)
         kept: list[RetainedRecord] = []
         dropped_below = tombstones = 0
@@ -381,7 +383,7 @@ class BatchRewriter:
         )
 
     def _is_of_same_period(self, batch: LogBatch) -> bool:
-        """Whether a batch is, like those being merged: by its append time, and by the time of its records."""
+        """Whether a batch is in the same period as those being merged, by its append time and by its records' time."""
         period_ms, merge = -(-self._policy.retention_ms // RETENTION_PERIODS), self._merge
         if not period_ms:
             return True
@@ -526,7 +528,7 @@ class CompactionParameters(NamedTuple):
     passed_offset: int
     max_key_bytes: int
     salt: bytes = b""
-    """For the digests of keys. Clients must not know it."""
+    """The salt for the digests of keys. Clients must not know it."""
     retention_ms: int = 0
     """See CompactionPolicy."""
 

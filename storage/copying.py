@@ -39,13 +39,13 @@ class Figures(NamedTuple):
     """The disk space that a store uses, in bytes."""
 
     used_bytes: int
-    """About what its files take after `compact`, without the ballast."""
+    """The approximate size of the store's files after `compact`, without the ballast."""
     disk_bytes: int
-    """What they take now."""
+    """The size of the store's files now."""
     free_bytes: int
     """Free space on the file system."""
     state_bytes: int | None = None
-    """The part of `used_bytes` that is copied: the state store's pages in use. None: all of it."""
+    """The part of `used_bytes` that is copied (the state store's pages in use), or None for all of it."""
 
     @property
     def needed_bytes(self) -> int:
@@ -104,7 +104,7 @@ def compact(path: Path, options: StoreOptions, *, node_id: int | None = None) ->
 
 
 def _tidy(store: Store) -> None:
-    """Delete what waits for that. Take deleted records out of segments and the journal, as far as there is room."""
+    """Finish pending deletions. Take deleted records out of segments and the journal, as far as there is room."""
     _log.info("rewriting the segments that have %d deleted bytes", store.segments.deleted_bytes)
     committer = Committer(store)
     store.checkpoints.rewrites_all = True
@@ -153,7 +153,7 @@ def _copy(store: Store) -> int:
 def _write(store: Store, descriptor: int) -> None:
     try:
         store.environment.lmdb.copyfd(descriptor, compact=True)
-    except (*STRUCTURE_ERRORS, lmdb.IncompatibleError) as error:  # the latter: the number of pages is wrong
+    except (*STRUCTURE_ERRORS, lmdb.IncompatibleError) as error:  # the latter means a wrong number of pages
         raise layout.damaged(f"LMDB cannot copy it: {error}") from error
     except lmdb.Error as error:
         text = f"the store at {store.environment.path} could not be copied: {error}"

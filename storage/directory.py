@@ -45,7 +45,7 @@ UNFINISHED = "format.tmp"
 COPY = "copy.tmp"
 """Directory of a copy that will replace the state store (`copying`). If a crash leaves it behind, it is worthless."""
 _NOT_OURS = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL, errno.ENOTSUP)
-"""A folder that may not be read, or whose file system has no sync, was not made by a format."""
+"""Errors of a folder that is unreadable, or whose file system has no sync. A format did not make such a folder."""
 _FIRST_MAP_BYTES = 64 * 1024 * 1024
 _STATE_GROWTH = 3
 """A migrated state store is at most about this many times as large as the same rows were in the old store."""
@@ -119,7 +119,7 @@ def format_directory(path: Path, cluster_id: str, node_id: int) -> StoreIdentity
 
 def _is_unused(entry: Path) -> bool:
     """Whether this is left from formatting that was interrupted."""
-    if entry.name in (JOURNAL_FILE, LOCK_FILE):  # the lock file: of a start that ended before it had synced the format
+    if entry.name in (JOURNAL_FILE, LOCK_FILE):  # the lock file is from a start that ended before it synced the format
         return entry.stat().st_size == 0
     if entry.name == SEGMENTS:
         return entry.is_dir() and not any(entry.iterdir())
@@ -191,7 +191,7 @@ def _undo_migration(path: Path) -> None:
         if not (path / UNFINISHED).exists():
             raise damaged(f"{path / DATA_FILE} is missing")
         (path / LEGACY_FILE).rename(path / DATA_FILE)
-    sync_directory(path)  # always: whoever gave DATA_FILE its name, also here, may have ended before the sync
+    sync_directory(path)  # always: the process that named DATA_FILE may have ended before its sync
 
 
 def _prepare(path: Path, fill: Callable[[ChecksummedRows], None], map_bytes: int = _FIRST_MAP_BYTES) -> None:

@@ -38,7 +38,7 @@ RESUME_SHARE = 0.95
 """FULL ends when the share in use is below this."""
 EXHAUSTED_BYTES = 1024 * 1024
 REFUSED_SECONDS = (3, 8)
-"""Refused segments are reported if that has happened in so many of the last so many seconds."""
+"""Refused segments are reported if that has happened in 3 of the last 8 seconds."""
 
 
 class DiskSpaceState(IntEnum):
@@ -63,7 +63,7 @@ class StoreSizes(NamedTuple):
 
     @property
     def needed(self) -> int:
-        """What that takes on the disk."""
+        """Return the disk space that this takes."""
         return int(self.state * OVERHEAD) + self.files + self.pending
 
 
@@ -93,7 +93,7 @@ class DiskSpaceGuard:
         self._refresh_bytes = min(REFRESH_BYTES, environment.ballast.size_bytes // 4) or REFRESH_BYTES
         self._disk = self._free = self._files = self._journal = 0
         self.growth = 0
-        """What the files may still grow by."""
+        """How many bytes the files may still grow by."""
         self._is_cramped = False
         """The file system has no more than the reserve."""
         self._capacity = self._measure()
@@ -145,13 +145,13 @@ class DiskSpaceGuard:
         return f"delete or trim topics, or {limits.get(self._capacity) or 'add disk space'}"
 
     def take_growth(self, size_bytes: int) -> bool:
-        """Whether so much may be written to a segment. If not, nothing may until the space is measured again."""
+        """Whether this much may be written to a segment. If not, nothing may be until the space is measured again."""
         fits = size_bytes <= self.growth
         self.growth = self.growth - size_bytes if fits else 0
         return fits
 
     def can_spare(self, size_bytes: int) -> bool:
-        """Whether the state store can take so much now, and still has room for all memtables and for deleting."""
+        """Whether the state store can take this much now, and still has room for all memtables and for deleting."""
         environment, usage = self._environment, self._usage()
         unused = environment.disk_bytes() - usage.state + environment.free_bytes()
         return unused - (usage.pending + size_bytes) * OVERHEAD >= environment.ballast.kept_bytes
@@ -185,7 +185,7 @@ class DiskSpaceGuard:
         self._become(self._state_at(share, fits=self._needed <= self._capacity and not self._is_cramped))
 
     def note_refusal(self, cause: str) -> None:
-        """Take why a segment could not be written in the last second. Empty: none was refused."""
+        """Note why a segment could not be written in the last second. `cause` is empty if none was refused."""
         is_inodes = cause and self._environment.lacks_inodes()
         self._refusals.append("its file system has no free inodes; delete other files there" if is_inodes else cause)
         causes = list(filter(None, self._refusals))

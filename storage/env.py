@@ -80,11 +80,11 @@ class DiskBallast:
     """Disk space that is reserved at the end of one data file. Only the thread that commits may call `maintain`."""
 
     def __init__(self, file: Path, deleting_bytes: int, journal_bytes: int) -> None:
-        """It covers a full journal, whose batches go inline on a full disk. `deleting_bytes` 0: there is no ballast."""
+        """The ballast covers a full journal, whose batches go inline on a full disk. `deleting_bytes` 0 disables it."""
         self.file = file
         self.size_bytes = deleting_bytes and deleting_bytes + int(journal_bytes * JOURNAL_SHARE)
         self.kept_bytes = deleting_bytes // 4
-        """So much is for deleting alone. The rest may hold batches for a while, if that frees a segment."""
+        """The part that is reserved for deleting. The rest may hold batches for a while, if that frees a segment."""
         self._least_bytes = self.size_bytes - deleting_bytes // 2
         self._length = file.stat().st_size
         self._allocated = 0
@@ -94,7 +94,7 @@ class DiskBallast:
         """A quota has refused the last allocation. The file system's free space does not show that."""
 
     def maintain(self, needed: int, *, retry: bool = False) -> bool:
-        """Keep the ballast behind the pages, which now need `needed` bytes. False: there is no space for it.
+        """Keep the ballast after the pages, which now need `needed` bytes. Return False if there is no space for it.
 
         After a failure, allocation is tried again only with `retry`.
         """
@@ -146,7 +146,7 @@ def small_share(path: Path, wanted_bytes: int) -> int:
 
 DURABILITIES = ("commit", "interval", "os")
 MAP_BYTES = 1 << 30
-"""Address space for the state store at first, at most. It is doubled whenever half of it is used."""
+"""The largest initial map size of the state store. The map is doubled whenever half of it is used."""
 SMALLEST_JOURNAL_BYTES = 64 * 1024
 _META_BYTES = 2 * 4096
 _IDENTITY = (b"format", b"cluster_id", b"node_id", b"store_id")
@@ -188,13 +188,13 @@ class StoreEnvironment:
         self.options = options
         self.format = FORMAT_VERSION
         self.early_damage: deque[DamagedStoreError] = deque(maxlen=1_000_000)
-        """What is found before anybody listens."""
+        """The damage that is found before a listener is set."""
         self.on_damage: Callable[[DamagedStoreError], None] = self.early_damage.append
         self.is_open = True
         """False from the beginning of `close` on, and when the state store has lost its map."""
         self.segments = SegmentFiles(path / SEGMENTS)
         self.legacy_space: LegacySpaceReclaimer | None = None
-        self._unneeded_bytes = 0  # of a legacy file in which no log ever had batches
+        self._unneeded_bytes = 0  # the size of a legacy file in which no log ever had batches
         self._legacy: LegacyStoreFile | None = None
         self._readers = _MapResizeLock()
         with ExitStack() as closing:
@@ -323,7 +323,7 @@ class StoreEnvironment:
         return self.lmdb.begin(write=write, buffers=True)
 
     def reading(self) -> "_MapResizeLock":
-        """Return what a thread must be in while it has a read transaction, unless it is the one that commits."""
+        """Return the context that a thread must enter for a read transaction, unless it is the one that commits."""
         return self._readers
 
     def commit_number(self) -> int:
@@ -393,7 +393,7 @@ class StoreEnvironment:
 
     @property
     def legacy_bytes(self) -> int:
-        """What is in use of the legacy file. 0: there is none."""
+        """The bytes in use in the legacy file, or 0 if there is none."""
         space = self.legacy_space
         return self._unneeded_bytes if space is None else max(1, space.sizes[0])
 
@@ -500,7 +500,7 @@ def _open(path: Path, options: StoreOptions) -> Any:
 
 
 def no_store(path: Path) -> NotFormattedError:
-    """The file may belong to any program, or be a damaged store."""
+    """Return the error for a file that is not a store. It may belong to another program, or be damaged."""
     text = f"{path} holds an LMDB file that is not a Penstock store; correct data_dir"
     return NotFormattedError(f"{text}, or if this was the node's store, it is damaged: {REPAIR}")
 

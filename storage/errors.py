@@ -33,7 +33,7 @@ class SegmentGoneError(StorageError):
         super().__init__(f"segment {segment} is gone")
         self.segment = segment
         self.block: DamagedBlockError | None = None
-        """What cannot be read, if it is damage."""
+        """The batches that cannot be read, if this is damage."""
 
 
 class UnreadableBatchError(SegmentGoneError):
@@ -57,9 +57,9 @@ class DamagedStoreError(StorageError):
     """The store's content contradicts itself or its checksums."""
 
     what = ""
-    """The damage, without advice."""
+    """A description of the damage, without advice."""
     offsets: tuple[int, int] | None = None
-    """Those of the batch, [start, end), if only its payload is damaged."""
+    """The batch's offsets, [start, end), if only its payload is damaged."""
 
 
 class DamagedBlockError(DamagedStoreError):

@@ -26,7 +26,7 @@ class GarbageSweep:
         self._left = max_rows
 
     def run(self, store: InMemoryStoreState) -> None:
-        """Delete of `store.garbage`. Logs that still hold space come first: a dropped one's index is only rows."""
+        """Delete part of `store.garbage`. Logs that still hold space come first: a dropped log's index is only rows."""
         garbage, holding = store.garbage, store.segments.counts
         for data in chain(filter(holding.__contains__, garbage), filterfalse(holding.__contains__, garbage)):
             if garbage[data] != GARBAGE_ALL:
@@ -48,7 +48,7 @@ class GarbageSweep:
             self._left -= 1
 
     def _delete_rows(self, data: int) -> bool:
-        """Return whether nothing is left."""
+        """Delete the rows of a data id. Return whether none is left."""
         first, beyond, rows = layout.LOCAL.pack(data), layout.LOCAL.pack(data + 1), self._state.rows
         for space in layout.LOG_DATABASES:
             for _ in rows.pop(space, first, beyond):
@@ -80,7 +80,7 @@ class GarbageSweep:
         elif block.segment == INLINE:
             try:
                 rest = encode(state.batches(row).rows_of(block, below, block.end, checked=False))
-            except DamagedBlockError:  # it goes with its repair, or with its last batch
+            except DamagedBlockError:  # it is deleted after its repair, or with its last batch
                 return
             state.blocks.remove(data, block)
             state.blocks.insert(data, rest)

@@ -38,15 +38,15 @@ class JournalDevice(Protocol):
     """What is needed of the journal's file. Positions and lengths are multiples of ALIGN."""
 
     def read(self) -> bytes:
-        """Return all of it."""
+        """Return the whole file."""
         ...
 
     def grow(self, length: int, zeros_from: int) -> bool:
-        """Allocate it up to `length`, and write zeros from `zeros_from` on. False: there is no space."""
+        """Allocate the file up to `length`, and write zeros from `zeros_from` on. Return False if there is no space."""
         ...
 
     def write(self, position: int, *parts: bytes) -> None:
-        """Write one after the other, and fill up with zeros to a multiple of ALIGN. Raises CommitFailedError."""
+        """Write the parts in sequence, and pad with zeros to a multiple of ALIGN. Raises CommitFailedError."""
         ...
 
     def sync(self) -> None:
@@ -59,7 +59,7 @@ class JournalCursor(NamedTuple):
 
     position: int = 0  # where the first group that is needed begins, unless it begins at 0
     previous: int = 0  # number of the group before that one
-    last: int = 0  # highest number that was given; rows of logs may name it
+    last: int = 0  # the highest group number assigned; rows of logs may name it
     synced: int = 0
 
     def pack(self) -> bytes:
@@ -89,7 +89,7 @@ class WriteAheadJournal:
         self.used = 0
         """Size of the groups that are still needed."""
         self.last = 0
-        """Highest number that was given."""
+        """The highest group number that was assigned."""
         self.synced = 0
         """All groups up to this number are durable, or are gone for good."""
         self._file = file

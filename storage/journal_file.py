@@ -23,7 +23,7 @@ class StoreJournalFile:
     """The `JournalDevice` on a real disk. Only the thread that commits may use it."""
 
     def __init__(self, path: Path, *, direct: bool) -> None:
-        """Raises DamagedStoreError if there is no such file."""
+        """Open the file. Raises DamagedStoreError if it does not exist."""
         self._path = path
         self._buffer = mmap.mmap(-1, BUFFER_BYTES, flags=mmap.MAP_PRIVATE)  # aligned, as direct writes need it
         _system.prefer_huge_pages(self._buffer)  # the disk takes a large write from one huge page a quarter faster

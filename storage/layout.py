@@ -44,13 +44,13 @@ START_ID_BYTES = 16
 FORMAT_VERSION = 6
 """Journal, segments and state store. Formats 3 to 5 are one file with all batches (`legacy`)."""
 FIRST_FORMAT = 3
-"""The oldest one that can be read."""
+"""The oldest format that can be read."""
 TRANSACTION_DATABASES = ("aborted", "aborted_known")
 LOG_DATABASES = ("blocks", "inline", "epochs", "producers", "known", *TRANSACTION_DATABASES, "aborts")
-"""Those that have only rows under a data id, and need no accounts when these are deleted."""
+"""The key spaces whose rows are all under a data id, and can be deleted without any accounting."""
 DATABASES = ("store", "partitions", "segments", "expiry", "garbage", *LOG_DATABASES)
 MAX_OPEN_TRANSACTIONS = 10_000
-"""In one log. They are in its row."""
+"""The maximum number of open transactions in one log. They are stored in its row."""
 GARBAGE_ALL = 2**63 - 1
 REPAIR = (
     "if `penstock cluster health` shows that no other node is being repaired: run `penstockd replace-store --config "
@@ -76,8 +76,9 @@ MAX_SMALL_ROW = 256 * 1024
 _BATCH = struct.Struct(">QIqiqBqBIIqqqii??IB")
 BATCH_ROW_BYTES = CRC_BYTES + _BATCH.size
 SUMS = struct.Struct(">16xq4xqBqxI12xq18xI")
-"""Of a batch's row: last offset, append time, timestamp type, since when tombstones wait, record count, max timestamp,
-length of the payload."""
+"""Reads these fields of a batch's row: last offset, append time, timestamp type, since when tombstones wait, record
+count, max timestamp, length of the payload.
+"""
 _LENGTHS = struct.Struct(">IB")
 # Topic id, index, data id; log start, log end, high watermark, last and acted epoch, size, first offset, record count,
 # cleaned offset, tombstones below; end position, rewritten end, cuts.
@@ -314,7 +315,7 @@ def unpack_producer(body: bytes) -> ProducerState:
 
 
 def pack_undo(replaced: ProducerState | None, state: ProducerState) -> bytes:
-    """Return the undo data of a producer's newest batch, which restores the state before it. b"": there was none.
+    """Return the undo data of a producer's newest batch, which restores the state before it; b"" if there was none.
 
     Usually that state had just one batch less, and perhaps an older one that had to go. Then the undo data is short.
     """

@@ -53,10 +53,10 @@ _LONGEST_HEAD = BATCH_ROW_BYTES + 255
 
 
 class LegacyStoreFile:
-    """The open legacy file, a `LegacyFileReader` for any thread. It is closed when nobody has this object any more."""
+    """The open legacy file, a `LegacyFileReader` for any thread. It is closed when its last reference is dropped."""
 
     def __init__(self, path: Path) -> None:
-        """Raises OSError, DamagedStoreError."""
+        """Open the file. Raises OSError, DamagedStoreError."""
         self.pages = LmdbPageReader(path)
         if not {BATCHES, TIMES} <= self.pages.trees.keys():
             raise damaged(f"{path} has no batches")
@@ -177,7 +177,7 @@ class OldFormatStore:
         self.pages = LmdbPageReader(file)
         self._store: dict[bytes, bytes] = {}
         self.format: int | None = None
-        """None: it is no store."""
+        """The format version, or None if the file is not a store."""
         node = self.pages.floor(self.pages.trees.get(b"store", LmdbTree()), b"format")
         if node is not None and node.key == b"format":
             self.format = int.from_bytes(layout.unseal(node.key, self.pages.value(node, MAX_SMALL_ROW)))
@@ -185,7 +185,7 @@ class OldFormatStore:
             self._store = {key: row[CRC_BYTES:] for key, row in chain.from_iterable(self._leaves("store"))}
 
     def identity(self) -> StoreIdentity:
-        """Return whose store it is."""
+        """Return the store's identity."""
         if not self._store.keys() >= set(_IDENTITY):
             raise damaged("its identity is incomplete")
         cluster_id, node_id, store_id = map(self._store.__getitem__, _IDENTITY)
@@ -251,7 +251,7 @@ class OldFormatStore:
 
 
 def _copy_log(key: bytes, body: bytes, new: ChecksummedRows, blocks: BlockIndexWriter) -> bytes:
-    """Return the beginning of the keys of its data."""
+    """Copy a log's row to the new store. Return the key prefix of its data."""
     if len(body) < _LOG.size:
         raise damaged(f"the row with key {key.hex()} is not that of a log")
     fields = _LOG.unpack_from(body)
@@ -288,7 +288,7 @@ def punch(descriptor: int, position: int, size: int) -> None:
 
 
 def why_no_holes(file: Path) -> str | None:
-    """Return why a file cannot get holes. None: it can. Its content does not change."""
+    """Return why holes cannot be punched in a file, or None if they can. Its content does not change."""
     try:
         with file.open("r+b") as opened:
             punch(opened.fileno(), file.stat().st_size, _PROBE_BYTES)
@@ -313,13 +313,13 @@ def why_no_holes(file: Path) -> str | None:
 _log = logging.getLogger("penstock.storage.legacy_space")
 
 STEP_RUNS = 1024
-"""One step looks at so many pages or batches."""
+"""The number of pages or batches that one step looks at."""
 _MARK = b"store"
-"""The key space that goes after the free pages, and so tells a later start that they are gone."""
+"""The key space that is punched after the free pages, and so tells a later start that they are gone."""
 _ALL = (b"", b"\xff" * 512)
 
 Keys = tuple[bytes, bytes]
-"""From the first to below the second."""
+"""A range of keys, from the first up to but excluding the second."""
 UnusedPages = tuple[int, PageRange]
 """Pages that can go, perhaps none, and their height in their tree. Overflow pages and free ones have 0."""
 
@@ -356,7 +356,7 @@ class LegacySpaceReclaimer:
 
     @property
     def is_done(self) -> bool:
-        """Whether `step` has nothing to do unless less is named."""
+        """Whether `step` has nothing to do until the state store names fewer batches."""
         return not self._walks and not self._found
 
     def step(self, named: Mapping[int, Iterable[tuple[int, int]]]) -> bool:
@@ -429,7 +429,7 @@ class _UnusedPageFinder:
         return self._page(tree.root, tree.height, _ALL, self._wanted) if tree.height else iter(())
 
     def _page(self, number: int, height: int, keys: Keys, wanted: Keys) -> Iterator[UnusedPages]:
-        """`keys`: those for which a search leads to this page."""
+        """Search below a page. `keys` is the range of keys for which a search leads to this page."""
         following = self._following(keys[0])
         if following is not None and following[0] <= keys[0] and keys[1] <= following[1]:
             return

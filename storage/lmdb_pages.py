@@ -54,7 +54,7 @@ class LmdbTree(NamedTuple):
 
     @property
     def pages(self) -> int:
-        """All that it has."""
+        """The number of all pages of the tree."""
         return self.branch_pages + self.leaf_pages + self.overflow_pages
 
 
@@ -62,7 +62,7 @@ class LmdbLeafNode(NamedTuple):
     """A row in a leaf."""
 
     key: bytes
-    size: int  # of the value
+    size: int  # the size of the value
     value: bytes | int  # or the first of its overflow pages
 
 
@@ -74,10 +74,10 @@ class LmdbBranchPage(NamedTuple):
 
 
 class LmdbPageReader:
-    """An open file, as of its last commit. It is closed when nobody has this object any more."""
+    """An open LMDB file, as of its last commit. It is closed when its last reference is dropped."""
 
     def __init__(self, path: Path, descriptor: int | None = None) -> None:
-        """Raises OSError, DamagedStoreError. With the caller's `descriptor`, the file may lack its last pages."""
+        """Open the file. Raises OSError, DamagedStoreError. With a `descriptor`, the last pages may be missing."""
         self.path = path
         self._descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC) if descriptor is None else descriptor
         if descriptor is None:
@@ -90,7 +90,7 @@ class LmdbPageReader:
         self.commit: int = commit
         self.page_bytes: int = page_bytes
         self.length: int = (last_page + 1) * page_bytes
-        """Of the file up to its last page."""
+        """The length of the file up to its last page."""
         if descriptor is None and (found := os.fstat(self._descriptor).st_size) < self.length:
             raise damaged(f"{path} was cut short: it has {found} of {self.length} bytes")
         self._free, self.main = (self._tree(meta[at : at + _TREE.size]) for at in _TREES_AT)
@@ -134,7 +134,7 @@ class LmdbPageReader:
             yield from (node for node in leaf if node.key >= first) if leaf[0].key < first else leaf
 
     def leaves(self, tree: LmdbTree, first: bytes = b"") -> Iterator[list[LmdbLeafNode]]:
-        """Yield the leaves from the one on in which a key would be."""
+        """Yield the leaves, starting with the one that would hold a key."""
         return self._leaves(tree.root, tree.height, first) if tree.height else iter(())
 
     def _leaves(self, number: int, height: int, first: bytes) -> Iterator[list[LmdbLeafNode]]:
@@ -254,7 +254,7 @@ class LmdbPageReader:
             yield from joined((number, 1) for number in reversed(listed))
 
     def _free_lists(self) -> Iterator[memoryview]:
-        """Each row of the tree of free pages has a count, and then so many page numbers, in falling order."""
+        """Read the lists of free pages. Each row has a count, and then that many page numbers, in falling order."""
         for node in self._free_rows(self._free.root, self._free.height):
             value = self.value(node)
             if not value or len(value) % _NUMBER.size:
@@ -268,7 +268,7 @@ class LmdbPageReader:
             yield listed
 
     def _free_rows(self, number: int, height: int) -> Iterator[LmdbLeafNode]:
-        """Their keys are numbers of commits as the machine has them, which are not in byte order."""
+        """Yield the rows of the free-page tree. Their keys are native-endian commit numbers, so not in byte order."""
         if height == 1:
             yield from self.leaf(number)
         elif height:
@@ -297,7 +297,7 @@ def _is_tree(node: LmdbLeafNode) -> bool:
 
 
 def joined(runs: Iterable[PageRange]) -> Iterator[PageRange]:
-    """Join those of rising runs that are adjacent."""
+    """Merge the adjacent ones of these ascending runs."""
     start = end = 0
     for first, count in runs:
         if first != end:

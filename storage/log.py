@@ -43,7 +43,7 @@ from penstock.storage.types import (
 T = TypeVar("T")
 P = ParamSpec("P")
 SEARCHED_FOR_MARKERS = 1_000
-"""Batches from the time of a marker on, among which it is looked for."""
+"""The number of batches that are searched for a marker, starting at its timestamp."""
 
 
 def _repeated(read: Callable[P, T]) -> Callable[P, T]:
@@ -150,7 +150,7 @@ class Log:
 
     @_repeated
     def tombstones_since_ms(self) -> int | None:
-        """Return since when tombstones or markers wait to be removed by compaction. None: there are none.
+        """Return since when tombstones or markers wait to be removed by compaction, or None if there are none.
 
         Raises DamagedStoreError.
         """
@@ -199,7 +199,7 @@ class Log:
     def end_of_epoch(self, leader_epoch: int) -> EpochEnd | None:
         """Return the log's largest epoch that is not above `leader_epoch`, and where it ends (KIP-279).
 
-        None: there is no such epoch.
+        Return None if there is no such epoch.
         """
         with self._snapshot() as snapshot:
             end, epochs = snapshot.state.log_end_offset, self._epochs(snapshot)
@@ -216,7 +216,7 @@ class Log:
             return self._epochs(snapshot)
 
     def epoch_at(self, offset: int) -> int:
-        """Return the leader epoch of the record at `offset`. NO_EPOCH: not known."""
+        """Return the leader epoch of the record at `offset`, or NO_EPOCH if it is not known."""
         found = NO_EPOCH
         for epoch in self.epochs():
             if epoch.start_offset > offset:
@@ -240,7 +240,7 @@ class Log:
 
     @_repeated
     def transaction_end(self, producer_id: int) -> TransactionEnd | None:
-        """Return how a producer's last transaction has ended. None: it is open, or that cannot be found out quickly.
+        """Return how a producer's last transaction ended, or None if it is open or that cannot be found out quickly.
 
         The marker's row says what it has ended, and the producer's row when it was written.
         """
@@ -282,7 +282,7 @@ class Log:
             yield found
 
     def find_timestamp(self, timestamp_ms: int, end: int, *, committed: bool = False) -> tuple[int, int] | None:
-        """Return what `search` finds for a time. None: there is no such record."""
+        """Return what `search` finds for a time, or None if there is no such record."""
         return next(filter(None, self.search(0, end, timestamp_ms=timestamp_ms, committed=committed)), None)
 
     def find_offset(self, offset: int, end: int, *, committed: bool = False) -> tuple[int, int] | None:
@@ -308,7 +308,7 @@ class Log:
         return self.seed_portion(LOWEST_PRODUCER_ID, None).seed
 
     def seed_portion(self, first_id: int, limit: int | None) -> SeedPortion:
-        """Like `replica_seed`, but look only at `limit` producers, from an id on. None: at all.
+        """Like `replica_seed`, but look only at `limit` producers from an id on, or at all if `limit` is None.
 
         Portions that are read at different times make one seed if they have the same start and the log was not cut
         between them: a replica learns all that a producer does meanwhile from the batches that follow the start.

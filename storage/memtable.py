@@ -8,12 +8,12 @@ from penstock.storage.layout import BatchRow, LogRow
 from penstock.storage.producers import ProducerState
 
 ROW_WEIGHT = 1024
-"""Each batch counts for this many bytes more, because the time goes with their number too."""
+"""Each batch counts for this many extra bytes, because the work also grows with the number of batches."""
 
 Epoch = tuple[int, int, int]
 """A leader epoch, its start offset, and the epoch before it."""
 Abort = tuple[int, int]
-"""Of an aborted transaction: the offset of its marker, and its first offset."""
+"""The offset of an aborted transaction's marker, and the transaction's first offset."""
 
 
 class Memtable:
@@ -26,14 +26,14 @@ class Memtable:
         self.stored = stored
         """The log's row before these changes."""
         self.since = since
-        """No group of the journal with a lower number has a part in it."""
+        """The number of the oldest journal group that may contribute to this memtable."""
         self.size = 0
-        """Of the batches, as the log's size counts them."""
+        """The size of the batches, as the log's size counts them."""
         self.rows: list[BatchRow] = []
         self.epochs: list[Epoch] = []
         self.producers: dict[int, ProducerState | None] = {}
         self.aborts: dict[int, list[Abort]] = {}
-        """By producer id, in order."""
+        """The aborted transactions by producer id, in order."""
 
     def extend(self, later: "Memtable") -> None:
         """Add changes that follow these."""

@@ -42,7 +42,7 @@ _NOT_THE_FILE = {
 
 
 def remedy_of(error: Exception) -> str | None:
-    """Return what helps if an error of LMDB or of the system says nothing about a file's content. None: it may.
+    """Return a remedy if an LMDB or system error says nothing about a file's content, or None if it may be damage.
 
     lmdb gives only the text of the system's error, behind the name of a file or function.
     """
@@ -123,7 +123,7 @@ def note_commit(handle: int, number: int, slot: int = 0) -> None:
 
 
 def noted_commit(handle: int, slot: int = 0) -> int:
-    """Return the number that `note_commit` has recorded. 0: there is no record."""
+    """Return the number that `note_commit` has recorded, or 0 if there is no record."""
     mark = os.pread(handle, _NOTE_BYTES, slot * _NOTE_BYTES)
     packed, crc = mark[: _NUMBER.size], mark[_NUMBER.size :]
     return int(_NUMBER.unpack(packed)[0]) if crc == _CRC.pack(zlib.crc32(packed)) else 0

@@ -11,9 +11,9 @@ SPEED = 3
 LEAST_BYTES = 1024 * 1024
 """A checkpoint may always take this much, because its commit costs the same for less."""
 REST = 4
-"""A step that appends have met is followed by a rest of this many times its length."""
+"""A step that overlapped with appends is followed by a rest of this many times its length."""
 LONGEST_REST_MS = 300
-"""So the long steps of a very large deletion have hardly any rest, and its space comes back as fast as it can."""
+"""The longest rest. Long steps of a very large deletion thus hardly rest, and its space comes back quickly."""
 
 
 class CheckpointThrottle:
@@ -27,7 +27,7 @@ class CheckpointThrottle:
     def limit(self, appended: int, left: float) -> int:
         """Return how much may be taken now; the last memtable may exceed it.
 
-        `appended`: by all commits so far. `left`: the share, above 0, of the room for pacing that the journal has.
+        `appended` is the total of all commits so far. `left` is the journal's remaining share (above 0) of pacing room.
         """
         self._tokens = min(self._tokens + int(SPEED * (appended - self._appended) / left), self._most)
         self._appended = appended
@@ -51,7 +51,7 @@ class DutyCycle:
         self._appended, self._began_ms = appended, now_ms
 
     def end(self, now_ms: int) -> None:
-        """It has ended. Any thread may tell that."""
+        """The step has ended. Any thread may call this."""
         self._rest = range(now_ms, now_ms + min(REST * (now_ms - self._began_ms), LONGEST_REST_MS))
 
     def is_resting(self, appended: int, now_ms: int) -> bool:

@@ -60,7 +60,7 @@ def scan_producers(
 
 
 def write_producer(rows: ChecksummedRows, data: int, producer_id: int, state: ProducerState | None) -> None:
-    """Store what a log knows about a producer. None: forget it."""
+    """Store what a log knows about a producer. A state of None deletes it."""
     key = layout.producer_key(data, producer_id)
     if state is None:
         rows.delete("producers", key)
@@ -87,7 +87,7 @@ class StateRowSource(Protocol):
 
     @property
     def rows(self) -> ChecksummedRows:
-        """Its rows."""
+        """The rows of the state store."""
         ...
 
 
@@ -115,7 +115,7 @@ class ProducerStateTable:
         return read_producer(self._stored.rows, data, producer_id)
 
     def set(self, data: int, producer_id: int, state: ProducerState | None) -> None:
-        """Change what is known about a producer. None: forget it."""
+        """Change what is known about a producer. A state of None deletes it."""
         self.changed[data, producer_id] = state
 
     def trim(self, data: int, end: int) -> None:

@@ -27,7 +27,7 @@ from penstock.storage.types import EpochStart, LogBatch, LogState
 from penstock.storage.writes import CopiedBatch, Repair
 
 RANGE_BYTES = 1024 * 1024
-"""Of one read, with ROW_WEIGHT for each batch. The last batch may exceed it."""
+"""The size limit of one read, counting ROW_WEIGHT for each batch. The last batch may exceed it."""
 
 
 def file_of(segment: int) -> str:
@@ -50,7 +50,7 @@ class LogRange(NamedTuple):
 
     @property
     def end(self) -> int:
-        """The offset after the batches. 0: there are none."""
+        """The offset after the batches, or 0 if there are none."""
         return self.batches[-1].batch.last_offset + 1 if self.batches else 0
 
 
@@ -167,7 +167,7 @@ def _sums_after(batches: LogBatchReader, row: LogRow, write: Repair) -> tuple[in
 
 
 def _list_aborts(rows: ChecksummedRows, batches: LogBatchReader, row: LogRow, write: Repair) -> None:
-    """List the aborts whose markers come. Forget those whose markers go, unless batches of them are left."""
+    """Record the aborts whose markers are added. Forget those whose markers are removed, unless batches remain."""
     listed = {found[:2]: found[2] for found in aborts_in(rows, row.data, write.start, write.end)}
     for batch, undo, _ in write.batches:
         abort = (batch.header.producer_id, batch.base_offset)

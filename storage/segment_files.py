@@ -34,7 +34,7 @@ from penstock.storage.rows import STRUCTURE_ERRORS, unreadable
 SLACK_BYTES = 1024 * 1024
 """More than an append needs for LMDB's own pages."""
 DENIED = "the node's user may not read the file"
-"""It counts as damage, since a repair helps too."""
+"""The message for a file without read permission. That counts as damage, since a repair helps too."""
 _KEY = struct.Struct(">I")
 _NAME = re.compile(r"([0-9]{12,20})\.mdb")
 _LARGEST_PAGE = 64 * 1024
@@ -130,7 +130,7 @@ class SegmentFiles:
                 raise damaged(f"{self.file(segment)} does not have the blocks that were added")
 
     def _uncache(self, segment: int, position: int) -> None:
-        """The blocks are durable already. If this fails, they only stay in the cache."""
+        """Drop a segment's blocks from the page cache. They are durable already, so a failure does no harm."""
         with contextlib.suppress(OSError), self.file(segment).open("rb", buffering=0) as file:
             _system.drop_cached(file.fileno(), position)
 

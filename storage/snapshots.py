@@ -128,7 +128,7 @@ class LogBatchReader:
         yield from map(_summary, self.heads(max(start, self.stored_end), end))
 
     def tombstones_since_ms(self, start: int, end: int) -> int | None:
-        """Return the earliest time since which a batch waits to be removed by compaction. None: none does."""
+        """Return the earliest time since which a batch waits to be removed by compaction, or None if none does."""
         found: set[int] = set()
         for block in self.blocks(start, end):
             if _is_within(block, start, end):
@@ -263,7 +263,7 @@ class ReadableEnvironment(BatchFiles, Protocol):
         ...
 
     def reading(self) -> AbstractContextManager[object]:
-        """Return what a thread must be in while it has a read transaction, unless it is the one that commits."""
+        """Return the context that a thread must enter for a read transaction, unless it is the one that commits."""
         ...
 
     def report_damage(self, error: DamagedStoreError) -> None:
@@ -313,7 +313,7 @@ class LogSnapshotSource:
 
     @contextmanager
     def of(self, local: int) -> Iterator[LogSnapshot | None]:
-        """Give the snapshot of a log. None: it was deleted."""
+        """Provide the snapshot of a log, or None if it was deleted."""
         with self.environment.reading():
             txn, row, memtable = self._begin(local)
             rows = ChecksummedRows(txn, self.environment.db)
@@ -322,7 +322,7 @@ class LogSnapshotSource:
                 yield row and LogSnapshot(rows, row, memtable, LogBatchReader(rows, self.environment, row, pending))
             finally:
                 txn.abort()
-                rows.txn = txn = None  # it keeps its place in LMDB's reader table for as long as a traceback has it
+                rows.txn = txn = None  # a traceback would otherwise hold its slot in LMDB's reader table
 
     def _begin(self, local: int) -> tuple[Any, LogRow | None, Memtable | None]:
         txn = self.environment.begin()
@@ -354,9 +354,9 @@ class LiveLogSnapshotSource(LogSnapshotSource):
     def __init__(self, environment: ReadableEnvironment) -> None:
         super().__init__(environment)
         self.rows: dict[int, LogRow] = {}
-        """By local id."""
+        """The logs' rows by local id."""
         self.memtables: dict[int, Memtable] = {}
-        """By data id. A log that has nothing in the journal has none."""
+        """The memtables by data id. A log that has nothing in the journal has none."""
         self._published = threading.Condition()
         self._publications = 0
         self._unpublished = 0  # number of the commit of the state store that is under way

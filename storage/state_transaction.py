@@ -36,9 +36,9 @@ class StateStoreTransaction:
 
     def __init__(self, store: InMemoryStoreState) -> None:
         self.memtables: dict[int, Memtable | None] = {}
-        """By data id: what takes the place of a log's memtable."""
+        """The replacement of each log's memtable, by data id."""
         self.garbage: dict[int, int | None] = {}
-        """By data id: see Store.garbage. None: nothing is left to delete."""
+        """The changes of `Store.garbage`, by data id. None means that nothing is left to delete."""
         self._store = store
         self._txn: Any = None
 
@@ -126,7 +126,7 @@ class StateStoreTransaction:
                 self.rows.delete("epochs", key)
 
     def put_garbage(self, data: int, below: int | None) -> None:
-        """Record what is to be deleted of a data id. None: nothing any more."""
+        """Record what is to be deleted of a data id. None means that nothing is left."""
         self.garbage[data] = below
         if below is None:
             self.rows.delete("garbage", layout.LOCAL.pack(data))
@@ -176,7 +176,7 @@ class StateStoreTransaction:
     def _first_needed(self) -> int:
         """Return the number of the oldest group of the journal that is needed after this commit."""
         store = self._store
-        if store.memtables and not self.memtables:  # none goes, so all of them need not be looked at
+        if store.memtables and not self.memtables:  # no memtable is replaced, so skip scanning them
             return store.journal.first
         staying = map(store.memtables.__getitem__, store.memtables.keys() - self.memtables.keys())
         memtables = chain(staying, filter(None, self.memtables.values()))

@@ -17,7 +17,7 @@ from penstock.storage.snapshots import LiveLogSnapshotSource
 from penstock.storage.types import PartitionKey, StagedSeeds, StoreIdentity
 
 LARGE_BYTES = 4 * 1024 * 1024
-"""A memtable is large from here on, with ROW_WEIGHT for each batch."""
+"""The size from which a memtable counts as large, with ROW_WEIGHT for each batch."""
 
 
 class InMemoryStoreState:
@@ -32,7 +32,7 @@ class InMemoryStoreState:
         self.snapshots = LiveLogSnapshotSource(environment)
         self.memtables = self.snapshots.memtables
         self.pending_bytes = self.pending_batches = 0  # in all memtables
-        self.appended = 0  # to memtables since the start, with ROW_WEIGHT for each batch
+        self.appended = 0  # bytes added to memtables since the start, with ROW_WEIGHT for each batch
         self.oldest_pending_ms = layout.GARBAGE_ALL  # no producer in a memtable has an earlier time
         self.segments = SegmentTable()
         self.locals: dict[int, int] = {}  # data id -> local id

@@ -22,7 +22,7 @@ from penstock.storage.rows import ChecksummedRows
 from penstock.storage.types import LogBatch, OpenTransaction, TransactionEnd
 
 Open = Mapping[int, OpenTransaction]
-"""By producer id."""
+"""The open transactions by producer id."""
 _PREFIX = layout.MARKER_KEY.size - layout.U64.size
 
 
@@ -73,7 +73,7 @@ def is_of_transaction(header: BatchHeader, marker: BatchHeader) -> bool:
 
 
 def is_aborted(rows: ChecksummedRows, data: int, producer_id: int, base_offset: int) -> bool | None:
-    """Whether the next stored abort of its producer includes a transactional batch. None: there is no such abort.
+    """Whether its producer's next stored abort includes a transactional batch. None if there is no such abort.
 
     Raises DamagedStoreError.
     """
@@ -87,7 +87,7 @@ def is_aborted(rows: ChecksummedRows, data: int, producer_id: int, base_offset: 
 
 
 def ended_by(marker: BatchHeader, before: ProducerState | None) -> TransactionEnd | None:
-    """Return what a marker has ended. `before`: its producer's state before it. None: no batch of it is known."""
+    """Return what a marker has ended, or None if no batch of it is known. `before` is the producer's prior state."""
     if before is None or not before.batches or before.producer_epoch != marker.producer_epoch:
         return None
     return TransactionEnd(marker.producer_epoch, is_commit(marker), before.batches[-1].last_sequence)

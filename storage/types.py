@@ -55,7 +55,7 @@ class TransactionEnd(NamedTuple):
     producer_epoch: int
     committed: bool
     last_sequence: int
-    """Of its last batch."""
+    """The sequence number at the end of the transaction's last batch."""
 
 
 class EpochEnd(NamedTuple):
@@ -80,7 +80,7 @@ class LogState(NamedTuple):
     high_watermark: int = 0  # as last written; records below it are committed
     last_epoch: int = NO_EPOCH  # leader epoch of the last batch
     acted_epoch: int = NO_EPOCH  # highest leader epoch in which the log acted (rule 26)
-    size_bytes: int = 0  # of all batches, with their headers
+    size_bytes: int = 0  # the size of all batches, with their headers
     first_offset: int = 0  # base offset of the first batch; the log start may lie inside that batch
     record_count: int = 0  # in all batches
     cleaned_offset: int = 0  # compacted up to here: of the records below it, only the latest of each key is left
@@ -122,7 +122,7 @@ class StagedReplicaSeed(NamedTuple):
 
 
 StagedSeeds = Mapping[int, StagedReplicaSeed]
-"""By local id. Replaced, never changed."""
+"""The staged seeds by local id. The mapping is replaced, never changed."""
 
 
 class StoreIdentity(NamedTuple):

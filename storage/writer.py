@@ -24,11 +24,12 @@ ROOM_INTERVAL_S = 1.0
 REST_S = 0.02
 """How often deleting is tried again while it rests."""
 SWEEP_DELAY_S = 0.005
-"""How long after a commit the work between commits is looked for. At once, that would hold the interpreter just when
-the event loop wants to answer, and each small commit would pay for it."""
+"""The delay between a commit and the background work. Starting at once would hold the GIL just when
+the event loop wants to answer, and each small commit would pay for it.
+"""
 SLOW_S = 0.25
 SEGMENT_THREADS = 4
-"""They write the segments of a checkpoint. Each waits for its syncs most of the time."""
+"""The number of threads that write a checkpoint's segments. Each waits for its syncs most of the time."""
 
 
 class Writer:
@@ -49,7 +50,7 @@ class Writer:
         self.commits = DurationHistogram()
         """How long commits take, with their fsync at durability `commit`. Any thread may read it."""
         self.slow_s = SLOW_S
-        """From this duration on a commit is slow."""
+        """The duration from which a commit counts as slow."""
         self._pace: tuple[SlowCommitStats, float | None] = (SlowCommitStats(), None)
         """The slow commits so far, and when the present commit or fsync began. One value, for other threads."""
         self._committer = committer
@@ -57,13 +58,13 @@ class Writer:
         self._on_fatal = on_fatal
         self._sync_interval_s = sync_interval_ms / 1000
         self._queue: queue.SimpleQueue[Write | tuple[()] | None] = queue.SimpleQueue()
-        """None tells the thread to stop. An empty tuple only wakes it."""
+        """The submitted writes. None tells the thread to stop, and an empty tuple only wakes it."""
         self.submit: Callable[[Write], None] = self._queue.put
         """Queue a write. Any thread may call this. It never blocks; the callers' credits limit the queue."""
         self._backlog = WriteBacklog()
         """Used by the writer's thread only."""
         self._stopping = False
-        """Used by the writer's thread only: it has taken None from the queue."""
+        """Whether the writer's thread has taken None from the queue. Only that thread uses this."""
         self._is_durable = False
         self._thread = threading.Thread(target=self._run, name="penstock-writer", daemon=True)
 
@@ -82,7 +83,7 @@ class Writer:
         return self._is_durable
 
     def slow_commits(self) -> SlowCommitStats:
-        """Return what tells a slow disk. Any thread may call this."""
+        """Return the statistics by which a slow disk is detected. Any thread may call this."""
         slow, began = self._pace
         waiting_s = 0.0 if began is None else time.monotonic() - began
         return slow._replace(waiting_s=waiting_s) if waiting_s >= self.slow_s else slow
@@ -94,7 +95,7 @@ class Writer:
         return began
 
     def _ended(self, began: float) -> float:
-        """It has ended. Return how long it took."""
+        """Note that the commit or fsync has ended. Return how long it took."""
         slow, took_s = self._pace[0], time.monotonic() - began
         self._pace = (slow if took_s < self.slow_s else SlowCommitStats(slow.commits + 1, slow.total_s + took_s), None)
         return took_s
@@ -142,7 +143,7 @@ class Writer:
         return now if more else now + min(self._sync_interval_s or pause_s, pause_s)
 
     def _next(self, wait_s: float) -> list[Write] | None:
-        """Take what to commit next, and wait at most so long for it. None: stopped, and nothing is left."""
+        """Take what to commit next, waiting at most `wait_s`. Return None if stopped and nothing is left."""
         taken: list[Write] = []
         waits = wait_s > 0 and not self._backlog
         with contextlib.suppress(queue.Empty):

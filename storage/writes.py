@@ -48,7 +48,7 @@ class ResetLog:
     seed: ReplicaSeed
     seed_id: Hashable = None
     portions: int = 0
-    """So many StageSeed with this id have further producers of the seed. Fails unless all of them were stored."""
+    """The number of StageSeed writes with further producers of this seed. Fails unless all of them were stored."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,9 +57,9 @@ class StageSeed:
 
     log: Log
     seed_id: Hashable
-    """No other seed has it while the store is open."""
+    """The seed's id, which is unique while the store is open."""
     portions: int
-    """So many came before this one. The first replaces what was staged for the log."""
+    """The number of portions before this one. The first replaces what was staged for the log."""
     producers: tuple[tuple[int, ProducerState], ...]
 
 
@@ -100,7 +100,7 @@ class Compact:
     tombstones_below: int = 0
     """All tombstones that this write removes are below this offset."""
     cleaned_offset: int = 0
-    """The log is compacted up to here after this write. 0: compaction has not finished."""
+    """The offset up to which the log is compacted after this write, or 0 if the compaction has not finished."""
     parts: "tuple[Compact, ...]" = ()
     """See `of`. Between them are batches that stay, so `rows` have gaps then."""
 
@@ -126,12 +126,12 @@ class Compact:
 
     @property
     def steps(self) -> "tuple[Compact, ...]":
-        """Its parts, or else itself."""
+        """The write's parts, or else the write itself."""
         return self.parts or (self,)
 
 
 class CopiedBatch(NamedTuple):
-    """A batch with what its row has besides."""
+    """A batch with the other fields of its row."""
 
     batch: LogBatch
     undo: bytes = b""
@@ -149,7 +149,7 @@ class Repair:
     content: tuple[int, int, int]
     """Data id, number of cuts and `tombstones_below` of the log when they were chosen."""
     batches: tuple[CopiedBatch, ...]
-    """They cover the range without gaps."""
+    """The new batches, which cover the range without gaps."""
     high_watermark: int
     """The records below this offset are committed."""
     cleaned_offset: int
@@ -164,7 +164,7 @@ class Repair:
 
     @property
     def end(self) -> int:
-        """The offset after the last one."""
+        """The offset after the last one that is replaced."""
         return self.batches[-1].batch.last_offset + 1
 
 

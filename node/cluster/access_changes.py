@@ -35,7 +35,7 @@ class PropagationBarrier(Protocol):
 
 
 SPREAD_SHARE = 0.8
-"""Of the time that is left: the answer must still arrive when a node is late."""
+"""The share of the remaining time to wait for propagation. The answer must still arrive if a node is late."""
 
 _REASONS = {metadata.REFUSAL_LIMIT: Reason.ACCESS_LIMIT, metadata.REFUSAL_MALFORMED: Reason.INVALID_ARGUMENT}
 
@@ -62,7 +62,7 @@ class AccessChangeSubmitter:
         await self._submit(controller_pb2.AlterAccessRequest(users=users), timeout_s)
 
     async def found(self, change: metadata.UserChange, timeout_s: float) -> bool:
-        """Create the first user of a cluster. False: there are users or ACLs already."""
+        """Create the first user of a cluster. Return False if there are users or ACLs already."""
         users = metadata.AlterUsers(changes=[change], founding=True)
         return await self._submit(controller_pb2.AlterAccessRequest(users=users), timeout_s)
 
@@ -80,7 +80,7 @@ class AccessChangeSubmitter:
         await self._submit(controller_pb2.AlterAccessRequest(quotas=quotas), timeout_s)
 
     async def _submit(self, request: controller_pb2.AlterAccessRequest, timeout_s: float) -> bool:
-        """Return False if it was refused because of what is there."""
+        """Submit a change. Return False if it conflicts with the existing users or ACLs."""
         check_level(self._view.image, ACCESS_LEVEL)
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + timeout_s

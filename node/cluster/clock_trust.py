@@ -33,17 +33,17 @@ class ClockSkewDetector:
         self._cluster: int | None = None
         """What most nodes' clocks say, minus monotonic time."""
         self._is_disputed = False
-        """Whether no majority is near that."""
+        """Whether no majority of clocks is close to `_cluster`."""
         self._agreed: int | None = None
-        """The same, when a majority last agreed on it."""
+        """The value of `_cluster` when a majority last agreed on it."""
         self._agreed_before: int | None = None
-        """The same, before this clock was set."""
+        """The value of `_agreed` before this clock was set."""
         self.ahead_ms = 0
         """How far this clock is ahead of that majority, if that is more than the tolerance. Negative: behind."""
         self._trusted_ms: int | None = None
         """Monotonic time at which the clock was last trusted, or first observed."""
         self.is_unconfirmed = False
-        """Whether it has not been trusted for longer than any start or jump explains."""
+        """Whether the clock has been untrusted for longer than a start or a jump can explain."""
 
     @property
     def trusted(self) -> bool:
@@ -75,7 +75,7 @@ class ClockSkewDetector:
         return wall_ms
 
     def majority_ms(self, monotonic_ms: int) -> int | None:
-        """Return the time of most nodes. None: they have never agreed, or their clocks have jumped with this one."""
+        """Return the majority's time, or None if the nodes never agreed or their clocks jumped with this one."""
         if self._agreed is None or self._agreed - (self._agreed_before or self._agreed) > self._tolerance_ms:
             return None
         return self._agreed + monotonic_ms

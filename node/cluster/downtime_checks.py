@@ -20,16 +20,16 @@ class KnownFaults(NamedTuple):
 
     @classmethod
     def of(cls, table: LinkTable, now_ms: int) -> "KnownFaults":
-        """Return what the table has now."""
+        """Return the faults that the link table currently shows."""
         links = frozenset(frozenset(link[:2]) for link in table.broken(now_ms))
         return cls(links, frozenset(node.node_id for node in table.unfit(now_ms)))
 
     def touch(self, node_ids: Collection[int]) -> bool:
-        """Return whether one of these nodes is unfit, or at the end of a broken link."""
+        """Return whether one of these nodes is unfit, or at either end of a broken link."""
         return not self.unfit.union(*self.links).isdisjoint(node_ids)
 
     def linked(self, node_ids: list[int]) -> list[int]:
-        """Return the most of these nodes that one of them could lead."""
+        """Return the largest subset of these nodes that one of them can reach, and so could lead."""
         if not self.links:
             return node_ids
         circles = ([other for other in node_ids if frozenset((one, other)) not in self.links] for one in node_ids)
@@ -48,7 +48,7 @@ def all_objections(image: MetadataImage, node_ids: Collection[int], faults: Know
 
 
 def objections(image: MetadataImage, *node_ids: int, faults: KnownFaults = NO_FAULTS) -> list[str]:
-    """Return what would stop working without the nodes, or breaks a rule. Empty: they may go offline.
+    """Return what would stop working without the nodes, or break a rule. If empty, they may go offline.
 
     Partitions with a single replica do not count, because their topic was created that way. See
     `single_replica_partitions`.
@@ -62,7 +62,7 @@ def objections(image: MetadataImage, *node_ids: int, faults: KnownFaults = NO_FA
 
 
 def subject_of(node_ids: Collection[int]) -> str:
-    """Return how an objection names what goes offline."""
+    """Return the words by which an objection refers to the nodes that go offline."""
     return "this node" if len(node_ids) == 1 else "this machine"
 
 
@@ -72,7 +72,7 @@ def single_replica_partitions(image: MetadataImage, *node_ids: int) -> list[str]
 
 
 def loss_of_quorum(image: MetadataImage, *node_ids: int) -> list[str]:
-    """Return what it means that no majority exists without these nodes, though all voters are up.
+    """Return a warning if the nodes are needed for a majority even though all voters are up.
 
     The metadata cannot change then, and soon no node serves any more. `objections` allows it, because a node of such a
     cluster could never be maintained.
@@ -111,7 +111,7 @@ def _absent(image: MetadataImage) -> set[int]:
 def _objection(
     topic: TopicInfo, info: PartitionInfo, gone: set[int], node_ids: Collection[int], faults: KnownFaults
 ) -> str | None:
-    """A leader with a fault may be why others are out of sync. Eligible ones have all records, and go on without it."""
+    """Check one partition. A faulty leader may be why others are out of sync; ELR members can go on without it."""
     if len(info.replicas) == 1:
         return None
     lacking = {one for one in info.replicas if (f"{topic.name}/{info.partition}", str(one)) in faults.damaged}

@@ -29,7 +29,7 @@ MOVING_S = 10.0
 """How long to wait for a coordinator that moves or loads, within the call's deadline."""
 LEADER_MOVES = frozenset({Reason.NOT_LEADER, Reason.LEADER_NOT_AVAILABLE, Reason.NOT_SERVING})
 COORDINATOR_MOVES = LEADER_MOVES | {Reason.NOT_COORDINATOR, Reason.COORDINATOR_LOADING}
-"""OVERLOADED is not among them: a retry would only move the waiting."""
+"""The reasons for which a coordinator call is retried. OVERLOADED is not one: a retry would only wait elsewhere."""
 RETRIABLE = frozenset(reason for reason in Reason if reason.outcome is Outcome.RETRIABLE)
 _READY, _NO_LEADER = grpc.ChannelConnectivity.READY, Reason.LEADER_NOT_AVAILABLE  # members of enums are slow to look up
 
@@ -40,9 +40,9 @@ class Effect(Enum):
     """What a call changes. That decides what follows an attempt without an answer."""
 
     NONE = "none"
-    """It reads, or prepares something that no client asks for. It is repeated, and its errors stay as they are."""
+    """The call reads, or prepares something that clients do not see. It is retried, and its errors are unchanged."""
     IDEMPOTENT = "idempotent"
-    """It is repeated, because a second copy does no harm."""
+    """The call is retried, because a duplicate does no harm."""
     UNREPEATABLE = "unrepeatable"
 
 
@@ -51,7 +51,7 @@ class Owner(NamedTuple):
 
     node_id: int
     role: str
-    """For errors, such as "the controller"."""
+    """The owner's description in error messages, such as "the controller"."""
     is_current: Callable[[], bool] = lambda: True
     """Whether it is still in charge, as far as this node knows."""
     unavailable: Reason = Reason.LEADER_NOT_AVAILABLE
@@ -101,7 +101,7 @@ def unknown_outcome(error: PenstockError) -> PenstockError:
 
 @contextlib.contextmanager
 def after_write(*, may_have_written: bool) -> Iterator[None]:
-    """Enclose a later step of a call that has several. If an earlier one may have written, no error is retriable."""
+    """Wrap a later step of a multi-step call. If an earlier step may have written, no error is retriable."""
     try:
         yield
     except PenstockError as error:
@@ -111,7 +111,7 @@ def after_write(*, may_have_written: bool) -> Iterator[None]:
 
 
 class Forwarder:
-    """The caller of owners, on one set of channels. Deadlines are on the loop's clock; errors are PenstockErrors.
+    """Calls owners over one set of channels. Deadlines are on the loop's clock; errors are PenstockErrors.
 
     `on_image` must be told of new metadata, and `recheck` of a new controller.
     """
@@ -122,9 +122,9 @@ class Forwarder:
         self._channel_to = channel_to
         self._find_peer = find_peer
         self._attempts: dict[asyncio.Task[Any], tuple[Owner, float]] = {}
-        """Those under way, each with the seconds that it goes on after its owner was replaced."""
+        """The attempts in flight, each with its owner and the seconds it may go on after that owner is replaced."""
         self._timers: dict[asyncio.Task[Any], asyncio.TimerHandle] = {}
-        """Of those whose owners were replaced. An asyncio.timeout for each attempt would slow Publish down."""
+        """Timers for the attempts whose owners were replaced. An asyncio.timeout for each would slow Publish down."""
         self._news = asyncio.Event()
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
@@ -154,7 +154,7 @@ class Forwarder:
     ) -> Result:
         """Repeat `attempt` after one of `reasons`, and after no answer if `effect` allows it, but not past `until_s`.
 
-        `attempt` is told whether an earlier one may have had an effect. `on_refused` hears of one that is repeated.
+        `attempt` is told whether an earlier one may have had an effect. `on_refused` is called before a retry.
         """
         is_in_doubt = False
         while True:

@@ -21,7 +21,7 @@ ATTEMPT_S = 0.5
 """After this time without an answer, check whether the node is fenced by now, and ask again."""
 RETRY_S = 0.05
 WAIT_S = 30.0
-"""For calls without a deadline."""
+"""The timeout for calls without a deadline."""
 
 Leads: TypeAlias = Callable[[bytes], Awaitable[None]]
 """Returns when this node leads all partitions of a topic that the metadata makes it lead."""

@@ -1,4 +1,4 @@
-"""Gives this cluster users, ACLs, quotas and schemas of a backup. `raft.metadata.recreation` says how."""
+"""Restores the users, ACLs, quotas and schemas of a backup into this cluster. See `raft.metadata.recreation`."""
 
 from collections.abc import Iterable
 from typing import Protocol
@@ -14,7 +14,7 @@ from penstock.raft.metadata.recreation import fitted
 from penstock.raft.metadata.view import MetadataCache
 
 ATTEMPTS = 20
-"""For an entry while others change the same."""
+"""The number of attempts for an entry that others are changing concurrently."""
 
 
 class RestoreControllerClient(Protocol):
@@ -77,7 +77,7 @@ class MetadataRestorer:
         raise PenstockError(Reason.OVERLOADED, "others change the schemas all the time; try again")
 
     async def _submit(self, command: metadata.MetadataCommand, timeout_s: float) -> bool:
-        """Return whether it was applied. False: it was made for outdated metadata."""
+        """Submit a command. Return False if it was not applied because it was made for outdated metadata."""
         if command.HasField("allocate_producer_ids"):
             for left in range(command.allocate_producer_ids.count, 0, -MAX_PRODUCER_IDS):
                 await self._controller.allocate_producer_ids(min(left, MAX_PRODUCER_IDS), timeout_s)

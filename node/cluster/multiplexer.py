@@ -1,4 +1,4 @@
-"""Unary calls between two nodes on one stream, for calls of which more may wait than a connection has streams.
+"""Multiplexes unary calls between two nodes on one stream, since more may wait than a connection has streams.
 
 Calls that are made at the same time share a message. A call whose caller leaves is cancelled at the other node, and so
 are all calls of a stream that breaks. Loop thread only.
@@ -23,12 +23,12 @@ _log = logging.getLogger("penstock.node.cluster.multiplexer")
 MESSAGE_BYTES = 1024 * 1024
 """No further call or answer is added to a message of this size."""
 MAX_CALLS = 200_000
-"""Unanswered calls of one stream. Further ones are refused."""
+"""The maximum number of unanswered calls on one stream. Further ones are refused."""
 
 MultiplexedHandler: TypeAlias = Callable[[bytes, float], Awaitable[bytes]]
 """Takes a request and the seconds that its caller waits. Raises PenstockError."""
 LateAnswer: TypeAlias = Callable[[bytes], None]
-"""Takes a response that has crossed the cancellation of its call."""
+"""Takes a response that arrived after its call was cancelled."""
 
 
 class _ClientStream:
@@ -37,10 +37,10 @@ class _ClientStream:
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self._unsent: dict[int, tuple[str, bytes, float]] = {}
         self._unanswered: dict[int, asyncio.Future[bytes]] = {}
-        """Has the unsent ones too."""
+        """The unanswered calls, including those that are not sent yet."""
         self._cancelled: list[int] = []
         self._late: dict[int, LateAnswer] = {}
-        """Kept until the answer, which a cancelled call gets too: an error, if the cancellation was in time."""
+        """Callbacks for late answers. A cancelled call is answered too: with an error, if it was cancelled in time."""
         self._last_number = 0
         self._changed = Wakeup()
         self.is_broken = False
@@ -88,7 +88,7 @@ class _ClientStream:
         try:
             await self._exchange(services.MultiplexServiceStub(channel).Multiplex())
         except (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError):
-            pass  # the latter two: the channel or the call had ended
+            pass  # the last two mean that the channel or the call had ended
         finally:
             self.abort("the connection to the other node has broken")
 

@@ -20,7 +20,7 @@ from penstock.v1 import cluster_service_pb2 as v1
 def check_downtime(
     image: MetadataImage, node_id: int, controller: int | None, faults: KnownFaults = NO_FAULTS
 ) -> v1.CheckDowntimeResponse:
-    """Return what speaks against taking the node offline. Raises INVALID_ARGUMENT for an unknown node.
+    """Return the objections to taking the node offline. Raises INVALID_ARGUMENT for an unknown node.
 
     Without a controller the metadata may be old, and no node can take over anything.
     """

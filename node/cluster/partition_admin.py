@@ -21,7 +21,7 @@ from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
 
 MAX_PARTITIONS = 10_000
-"""In one request."""
+"""The maximum number of partitions in one request."""
 
 _REASONS = {
     pb.REFUSAL_UNKNOWN_TOPIC: Reason.UNKNOWN_TOPIC,
@@ -32,7 +32,7 @@ _REASONS = {
 
 
 def error_of(result: pb.ChangeResult) -> PenstockError | None:
-    """Return the error that a refused change means for its caller. None: it was not refused."""
+    """Return the error that a refused change means for its caller, or None if it was not refused."""
     if result.refusal == pb.REFUSAL_UNSPECIFIED:
         return None
     return PenstockError(_REASONS.get(result.refusal, Reason.INVALID_ARGUMENT), result.detail)
@@ -69,7 +69,7 @@ def targets(asked: Sequence[v1.PartitionReassignment]) -> list[controller.Partit
 
 
 def rehearse(image: MetadataImage, asked: Sequence[v1.PartitionReassignment]) -> list[pb.ChangeResult]:
-    """Return what the metadata would answer, without a change."""
+    """Return the results that applying the requests would have, as a dry run."""
     changes = [reassignment(image, one) for one in targets(asked)]
     result = reassign_partitions(
         MetadataImageBuilder(image), pb.ReassignPartitions(reassignments=changes), image.version + 1
@@ -136,6 +136,6 @@ def led_by_others(image: MetadataImage) -> list[common.TopicPartition]:
 def _merged(
     first: list[PenstockError | None], others: list[PenstockError | None], version: int
 ) -> PartitionChangeResults:
-    """Put the later results in the places without an error."""
+    """Fill the slots of `first` that have no error with the later results."""
     rest = iter(others)
     return PartitionChangeResults([error if error is not None else next(rest) for error in first], version)

@@ -28,13 +28,13 @@ from penstock.raft.metadata.image import MetadataImage
 
 LAST_CALLS_S = 30.0
 FAILING_S = 2.0
-"""A channel that cannot connect, or has reached a stranger, is replaced at this age, so that its name is looked up.
+"""A channel that cannot connect, or reached the wrong node, is replaced at this age, to resolve its name again.
 
-gRPC pauses up to 2 minutes over a name that is unknown, and never asks for one to which it is connected.
+gRPC pauses up to 2 minutes after a failed lookup, and never resolves a name again while it is connected.
 """
 GREETING_S = 0.1
 CONNECT_MS = 500
-"""How long one attempt to connect may take: more than a busy node needs until it greets."""
+"""The timeout of one connection attempt. It exceeds the time that a busy node needs to send its greeting."""
 KEEPALIVE_TIME_MS = 2_000
 KEEPALIVE_TIMEOUT_MS = 3_000
 CHANNEL_OPTIONS = (
@@ -44,26 +44,27 @@ CHANNEL_OPTIONS = (
     ("grpc.max_send_message_length", MAX_MESSAGE_BYTES),
     ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
     ("grpc.initial_reconnect_backoff_ms", 50),
-    ("grpc.min_reconnect_backoff_ms", CONNECT_MS),  # the name is gRPC's: it is this time, not a pause
+    ("grpc.min_reconnect_backoff_ms", CONNECT_MS),  # despite its name, the connect timeout
     ("grpc.max_reconnect_backoff_ms", 1000),
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.enable_http_proxy", 0),  # a proxy's refusal would pass for a dead node
 )
 
 FOR_RECORDS: ChannelOptions = (*BETWEEN_NODES, ("grpc.keepalive_timeout_ms", 9_000))
-"""For channels that send megabytes. The socket's timeout also counts while a slow proxy keeps the window shut.
+"""Options for channels that send megabytes. The socket timeout also runs while a slow proxy keeps the window shut.
 
 It cannot be longer: TCP doubles its pauses, so after a silence a connection may rest for half of this time.
 """
 
 MAX_STREAMS_BETWEEN_NODES = 1_000_000
-"""Of one connection. It carries the calls of all clients of a node, three for each subscriber, and further ones would
-wait without a word. So this is more than a node has memory for: the limits are at the ports for clients."""
+"""The stream limit of one connection. It carries the calls of all clients of a node, three for each subscriber, and
+further ones would wait silently. So this is more than a node has memory for: the limits are at the ports for clients.
+"""
 AT_PEER_LISTENER: ChannelOptions = (
     *BETWEEN_NODES,
     *((name, MAX_STREAMS_BETWEEN_NODES) for name in ("grpc.max_concurrent_streams", *PENDING_CALLS)),
 )
-"""For the server that other nodes call."""
+"""Options for the server that other nodes call."""
 
 OpenChannel = Callable[[Endpoint, grpc.ChannelCredentials | None], grpc.aio.Channel]
 
@@ -75,7 +76,7 @@ def channel_to(
     *,
     on_loop: bool = False,
 ) -> grpc.aio.Channel:
-    """Open a new channel, with TLS if there are credentials. The caller closes it. `on_loop`: not by grpcio."""
+    """Open a channel, with TLS if given credentials. The caller closes it. `on_loop` uses our gRPC, not grpcio."""
     options = overridden(CHANNEL_OPTIONS, overrides)
     if on_loop:
         tls = None if credentials is None else channel_context(credentials)
@@ -86,7 +87,7 @@ def channel_to(
 
 
 async def is_connected(channel: grpc.aio.Channel, timeout_s: float) -> bool:
-    """Wait until the channel is connected, for about one attempt at most. False: do not call, try again later."""
+    """Wait about one connection attempt at most. Return False if the channel is not connected: try again later."""
     if channel.get_state() is grpc.ChannelConnectivity.READY:
         return True
     try:
@@ -100,7 +101,7 @@ async def is_connected(channel: grpc.aio.Channel, timeout_s: float) -> bool:
 def lost_nodes(image: MetadataImage) -> dict[int, str]:
     """Return the fenced nodes with their addresses. They may not know where the controller is.
 
-    Voters too: one with a new journal is an observer for consensus until it is admitted.
+    This includes voters: one with a new journal is an observer for consensus until it is admitted.
     """
     return {node.node_id: str(node.peer_address) for node in image.nodes.values() if node.fenced}
 
@@ -125,7 +126,7 @@ async def refuses(endpoint: Endpoint | None, timeout_s: float = 0.5) -> bool:
 
 
 async def _closes(endpoint: Endpoint) -> bool:
-    """Connect, and return whether the other side closes the connection without a word. A server of gRPC greets."""
+    """Connect, and return whether the other side closes without sending anything. A gRPC server greets first."""
     reader, writer = await asyncio.open_connection(endpoint.host, endpoint.port)
     try:
         async with asyncio.timeout(GREETING_S):
@@ -192,7 +193,7 @@ class PeerChannelPool:
         self._ending: set[asyncio.Task[None]] = set()
 
     async def to(self, node_id: int) -> grpc.aio.Channel | None:
-        """Return a channel to the node. None: its address is not known."""
+        """Return a channel to the node, or None if its address is not known."""
         return self.present(node_id)
 
     def present(self, node_id: int) -> grpc.aio.Channel | None:
@@ -210,7 +211,7 @@ class PeerChannelPool:
         return channel
 
     def dial(self, node_id: int) -> grpc.aio.Channel | None:
-        """Open a channel that is shared with nobody. The caller closes it. None: the address is not known."""
+        """Open a dedicated channel, which the caller closes. Return None if the address is not known."""
         peer = self._find(node_id)
         return None if peer is None else self._open(node_id, peer.endpoint, self._credentials())
 

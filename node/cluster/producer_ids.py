@@ -13,9 +13,9 @@ from penstock.raft.metadata.image import MetadataImage
 BLOCK = 1000
 DEFAULT_TIMEOUT_S = 30.0
 SPAN = 2**40
-"""More than a cluster ever counts. Kafka's ids, and those of earlier versions, are below it."""
+"""More ids than a cluster ever allocates. Kafka's ids, and those of earlier versions, are below it."""
 END = 2**53
-"""JavaScript's numbers are exact below it."""
+"""The upper bound of producer ids. JavaScript's numbers are exact below it."""
 
 
 def producer_id_base(image: MetadataImage) -> int:
@@ -32,13 +32,13 @@ class ProducerIdManager:
         self._base = base
         self._block: range = range(0)
         self._sorted: dict[int, range] = {}
-        """By remainder: the ids left of a block of its own, for `next_with`."""
+        """For `next_with`: the unused ids of a separate block for each remainder."""
         self._modulus = 0
         self._lock = asyncio.Lock()
 
     async def next(self, timeout_s: float | None) -> int:
         """Return a new producer id. Raises PenstockError if the controller does not answer in time."""
-        if not self._block:  # else it does not wait for who asks the controller for `next_with`
+        if not self._block:  # otherwise, do not wait for a `next_with` that asks the controller
             deadline = _deadline(timeout_s)
             async with self._lock:
                 if not self._block:
@@ -75,5 +75,5 @@ class ProducerIdManager:
 
 
 def _deadline(timeout_s: float | None) -> float:
-    """A caller's time runs while it waits for others: else the tenth would wait ten times as long as it has asked."""
+    """Return a deadline that includes waiting for other callers, or the tenth would wait ten times its timeout."""
     return loop_s() + (DEFAULT_TIMEOUT_S if timeout_s is None else timeout_s)

@@ -7,7 +7,7 @@ class Relapses:
     __slots__ = ("_back_ms", "_forgiven_ms", "count")
 
     def __init__(self, forgiven_ms: int) -> None:
-        """`forgiven_ms`: a node that has worked for so long begins anew."""
+        """`forgiven_ms`: after a node has worked for this long, its count is reset."""
         self.count = 0
         self._forgiven_ms = forgiven_ms
         self._back_ms: int | None = None

@@ -12,7 +12,7 @@ class AwaitedWrites:
     def __init__(self, submit: Callable[[Write], None]) -> None:
         self._submit = submit
         self._waiting: dict[int, asyncio.Future[Outcome]] = {}
-        """By the id() of the write."""
+        """The waiting futures, by the id() of their write."""
 
     async def commit(self, write: Write) -> None:
         """Submit a write, and wait until it is committed. Raises its StorageError."""

@@ -46,13 +46,13 @@ async def allow_kafka_batches(image: MetadataImage, controller: FeatureLevelClie
 # Large ones are converted in pieces, one batch at a time, so that the loop serves others meanwhile.
 
 KEPT_BYTES = 32 * 1024 * 1024
-"""Of all converted batches that are kept."""
+"""The total size limit of the cached converted batches."""
 ENTRY_BYTES = 400
 """Memory that a converted batch takes in addition to its payload."""
 AT_ONCE_BYTES = 256 * 1024
-"""Batches that have no more before compression, and no more than PIECE_RECORDS records, are converted at once."""
+"""Batches up to this uncompressed size, and with at most PIECE_RECORDS records, are converted in one go."""
 _SEEN_BYTES = 64
-"""Of a payload: its CRC, and some more. At the same place in a log, compaction may put another batch."""
+"""The payload prefix in a cache key. It includes the CRC: compaction may put another batch at the same offset."""
 
 _Key = tuple[PartitionKey, int, int, int, bytes]
 
@@ -63,10 +63,10 @@ class BatchConversionCache:
     def __init__(self, kept_bytes: int = KEPT_BYTES) -> None:
         self._limit = kept_bytes
         self._kept: OrderedDict[_Key, bytes] = OrderedDict()
-        """Payloads in the other form. Least recently used first."""
+        """The payloads in the other format, least recently used first."""
         self._used = 0
         self._in_a_row = 0
-        """Number of records that were converted at once since the loop could serve others."""
+        """The number of records converted since the event loop last ran other tasks."""
         self._large = asyncio.Lock()
         """Held while a large batch is converted."""
 
@@ -161,7 +161,7 @@ def _into_record_batch(batch: LogBatch) -> Conversion:
 
 
 def _at_once(conversion: Conversion) -> bytes | None:
-    """Convert a small batch. None: it is large."""
+    """Convert a small batch in one go. Return None if it is large."""
     try:
         data = conversion.decompress(AT_ONCE_BYTES)
     except InvalidBatchError:  # or unreadable
@@ -173,7 +173,7 @@ def _at_once(conversion: Conversion) -> bytes | None:
 
 
 async def _in_pieces(conversion: Conversion) -> bytes:
-    """Convert a batch. Compression is done in a thread, as it leaves the interpreter to others."""
+    """Convert a batch in pieces. Compression runs in a thread, since it releases the GIL."""
     pieces = []
     try:
         for piece in conversion.pieces(await asyncio.to_thread(conversion.decompress)):

@@ -146,7 +146,7 @@ class PartitionTransactionManager:
         return local
 
     def lets_pass(self, item: PendingAppend, local: PartitionTransaction) -> bool:
-        """Decide about the result of a committed batch. False: it was answered, or is held back (rule 33)."""
+        """Return whether a committed batch may be acknowledged. If not, it was answered or is held back (rule 33)."""
         if local.standing is TransactionRegistrationStatus.UNKNOWN and not local.is_named:
             self._held.setdefault(local, OffsetWaitQueue()).add_waiter(0, item.deadline_ms, item)
             self.held += 1

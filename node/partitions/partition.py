@@ -58,7 +58,7 @@ Found = TypeVar("Found")
 WAITING_APPENDS = 100_000
 """Number of appends to one partition that may wait for an acknowledgement."""
 SEARCH_STEPS = 32
-"""So many steps of a search are taken before another search gets its turn."""
+"""The number of steps that a search takes before another search gets its turn."""
 
 _REFUSALS = {
     AppendRefusal.NOT_LEADER: Reason.NOT_LEADER,
@@ -117,12 +117,12 @@ class Partition:
         self._in_sync: OffsetWaitQueue[PendingAppend] = OffsetWaitQueue()
         self._local: OffsetWaitQueue[PendingAppend] = OffsetWaitQueue()
         self._participant = PartitionTransactionManager(self, dependencies.registrar)
-        """Of the present leadership. Without one it knows of no transactions."""
+        """The transaction manager of the current leadership. Outside a leadership it has no transactions."""
         self._own = frozenset({dependencies.node_id})
         self._trims = 0
         """Number of trims in progress."""
         self.finished_limit, self.kept_for = 0, ""
-        """How far the present round may delete finished records (rule 82), and what kept some in the last one."""
+        """The limit for deleting finished records in this round (rule 82), and what held back the last round."""
         self.has_new_gap = False
         """Records could not be repaired, or were given up here (rule 77). The partition's coordinator resets this."""
         self.is_waiting = False
@@ -250,7 +250,7 @@ class Partition:
     # ---- reads
 
     async def read(self, request: PartitionReadRequest) -> list[LogBatch]:
-        """Return committed batches, from the one that contains `offset` on. []: there are none yet.
+        """Return committed batches, from the one that contains `offset` on, or [] if there are none yet.
 
         Batches that the reader does not get are empty (see `transactions.visible`). Recent batches come from the tail
         cache, older ones are read from the store in a thread. Raises OFFSET_BELOW_START, OFFSET_ABOVE_END, DIVERGED,
@@ -306,7 +306,7 @@ class Partition:
             self._readable_end(request)
 
     def _readable_end(self, request: PartitionReadRequest) -> int | None:
-        """Return the offset at which this read must end. None: there is nothing to read yet."""
+        """Return the offset at which this read must end, or None if there is nothing to read yet."""
         if request.leader_epoch is not None and self.is_leader and request.leader_epoch > self.leader_epoch:
             return None  # rule 3: an unknown newer epoch waits until the metadata arrives
         self._check_leading(request.leader_epoch)
@@ -368,7 +368,7 @@ class Partition:
         return leader_epoch if epoch == NO_EPOCH else epoch
 
     def _knows_end(self) -> bool:
-        """Rule 12. Before that the last stable offset is not known either."""
+        """Return whether the committed log end is known (rule 12). Until then, neither is the last stable offset."""
         leader = self.shell.leading().leader
         return leader is not None and leader.end_is_known
 
@@ -396,7 +396,7 @@ class Partition:
             text = f"partition {self.name}: offset {offset} is above the end {mark}"
             raise PenstockError(Reason.OFFSET_ABOVE_END, text, {"high_watermark": str(mark)})
         log = self.shell.log
-        if log is None or offset >= latest.offset:  # above it: what stands there is not decided yet
+        if log is None or offset >= latest.offset:  # later records are not decided yet
             return latest._replace(offset=max(offset, latest.offset))
         search = partial(log.search, offset, latest.offset, committed=is_committed(isolation))
         found = await self._repaired(partial(self._search, search))
@@ -418,7 +418,7 @@ class Partition:
         return await self.tier.find(max(start, self.tier.log_start(local_start)), min(end, local_start), timestamp_ms)
 
     async def latest_time(self, leader_epoch: int | None, isolation: int) -> int | None:
-        """Return the latest timestamp of a record, as the headers of batches have it. None or -1: there is none."""
+        """Return the latest record timestamp according to the batch headers. None or -1 means that there is none."""
         end, log = self.latest(leader_epoch, isolation).offset, self.shell.log
         if log is None:
             return None
@@ -442,14 +442,14 @@ class Partition:
     # ---- checks
 
     def _check_leading(self, leader_epoch: int | None) -> ReplicaCore:
-        """Return the core, if this node leads in that epoch. None: in any."""
+        """Return the core if this node leads in that epoch, or in any epoch if it is None."""
         core = self.shell.core
         if core is None or core.leader is None:
             raise PenstockError(Reason.NOT_LEADER, f"this node does not lead partition {self.name}")
         known = core.leader.leader_epoch
         if leader_epoch is None or leader_epoch == known:
             return core
-        if leader_epoch < known:  # rule 3: stale is fenced
+        if leader_epoch < known:  # rule 3: a stale epoch is fenced
             text = f"partition {self.name} is in leader epoch {known}, but the request names epoch {leader_epoch}"
             raise PenstockError(Reason.STALE_LEADER_EPOCH, text, {"leader_epoch": str(known)})
         text = f"this node does not know leader epoch {leader_epoch} of partition {self.name} yet"
@@ -458,7 +458,7 @@ class Partition:
     # ---- append
 
     async def recall_producer(self, producer_id: int, *, with_end: bool = False) -> None:
-        """Read a producer in a thread, so that its next batch, and `with_end` also `last_end`, need not read the store.
+        """Load a producer's state in a thread, so that its next batch (and with `with_end`, `last_end`) reads no disk.
 
         Anything may happen meanwhile, so check afterwards.
         """
@@ -555,7 +555,7 @@ class Partition:
         return PenstockError(reason, f"partition {self.name}: {stamp}: {reason.text}", known)
 
     def _check_place(self, expected_offset: int | None) -> None:
-        """Refuse an append that is to have another offset, or for which there is no room among those that wait."""
+        """Refuse an append that expects another offset, or for which the queue of waiting appends has no room."""
         if expected_offset is not None and expected_offset != (end := self.log_end_offset):
             text = f"partition {self.name}: the log ends at {end}, not at the expected offset {expected_offset}"
             raise PenstockError(Reason.EXPECTED_OFFSET_MISMATCH, text, {"log_end_offset": str(end)})
@@ -625,7 +625,7 @@ class Partition:
         return None if local is None else local.transaction
 
     def registered_transaction(self, producer_id: int) -> TransactionKey | None:
-        """Do the same, if its coordinator knows of this partition. Then the next one begins when it has ended here."""
+        """Like `open_transaction`, if its coordinator knows this partition. The next begins once it ends here."""
         local = self._participant.open_of(producer_id)
         return (
             None
@@ -634,7 +634,7 @@ class Partition:
         )
 
     def last_end(self, producer_id: int) -> TransactionEnd | None:
-        """Return how the producer's last transaction has ended here. None: that is not known."""
+        """Return how the producer's last transaction ended here, or None if that is not known."""
         return self._producers.last_end(producer_id)
 
     def append_marker(self, transaction: TransactionKey, *, committed: bool) -> int:
@@ -685,7 +685,7 @@ class Partition:
             self.shell.move_start(log_start_offset)
 
     async def trim(self, log_start_offset: int | None, leader_epoch: int | None, timeout_s: float) -> int:
-        """Delete all records below an offset. None: all that are committed.
+        """Delete all records below an offset, or all committed records if it is None.
 
         Returns the new log start once every in-sync replica has it. Raises NOT_LEADER, STALE_LEADER_EPOCH,
         INVALID_ARGUMENT and OFFSET_ABOVE_END. Raises LEADER_NOT_AVAILABLE if a new leader does not know yet how much is

@@ -38,14 +38,14 @@ class ProducerStateManager:
         self._states: dict[int, tuple[ProducerState | None, int]] = {}
         """By producer id: the state, and the end offset of the last batch in it. Least recently used first."""
         self._ends: dict[int, TransactionEnd | None] = {}
-        """How the last transactions of some of them have ended."""
+        """How the last transaction ended, for some of the producers."""
         self.durable_end = 0
-        """Of the log, as last heard."""
+        """The log's durable end, as last reported."""
         self._recalls: dict[int, object] = {}
-        """By producer id: stands for the reads in threads that have begun since memory last dropped the producer."""
+        """By producer id, a token for the threaded reads that have begun since the producer was last evicted."""
 
     async def recall(self, producer_id: int, *, with_end: bool = False) -> None:
-        """Read a producer from the log in a thread, so that `check`, and `with_end` also `last_end`, need not read.
+        """Load a producer from the log in a thread, so that `check` (and with `with_end`, `last_end`) need not read.
 
         Changes no answer. Raises StorageError.
         """
@@ -81,7 +81,7 @@ class ProducerStateManager:
         return verdict
 
     def epoch_of(self, producer_id: int) -> int | None:
-        """Return the epoch below which nothing of the producer is appended. None: it is not known."""
+        """Return the epoch below which the producer's batches are refused, or None if it is not known."""
         state = self._state(producer_id)
         return None if state is None else state.producer_epoch
 
@@ -90,7 +90,7 @@ class ProducerStateManager:
         return next_sequence(self._state(header.producer_id), header.producer_epoch)
 
     def last_end(self, producer_id: int) -> TransactionEnd | None:
-        """Return how the producer's last transaction has ended here. None: that is not known."""
+        """Return how the producer's last transaction ended here, or None if that is not known."""
         self._state(producer_id)
         if producer_id not in self._ends:
             self._ends[producer_id] = self._load_end(producer_id)

@@ -65,15 +65,15 @@ CHECKPOINT_TICKS = 25
 partitions costs as much as their appends, so it is spread out and rare. A new leader learns the real high watermark
 from its followers."""
 BUSY_PER_TICK = 1_000
-"""At most so many partitions in which something happens are looked at in one tick. More would block the event loop."""
+"""The maximum number of active partitions that one tick checks. More would block the event loop."""
 CREATED_AT_ONCE = 50
-"""So many replicas are created in one step of the event loop."""
+"""The number of replicas created in one step of the event loop."""
 TOLD_AT_ONCE = 500
-"""So many partitions learn at once that a follower is gone."""
+"""The number of partitions that are told in one step that a follower is gone."""
 PROBES = 3
 PROBE_PAUSE_MS = 100
 BEGUN_AT_ONCE = 50
-"""So many outcomes that make a replica read its log are in a portion. Others cost much less, and are not counted."""
+"""A portion has at most this many outcomes that make a replica read its log. Cheaper outcomes are not counted."""
 _COSTLY = (ActIn, CreateLog)
 
 
@@ -97,7 +97,7 @@ class ReplicationOptions:
     replication_credit_bytes: int = 8 * 1024 * 1024
     tail_cache_bytes: int = 64 * 1024 * 1024
     copy_bytes_per_second: int = 0
-    """To nodes that a reassignment adds, all together. 0: no limit."""
+    """The total rate of copying to nodes that a reassignment adds. 0 means no limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +105,7 @@ class ReplicaManagerDependencies:
     """The functions that the replicas need from the rest of the node."""
 
     now_ms: Callable[[], int]
-    """Monotonic."""
+    """Returns the monotonic time."""
     rng: random.Random
     dial: Callable[[int], grpc.aio.Channel | None]
     """Opens a new channel to a node's peer address, which the caller closes. None: the address is not known yet."""
@@ -141,7 +141,7 @@ class ReplicaManager:
         self.node_epoch: int | None = None
         """The registration under which the replicas act."""
         self.unfit: frozenset[int] = frozenset()
-        """Other nodes that cannot work, as long as this one can. The broker keeps them current."""
+        """The other nodes that are unfit; empty while this one is unfit itself. The broker keeps this current."""
         self.lag_max_ms, self.credit_bytes = options.replica_lag_max_ms, options.replication_credit_bytes
         self.tail_budget = TailCacheBudget(options.tail_cache_bytes)
         self._copy_pace = ReassignmentThrottle(options.copy_bytes_per_second)
@@ -164,13 +164,13 @@ class ReplicaManager:
         self._coming: dict[PartitionKey, None] = {}
         """Partitions that `_acted` places here, and whose replicas are not created yet. They do nothing meanwhile."""
         self._creating: asyncio.Handle | None = None
-        """Creates the next of them. Cancelled while the metadata lacks this node's registration (rule 26)."""
+        """The task that creates the next ones. Cancelled while the metadata lacks our registration (rule 26)."""
         self._going: set[PartitionKey] = set()
         """Logs that are being deleted. The store has them until that is durable."""
         self._undropped: dict[PartitionKey, None] = {}
         """Logs whose deletion has failed, and is repeated. None of them has a replica (rule 28)."""
         self._busy: dict[Partition, None] = {}
-        """Those at which ticks look in turn. The others are quiescent, and nothing waits in them."""
+        """The partitions that ticks check in turn. The others are idle, and nothing waits in them."""
         self._image: MetadataImage | None = None
         self._durabilities: dict[frozenset[int], int] = {}
         """Answers of `durability_of`, which hold for this image."""
@@ -332,8 +332,8 @@ class ReplicaManager:
     def _drop_moved(self, image: MetadataImage) -> None:
         """At a new registration, delete the logs of partitions that only other nodes have now (rule 28).
 
-        What this node has said of such a log counts no more: it was said in another registration (rule 7). Should the
-        partition come back, it is as if the disk had been new.
+        What this node reported about such a log no longer counts, since that was in another registration (rule 7).
+        Should the partition come back, it is as if the disk had been new.
         """
         moved = 0
         for key in self.strays():
@@ -382,7 +382,7 @@ class ReplicaManager:
             LOG.info("this node leads %d more partition%s", led, "s" * (led != 1))
 
     def _deleted(self, write: Write, error: StorageError | None) -> None:
-        """Only the deletion of a log is repeated. A later write of the other kinds does what this one could not."""
+        """Handle a deletion's outcome. Only a log's deletion is retried; for other kinds, a later write catches up."""
         if not isinstance(write, DropLog):
             if error is not None:
                 LOG.warning("%s failed: %s", type(write).__name__, error)
@@ -433,7 +433,7 @@ class ReplicaManager:
                 self._busy[partition] = None  # behind the others
 
     def end_waits(self) -> None:
-        """Answer the appends of clients as if their time were over, and let readers find that the node does not serve.
+        """Time out the appends of clients now, and let readers find that the node does not serve.
 
         Those of coordinators wait on: after an unknown outcome, only another leadership could bring one back.
         """
@@ -602,7 +602,7 @@ class WriteOutcomeDispatcher:
     def __init__(self, receive: Callable[[Sequence[Outcome]], None]) -> None:
         self._receive = receive
         self._waiting: list[Outcome] = []
-        """Unless it is empty, a call of `_pass_on` is scheduled."""
+        """The outcomes not passed on yet. While there are any, a call of `_pass_on` is scheduled."""
 
     def on_commit(self, outcomes: Sequence[Outcome]) -> None:
         """Take the outcomes of one commit."""

@@ -61,7 +61,7 @@ class PendingAppend(NamedTuple):
     """When it arrived, by `perf_counter`. For metrics."""
     transaction: PartitionTransaction | None = None
     deadline_ms: int = 0
-    """Needed with a transaction only."""
+    """The deadline of the append. Only transactional ones need it here."""
 
 
 class PartitionReadRequest(NamedTuple):

@@ -64,7 +64,7 @@ class TransactionRegistrar(Protocol):
 
 
 class NoOpTransactionRegistrar(TransactionRegistrar):
-    """A registrar that reaches no coordinator and never answers. Whoever asks goes on asking from time to time."""
+    """A registrar that reaches no coordinator and never answers. Its callers keep asking from time to time."""
 
     def ask(
         self,

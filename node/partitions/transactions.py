@@ -90,9 +90,9 @@ class PartitionTransactionTracker:
         self._undecided = OrderedDict((local.transaction, local) for local in first)
         """By first offset."""
         self._marked: deque[PartitionTransaction] = deque()
-        """Their markers are appended, but not committed. By offset."""
+        """The transactions whose markers are appended but not committed, by offset."""
         self._unwritten: dict[int, PartitionTransaction] = {}
-        """By producer id: decided, without a marker."""
+        """The decided transactions that have no marker yet, by producer id."""
         self._ask_ms = min((local.ask_ms for local in first), default=NEVER_MS)
 
     def __len__(self) -> int:
@@ -121,7 +121,7 @@ class PartitionTransactionTracker:
     ) -> PartitionTransaction:
         """A transactional batch was appended. The first one of a transaction opens it: then it must be asked about.
 
-        `is_named`: the producer names this partition when it ends the transaction. Then the question can wait.
+        `is_named`: the producer names this partition when it ends the transaction. Then the query can wait.
         """
         local = self._open.get(header.producer_id)
         if local is None:
@@ -173,7 +173,7 @@ class PartitionTransactionTracker:
     # ---- ends
 
     def on_end(self, transaction: TransactionKey, known_epoch: int | None) -> EndTransactionAction:
-        """A coordinator asks to end a transaction here. `known_epoch`: of the producer, as the log has it.
+        """A coordinator asks to end a transaction here. `known_epoch` is the producer's epoch in the log.
 
         Where the transaction is not open, the marker is written too, unless the log shows that its epoch is over. Only
         what is committed proves that this node still leads: a replaced leader may lack the transaction's batches.
@@ -237,11 +237,11 @@ def _is_below(marker_offset: int | None, end_offset: int) -> bool:
 
 # ---- What consumers get of a log with transactions.
 #
-# Markers are hidden from all of them, and the batches of aborted transactions from those that read committed records.
+# Markers are hidden from all consumers, and the batches of aborted transactions from those that read committed records.
 # They get empty batches instead, as compaction leaves them: so no offset is missing, and every client can read them.
 
 REMEMBERED_ABORTS = 1_000
-"""Per partition. Batches of earlier transactions are looked up in the log."""
+"""The number of aborts cached per partition. Batches of earlier transactions are looked up in the log."""
 
 _is_transactional = attrgetter("header.transactional")
 
@@ -274,7 +274,7 @@ class AbortedTransactionCache:
     def among(self, batches: Sequence[LogBatch]) -> frozenset[int] | None:
         """Return the base offsets of the batches that were aborted. All of them must be decided.
 
-        None: some are too old, so the log must be asked.
+        Return None if some are too old, so the log must be asked.
         """
         aborted = set()
         for batch in batches:

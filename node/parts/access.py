@@ -33,7 +33,7 @@ _log = logging.getLogger("penstock.node.parts.access")
 FOUNDING_TIMEOUT_S = 10.0
 RETRY_S = 1.0
 LOOK_S = 1.0
-"""How often the node looks whether `penstockd add-administrator` was run."""
+"""How often the node checks whether `penstockd add-administrator` was run."""
 
 
 class AccessControlSubsystem:
@@ -68,11 +68,11 @@ class AccessControlSubsystem:
             lambda: view.image.access, names_by(settings.certificate_names), wall_ms, web_tokens
         )
         self.guard = AccessGuard(self.authenticator, self.authorizer, self.audit) if writes else None
-        """What stands before the APIs. None: everybody may do everything, and nothing is written down."""
+        """The guard in front of the APIs, or None if everything is allowed and nothing is audited."""
         self.changes = AccessChangeSubmitter(view, controller, others)
 
     def interceptors(self, reader: grpc.aio.ServerInterceptor) -> tuple[grpc.aio.ServerInterceptor, ...]:
-        """Return what guards the public gRPC API, with the one that reads a call's request at its place among them."""
+        """Return the interceptors that guard the public gRPC API, with the request reader in its position."""
         if self.guard is None:
             return (reader,)
         leases = CredentialLeases(self.authorizer.is_revoked, self._wall.now_ms)

@@ -17,9 +17,9 @@ from penstock.protocol.reasons import Reason
 from penstock.v1.cluster_service_pb2 import GetBrokerUsageResponse
 
 TIMEOUT_S = 2.0
-"""A page waits so long for a node that is frozen."""
+"""How long a console page waits for a frozen node."""
 FIGURES_LEVEL = 16
-"""Nodes that support it have this service. Others are not asked: a missing method would end the channel to them."""
+"""The feature level that has this service. Older nodes are not asked: a missing method would close the channel."""
 
 FiguresOrError = pb.GetFiguresResponse | PenstockError
 

@@ -169,7 +169,7 @@ class HealthSubsystem:
         self._counted.append(counts)
 
     def counts(self) -> list[Count]:
-        """Return the highest count of each limit on this node. Those of the metadata are the controller's."""
+        """Return the highest count of each limit on this node. Only the controller reports those of the metadata."""
         found = sorted((count for counts in self._counted for count in counts()), key=lambda count: count.used)
         return list({count.limit: count for count in found}.values())
 
@@ -189,7 +189,7 @@ class HealthSubsystem:
         return [WatchedCoordinator(one.core, one.refusal) for one in found if one.state is CoordinatorState.ACTIVE]
 
     def _mirror_describer(self) -> Describe | None:
-        """The coordinator of the mirrors' states tells of them. Before there is one, the controller does."""
+        """Return what describes the mirrors: their states' coordinator, or the controller until there is one."""
         parts = self._parts
         if parts.group_coordinators.topic is None:
             is_controller = self._has_served() and parts.controller() == parts.config.node_id

@@ -1,4 +1,4 @@
-"""The listener for metrics and health: who may see which page, and what a node shows that compacts its store."""
+"""The listener for metrics and health: access to its pages, and what a node shows while it compacts its store."""
 
 from functools import partial
 
@@ -10,7 +10,7 @@ from penstock.node.settings.config import Endpoint
 HEALTH = "/health/"
 LIVE, READY, METRICS = f"{HEALTH}live", f"{HEALTH}ready", "/metrics"
 MAX_CONNECTIONS = 50
-"""Those that are kept after an answer. Above this number, the oldest one without a request makes room for a new one."""
+"""The limit on keep-alive connections. Above it, the oldest one without a request is closed for a new one."""
 
 
 def page_listener(

@@ -56,7 +56,7 @@ class BrokerComponents:
     consumer: ConsumerService
     subscriptions: SubscriptionService
     forwarder: Forwarder
-    """For calls of clients. They do not share their channels with heartbeats."""
+    """The forwarder for clients' calls, which do not share their channels with heartbeats."""
     producer_ids: ProducerIdManager
     groups: ConsumerGroupSubsystem
     transactions: TransactionSubsystem
@@ -69,17 +69,17 @@ class BrokerComponents:
     repairer: Repairer
     scrubber: Scrubber
     repairs: RepairService
-    """Gives other nodes what they repair their logs with."""
+    """Serves the batches with which other nodes repair their logs."""
     health: GrpcHealthStatus
-    """gRPC's own service."""
+    """The standard gRPC health service."""
     node_health: HealthSubsystem
     store_usage: Callable[[], StoreUsage]
     is_serving: Callable[[], bool]
     """Whether the node's session allows it to serve."""
     has_served: Callable[[], bool]
-    """Since the start. If so, the metadata was current at that time."""
+    """Whether the node has served since its start. If so, the metadata was current at that time."""
     first_served_s: Callable[[], float | None]
-    """When that was, by the event loop's clock."""
+    """When the node first served, by the event loop's clock."""
     is_stopping: Callable[[], bool]
     compact_store: Callable[[], None]
     """Stops the node so that its store can be compacted."""

@@ -46,10 +46,10 @@ class StoreWriterInterface(Protocol):
     commits: DurationHistogram
     """How long commits take. Only metrics need it."""
     slow_s: float
-    """From this duration on a commit is slow."""
+    """The duration from which a commit counts as slow."""
 
     def slow_commits(self) -> SlowCommitStats:
-        """Return what tells a slow disk."""
+        """Return the statistics by which a slow disk is detected."""
         ...
 
     def start(self) -> None:
@@ -73,7 +73,7 @@ class HostPlatform:
     def __init__(self) -> None:
         self.rng = random.Random()  # noqa: S311  jitter, not secrets
         self.secret_rng: random.Random = random.SystemRandom()
-        """For values that must not be guessed or repeated: topic ids, request ids."""
+        """The generator for values that must not be guessed or repeated: topic ids, request ids."""
 
     def unique_bytes(self) -> bytes:
         """Return 16 bytes that are unique."""
@@ -119,15 +119,15 @@ class HostPlatform:
         return open_store(address)
 
     def compaction_planner(self, config: NodeConfig) -> CompactionPlanner:
-        """Return who plans compactions. The caller closes it."""
+        """Return the planner of compactions. The caller closes it."""
         return CompactionProcess(config.store_dir)
 
     def scrub_file(self, config: NodeConfig) -> Path | None:
-        """Return where the scrubber keeps its findings. None: it does not run."""
+        """Return the file for the scrubber's findings, or None if the scrubber does not run."""
         return config.data_dir / findings.FILE
 
     def schema_checker(self) -> SchemaChecker:
-        """Return who reads the schemas of clients. The caller closes it."""
+        """Return the checker that parses clients' schemas. The caller closes it."""
         return SchemaCheckerProcess()
 
     # ---- consensus
@@ -170,11 +170,11 @@ class HostPlatform:
     # ---- the process
 
     def commit(self) -> str:
-        """Return the commit of the code that runs. Empty: it is not known."""
+        """Return the git commit of the running code, or an empty string if it is not known."""
         return commit()
 
     def open_files(self) -> tuple[int, int]:
-        """Return how many files and connections the process has open, and how many it may have. 0: unknown."""
+        """Return the number of open files and connections, and the limit. 0 means unknown."""
         return open_files()
 
     def catch_signals(self, stop: Callable[[], None]) -> None:

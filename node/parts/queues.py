@@ -57,9 +57,9 @@ class QueueSubsystemDependencies:
     publisher: PublishHandler
     wall: RetentionClock
     authorizer: Callable[[], Authorizer | None]
-    """None: access control is off."""
+    """Returns the authorizer, or None if access control is off."""
     forwarder: Forwarder
-    """For calls that carry records."""
+    """The forwarder for calls that carry records."""
 
 
 class QueueSubsystem:

@@ -55,7 +55,7 @@ from penstock.v1.transaction_service_pb2_grpc import TransactionServiceStub
 VIEW_WAIT_S = 5.0
 FIND_TIMEOUT_S = 5.0
 OWNER_TIMEOUT_S = 1.0
-"""A Produce stream is not read for so long."""
+"""The timeout for looking up a producer id's owner. A Produce stream is not read meanwhile."""
 
 
 class MetadataTransactionNodeLookup:

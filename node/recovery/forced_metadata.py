@@ -12,15 +12,15 @@ from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, Par
 from penstock.v1.common_pb2 import DURABILITY_COMMIT
 
 NARROW_GAP = 10**6
-"""For counters with 31 bits in Kafka's protocol. Generations are doubled there, so it fits a thousand times."""
+"""The gap for counters with 31 bits in Kafka's protocol. Generations are doubled there, so it fits 1,000 times."""
 WIDE_GAP = 10**12
-"""For metadata versions, which are also node epochs."""
+"""The gap for metadata versions, which are also node epochs."""
 PRODUCER_GAP = 10**8
-"""For producer ids. A backup has an entry for each million of them."""
+"""The gap for producer ids. A backup has an entry for each million of them."""
 
 
 def eligible(info: PartitionInfo, node_id: int, lost: Collection[int], *, has_log: bool = True) -> tuple[int, ...]:
-    """Return who may lead: complete replicas before those that are behind, and this node before others, or at last.
+    """Return the nodes that may lead: complete replicas before lagging ones, this node first or as a last resort.
 
     Without its log, as after `replace-store`, this node counts as no replica, whatever the metadata says.
     """
@@ -49,7 +49,7 @@ def forced(
         return _partition(info, own.node_id, eligible(info, own.node_id, lost, has_log=has_log))
 
     nodes = {
-        # With this durability a survivor keeps its places after an unclean stop too: no replica is better (rule 9).
+        # With this durability a survivor stays eligible after an unclean stop too: no replica is better (rule 9).
         node_id: replace(node, fenced=True, voter=node is own, may_vote=node is own, durability=DURABILITY_COMMIT)
         for node_id, node in {**image.nodes, own.node_id: own}.items()
     }

@@ -1,4 +1,4 @@
-"""Makes a stopped node the only voter of a cluster with a new UUID, and says before what may be missing (ADR 65).
+"""Makes a stopped node the only voter of a cluster with a new UUID, after reporting what may be lost (ADR 65).
 
 Invariant: a node never starts with only a part of the change, because UNFINISHED is there meanwhile. Each step may be
 repeated on the result of any other.

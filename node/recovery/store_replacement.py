@@ -1,7 +1,7 @@
 """Gives a stopped node an empty store or an empty consensus journal, and leaves the other one as it is.
 
 Invariants: the former store is never deleted. After a crash there is the former store, none, or the new one, and each
-of them may be replaced again. The new store has a new id, so the node loses its places in ISRs and ELRs (rule 27).
+of them may be replaced again. The new store has a new id, so the node is removed from all ISRs and ELRs (rule 27).
 """
 
 import contextlib
@@ -27,7 +27,7 @@ class StoreReplacement(NamedTuple):
 
     store_id: bytes
     former: Path | None
-    """Where the former store is now. None: there was none."""
+    """Where the former store is now, or None if there was none."""
     only_here: list[str]
     """The partitions that no other node can lead."""
 
@@ -37,7 +37,7 @@ def replace_store(config: NodeConfig) -> StoreReplacement:
     journal = RaftJournal.open(config.raft_dir, config.node_id)  # its lock keeps the node from starting
     try:
         only_here = led_only_by(read_metadata(journal), config.node_id)
-        place = config.store_dir.resolve()  # a link to another disk stays one
+        place = config.store_dir.resolve()  # keeps a symlink to another disk intact
         former = _move_aside(place)
         identity = Store.format(place, cluster_id=journal.identity.cluster_id, node_id=config.node_id)
     finally:
@@ -46,7 +46,7 @@ def replace_store(config: NodeConfig) -> StoreReplacement:
 
 
 def replace_journal(config: NodeConfig) -> Path | None:
-    """Move the consensus journal aside, say where, and format one that joins. The store keeps its id and its places."""
+    """Move the Raft journal aside, say where, and format one that joins. The store keeps its id and its ISRs."""
     with contextlib.closing(Store.open(config.store_dir, store_options(config), node_id=config.node_id)) as store:
         _check_same_store(config, store.identity.store_id)
         former = _move_aside(place := config.raft_dir.resolve())
@@ -56,7 +56,7 @@ def replace_journal(config: NodeConfig) -> Path | None:
 
 
 def _check_same_store(config: NodeConfig, store_id: bytes) -> None:
-    """The recovered node counts on the records that this one had. An election of its empty logs would drop all."""
+    """Check that the store is unchanged. The recovered node relies on its records: electing empty logs drops them."""
     with contextlib.suppress(JournalError):  # a journal that cannot be read says nothing
         journal = RaftJournal.open(config.raft_dir, config.node_id)
         try:

@@ -12,9 +12,9 @@ from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.record_set import varint
 
 ANYONE = "User:*"
-"""Principal of ACLs for everybody."""
+"""The principal of ACLs that apply to everybody."""
 ANY = "*"
-"""Host or name of a resource in ACLs for all of them."""
+"""The wildcard for the host or the resource name of an ACL."""
 
 
 class ScramCredential(NamedTuple):
@@ -33,10 +33,10 @@ class TokenInfo(NamedTuple):
 
     token_id: str
     hash: bytes
-    """SHA-256 of the secret, which is random and as long."""
+    """The SHA-256 of the secret. The secret is random, and as long as the hash."""
     created_ms: int
     expires_ms: int = 0
-    """0: never."""
+    """When the token expires, or 0 for never."""
     description: str = ""
 
 
@@ -46,13 +46,13 @@ class UserInfo:
 
     name: str
     administrator: bool = False
-    """May do everything, whatever the ACLs say."""
+    """Whether the user may do everything, whatever the ACLs say."""
     roles: tuple[str, ...] = ()
-    """In order."""
+    """The user's roles, sorted."""
     scram: Mapping[int, ScramCredential] = field(default_factory=dict)
-    """By mechanism."""
+    """The SCRAM credentials by mechanism."""
     tokens: Mapping[str, TokenInfo] = field(default_factory=dict)
-    """By token_id."""
+    """The tokens by token_id."""
 
 
 class AclInfo(NamedTuple):
@@ -62,9 +62,9 @@ class AclInfo(NamedTuple):
     """v1.ResourceType."""
     resource_name: str
     prefixed: bool
-    """It is for all resources whose names begin with `resource_name`."""
+    """Whether the ACL applies to all resources whose names begin with `resource_name`."""
     principal: str
-    """As `User:alice`, `Role:writers` or `User:*`."""
+    """The principal, such as `User:alice`, `Role:writers` or `User:*`."""
     host: str
     """The client's address, or `*`."""
     operation: int
@@ -72,7 +72,7 @@ class AclInfo(NamedTuple):
     denies: bool
 
     def concerns(self, name: str) -> bool:
-        """Whether it is for the resource with this name, as far as the name goes."""
+        """Return whether the ACL's name or prefix matches this resource name."""
         if self.prefixed:
             return name.startswith(self.resource_name)
         return self.resource_name in (name, ANY)
@@ -83,18 +83,18 @@ class AccessControlImage:
     """All users and ACLs of the cluster."""
 
     users: Mapping[str, UserInfo] = field(default_factory=dict)
-    """By name."""
+    """The users by name."""
     acls: frozenset[AclInfo] = frozenset()
     token_users: Mapping[str, str] = field(default_factory=dict)
-    """The user of each token_id. Not stored: the users say it."""
+    """The user of each token_id. It is derived from the users, and not stored."""
 
 
 NO_ACCESS_TABLE = AccessControlImage()
-"""Before the first user and ACL."""
+"""The table before the first user or ACL."""
 
 
 def scram_of(record: pb.ScramRecord) -> ScramCredential:
-    """Read the stored form of what proves a password."""
+    """Read the stored form of a SCRAM credential."""
     return ScramCredential(record.mechanism, record.salt, record.iterations, record.stored_key, record.server_key)
 
 
@@ -161,7 +161,7 @@ class AccessSnapshotEncoder:
         self._known: tuple[AccessControlImage, bytes] = (NO_ACCESS_TABLE, b"")
 
     def encode(self, table: AccessControlImage) -> bytes:
-        """Return the serialized field `access` of MetadataSnapshot. Empty: there are no users and no ACLs."""
+        """Return the serialized field `access` of MetadataSnapshot. It is empty if there are no users and no ACLs."""
         if table is not self._known[0]:
             self._known = table, self._encoded(table)
         return self._known[1]

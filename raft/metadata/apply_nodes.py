@@ -37,7 +37,7 @@ MAX_TEXT = 1024
 def register_node(draft: MetadataImageBuilder, command: pb.RegisterNode, index: int) -> pb.MetadataResult:
     """Give the node a new node_epoch.
 
-    It either keeps all its places in ISRs and ELRs, or loses them without entering an ELR.
+    It either stays in all its ISRs and ELRs, or leaves them all without entering an ELR.
     """
     registration = command.registration
     _check_registration(draft, registration)
@@ -45,12 +45,12 @@ def register_node(draft: MetadataImageBuilder, command: pb.RegisterNode, index: 
     if command.previous_node_epoch != (known.node_epoch if known is not None else 0):
         raise stale(f"node {registration.node_id} has registered again since")
     node = replace(_node_of(command, index), kafka_address=_kafka_address(draft, registration))
-    if draft.feature_level >= ACCESS_LEVEL:  # as for that address
+    if draft.feature_level >= ACCESS_LEVEL:  # gated by level, like that address
         node = replace(node, open_listeners=tuple(registration.open_listeners))
     if draft.feature_level >= MACHINE_LEVEL:
         if len(registration.machine) > MAX_TEXT:
             raise malformed(f"the machine has more than {MAX_TEXT} characters")
-        node = replace(node, machine=registration.machine)  # any: a refused node would keep its data and its vote
+        node = replace(node, machine=registration.machine)  # unchecked: a refused node would keep its data and vote
     if draft.feature_level >= LISTENERS_LEVEL:
         node = replace(node, listeners=_listeners(registration))
     if known is not None:
@@ -255,11 +255,11 @@ def note_store_state(draft: MetadataImageBuilder, command: pb.NoteStoreState, in
 # at a time. A node counts as removed only when the Raft configuration without it is committed.
 
 MAX_VOTERS = 5
-"""More make each change of the metadata slower, and hardly ever help."""
+"""More voters make each change of the metadata slower, and hardly ever help."""
 
 
 def change_voters(draft: MetadataImageBuilder, command: pb.ChangeVoters, index: int) -> pb.MetadataResult:
-    """Begin to make a node a voter, or an observer. The opposite change of the same node turns back."""
+    """Begin to make a node a voter, or an observer. The opposite change for the same node reverses a pending one."""
     del index
     node = draft.nodes.get(command.node_id)
     if node is None:

@@ -285,7 +285,7 @@ def _complete(draft: MetadataImageBuilder, change: pb.ReassignmentCompletion) ->
 def _leader(
     draft: MetadataImageBuilder, info: PartitionInfo, change: pb.ReassignmentCompletion, isr: list[int]
 ) -> NodeInfo | None:
-    """Return the next leader. None: the current one stays."""
+    """Return the next leader, or None if the current one stays."""
     if not change.HasField("leader"):
         if info.leader not in isr:
             raise CommandRefused(pb.REFUSAL_INVALID, f"leader {info.leader} is not in the remaining ISR {isr}")

@@ -34,7 +34,7 @@ from penstock.raft.metadata.schemas import (
 )
 
 MAX_SCHEMA_ID = 2**31 - 1
-"""Clients write it as a signed number of 4 bytes."""
+"""The highest schema id. Clients write it as a signed 4-byte number."""
 RELEASE_GAP = 1_000_000
 """Ids that a released registry skips. They are left to the source, which may have given out more than were copied, and
 may go on to do so."""
@@ -83,7 +83,7 @@ def _check_form(command: pb.RegisterSchema) -> None:
 
 
 def _check_current(registry: SchemaRegistryImage, subject: SubjectInfo, command: pb.RegisterSchema) -> None:
-    """Check that the schema was compared with what is there now, and by the rules of now."""
+    """Check that the schema was compared with the current versions, under the current rules."""
     if command.subject_epoch != subject.subject_epoch:
         raise stale(f"subject {subject.name!r} has subject_epoch {subject.subject_epoch}, not {command.subject_epoch}")
     if command.config_epoch != registry.config_epoch:
@@ -168,7 +168,7 @@ def _without_replaced(
 def _with_replaced(
     registry: SchemaRegistryImage, name: str, version: SubjectVersionInfo, index: int
 ) -> SchemaRegistryImage:
-    """Give a version's schema a second place, to which all refer that have referred to the version.
+    """Keep a replaced version's schema under a second version, and point all references to that.
 
     It is a deleted version whose number is the schema's id, so every copy of the registry chooses the same.
     """
@@ -202,7 +202,7 @@ def _without_oldest(registry: SchemaRegistryImage, subject: SubjectInfo, index: 
 def _with_moved_references(
     registry: SchemaRegistryImage, old: SubjectAndVersion, new: SubjectAndVersion
 ) -> SchemaRegistryImage:
-    """They get other fingerprints: the same text with the same references now means another schema."""
+    """Repoint references. The schemas get new fingerprints: the same text and references now mean another schema."""
     schemas, schema_ids, stored_bytes = dict(registry.schemas), dict(registry.schema_ids), registry.stored_bytes
     for user in registry.referring(old.subject, {old.version}):
         stored = user.stored
@@ -312,7 +312,7 @@ def configure_schemas(draft: MetadataImageBuilder, command: pb.ConfigureSchemas,
 
 
 def after_mirror_change(registry: SchemaRegistryImage, change: pb.SchemaMirrorChange) -> SchemaRegistryImage:
-    """Return the registry after a mirror has locked or released it, or reserved ids. Without an effect: itself."""
+    """Return the registry after a mirror has locked or released it, or reserved ids. The same object if unchanged."""
     locked, epoch, last_id = before = registry.locked, registry.release_epoch, registry.last_schema_id
     if not change.release:
         last_id = max(last_id, min(change.last_schema_id, MAX_SCHEMA_ID))

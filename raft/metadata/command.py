@@ -62,7 +62,7 @@ ASSIGNMENT_LEVEL = 12
 """First feature level at which every controller follows the assignments of added partitions. It has no command."""
 
 MACHINE_LEVEL = 12
-"""First feature level at which a cluster keeps the machines of its nodes. A node that names one has it raised."""
+"""First feature level at which a cluster keeps the machines of its nodes. A node that names one raises the level."""
 
 QUEUE_LEVEL = 13
 """First feature level with queues, and with the internal topic __queues."""
@@ -74,7 +74,7 @@ FINISHED_LEVEL = 15
 """First feature level at which a topic can delete the records that its queues have finished."""
 
 LISTENERS_LEVEL = 16
-"""First feature level at which a cluster keeps the named listeners of its nodes. A node that has one has it raised."""
+"""First feature level at which a cluster keeps its nodes' named listeners. A node that has one raises the level."""
 
 THROTTLE_LEVEL = 16
 """First feature level with a throttle of copies for the whole cluster."""
@@ -127,7 +127,7 @@ def encode(command: pb.MetadataCommand) -> bytes:
 
 
 def decode(data: bytes) -> pb.MetadataCommand | None:
-    """Decode a command. None: the bytes are not a MetadataCommand of any version."""
+    """Decode a command. Return None if the bytes are not a MetadataCommand of any version."""
     try:
         return pb.MetadataCommand.FromString(data)
     except DecodeError:
@@ -135,7 +135,7 @@ def decode(data: bytes) -> pb.MetadataCommand | None:
 
 
 def uuid_given_by(data: bytes) -> str:
-    """Return the UUID that a command gives to a cluster that was founded without one. Empty: it is another command."""
+    """Return the UUID that a command gives to a cluster that was founded without one, or "" for other commands."""
     command = decode(data)
     return "" if command is None else command.identify_cluster.cluster_uuid
 
@@ -154,7 +154,7 @@ def level_of(command: pb.MetadataCommand) -> int:
 
 
 def _level_of_config(config: pb.StoredTopicConfig) -> int:
-    """Return a higher one if there are settings that versions of a lower level would drop or ignore."""
+    """Return the level that settings need: a higher one if versions of a lower level would drop or ignore some."""
     level = max((_SETTING_LEVELS[field.name] for field, _ in config.ListFields()), default=1)
     if config.cleanup_policy == common.CLEANUP_POLICY_NONE:
         return max(level, NO_CLEANUP_LEVEL)

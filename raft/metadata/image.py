@@ -59,7 +59,7 @@ GROUPS_PLACED = 65_536
 
 
 class NodeListener(NamedTuple):
-    """What a node advertises to the clients of one named listener. None: it does not serve that protocol there."""
+    """What a node advertises on one named listener. An address is None if it does not serve that protocol there."""
 
     name: str
     client: Address | None = None
@@ -96,16 +96,16 @@ class NodeInfo:
     """Its journal is a founding one, or was admitted. A voter with a new journal is removed and added again
     (rule 27)."""
     store_state: int = 0
-    """v1.StoreState as last reported. 0: not reported since the registration. A FULL node joins no ISR
-    (`isr.is_full`)."""
+    """The last reported v1.StoreState, or 0 if none since the registration. A FULL node joins no ISR (`isr.is_full`).
+    """
     kafka_address: Address | None = None
     """The listener for Kafka's own clients."""
     open_listeners: tuple[str, ...] = ()
-    """What other machines can reach without TLS or without access control, in words."""
+    """Descriptions of the listeners that other machines can reach without TLS or without access control."""
     machine: str = ""
-    """Nodes of one machine fail together. Empty: it names none, and counts as a machine of its own."""
+    """The node's machine; its nodes fail together. If empty, the node counts as a machine of its own."""
     listeners: tuple[NodeListener, ...] = ()
-    """The named ones, for clients in other networks."""
+    """The named listeners, for clients in other networks."""
 
     def listener(self, name: str) -> NodeListener:
         """Return a named listener. It has no addresses if the node lacks it."""
@@ -127,17 +127,17 @@ class PartitionInfo:
     leader_epoch: int
     partition_epoch: int
     leader_node_epoch: int
-    """The node_epoch to which the leader epoch was granted (rule 26). 0: there is no leader."""
+    """The node_epoch to which the leader epoch was granted (rule 26), or 0 if there is no leader."""
     adding: tuple[int, ...] = ()
     """The replicas that were added by the reassignment. They are the last ones in `replicas`."""
     target: tuple[int, ...] = ()
-    """The replicas after the reassignment. Empty: nothing is being reassigned."""
+    """The replicas after the reassignment, or empty if nothing is being reassigned."""
     colocated: tuple[tuple[int, int], ...] = ()
     """Each of `adding` that is on the machine of another replica, with the node that it counts as (rule 8). An entry
     never changes while its node is in the ISR or ELR, so that leader and metadata count alike."""
 
     def copies(self, members: Collection[int]) -> int:
-        """Return what replicas count towards min_insync_replicas: both ends of a move within a machine are one."""
+        """Return how many copies these replicas are for min_insync_replicas. A move within a machine counts once."""
         if not self.colocated:
             return len(members)
         counts_as = dict(self.colocated)
@@ -190,13 +190,13 @@ class GroupMemberInfo:
     topics: tuple[str, ...] = ()
     """Topics subscribed by name, sorted."""
     pattern: str = ""
-    """Subscribes all topics whose complete name matches this RE2 pattern. Empty: none."""
+    """An RE2 pattern that subscribes to all topics whose whole name matches, or empty for none."""
     assignor: int = 0
-    """The v1.Assignor that the member requests. 0: any."""
+    """The v1.Assignor that the member requests, or 0 for any."""
     session_timeout_ms: int = 0
     rebalance_timeout_ms: int = 0
     max_poll_interval_ms: int = 0
-    """0: not checked."""
+    """The longest time allowed between polls, or 0 if that is not checked."""
     joined_ms: int = 0
     owned: Mapping[GroupPartition, int] = field(default_factory=dict)
     """Partitions that it may read until it releases them, with the generation in which each was granted."""
@@ -214,15 +214,15 @@ class ConsumerGroupMetadata:
     generation: int = 0
     """Number of the current target. Rises with each rebalance."""
     assignor: int = 0
-    """The v1.Assignor that calculated the target. 0: there is no target yet."""
+    """The v1.Assignor that calculated the target, or 0 if there is no target yet."""
     members: Mapping[str, GroupMemberInfo] = field(default_factory=dict)
-    """By member_id."""
+    """The members by member_id."""
     cause: str = ""
     """Why the current generation began."""
     rebalanced_ms: int = 0
     """When the current generation began, by its coordinator's clock."""
     emptied_ms: int = 0
-    """Since when the group has no members, by its coordinator's clock. 0: it has members."""
+    """When the group became empty, by its coordinator's clock, or 0 if it has members."""
 
 
 class PendingVoterChange(NamedTuple):
@@ -236,11 +236,11 @@ class RestartReservation(NamedTuple):
     """The nodes that were told that they may go offline (rule 83)."""
 
     raft_index: int
-    """Of the command, so that a renewal is a change."""
+    """The Raft index of the command, so that a renewal counts as a change."""
     starts: tuple[tuple[int, bytes], ...]
     """Each node's id, and the start id that it had then. Sorted."""
     request_id: str = ""
-    """Of the request that got the last yes, so that its repetition gets one too."""
+    """The id of the last request that was granted, so that its retry is granted too."""
 
 
 class CompletedTopicCreation(NamedTuple):
@@ -260,28 +260,28 @@ class MetadataImage:
     nodes: Mapping[int, NodeInfo] = field(default_factory=dict)
     topics: Mapping[bytes, TopicInfo] = field(default_factory=dict)
     topic_ids: Mapping[str, bytes] = field(default_factory=dict)
-    """By name."""
+    """The topic ids by name."""
     next_producer_id: int = 0
     requests: Mapping[str, CompletedTopicCreation] = field(default_factory=dict)
-    """By request_id, the oldest first. Their number is limited."""
+    """The completed topic creations by request_id, oldest first. Their number is limited."""
     groups: Mapping[str, ConsumerGroupMetadata] = field(default_factory=dict)
-    """By group_id."""
+    """The consumer groups by group_id."""
     schemas: SchemaRegistryImage = EMPTY_REGISTRY
     access: AccessControlImage = NO_ACCESS_TABLE
     quotas: QuotaTable = field(default_factory=dict)
     """Limits of users, clients and addresses."""
     voter_change: PendingVoterChange | None = None
-    """In progress. There is one at a time."""
+    """The change of voters in progress. There is at most one at a time."""
     cluster_uuid: str = ""
-    """Empty: the cluster has none yet."""
+    """The cluster's UUID, or empty if it has none yet."""
     queues: Mapping[str, QueueInfo] = field(default_factory=dict)
-    """By name. No group has the name of a queue."""
+    """The queues by name. No group has the name of a queue."""
     restart: RestartReservation | None = None
-    """A node that has run an older version may lack it, so applying a command never reads it (ADR 72)."""
+    """The restart reservation. A node that ran an older version may lack it, so commands never read it (ADR 72)."""
     copy_bytes_per_second: int | None = None
-    """It replaces the setting in each node's file. 0: no limit."""
+    """The cluster-wide copy throttle. It overrides the setting in each node's file. 0 means no limit."""
     tiers: Mapping[bytes, Mapping[int, TierPointer]] = field(default_factory=dict)
-    """By topic id and partition. They are not in `TopicInfo`, whose change makes nodes look at all its partitions."""
+    """Tier pointers by topic id and partition. In `TopicInfo`, a change would make nodes check all its partitions."""
 
     @property
     def known_uuid(self) -> str:
@@ -301,7 +301,7 @@ class MetadataImage:
         return topic.partitions[index]
 
     def offsets_partition(self, group_id: str) -> PartitionInfo | None:
-        """Return the partition of __offsets whose leader coordinates the group. None: the topic does not exist yet."""
+        """Return the partition of __offsets whose leader coordinates the group, or None if the topic is missing."""
         topic = self.topics.get(self.topic_ids.get(OFFSETS_TOPIC, b""))
         return topic.partitions[offsets_index(group_id, len(topic.partitions))] if topic is not None else None
 

@@ -13,7 +13,7 @@ from penstock.raft.metadata.records import GroupSnapshotEncoder, TopicSnapshotEn
 from penstock.raft.metadata.schemas import SchemaSnapshotEncoder
 
 PARTITIONS_AT_ONCE = 5_000
-"""About so many are encoded for a snapshot in one round of consensus."""
+"""About this many partitions are encoded for a snapshot in one round of consensus."""
 
 
 class MetadataStateMachine:

@@ -30,13 +30,13 @@ def is_mirrored(image: MetadataImage, topic_id: bytes) -> bool:
 
 
 def check_token(topic: TopicInfo, token: str) -> None:
-    """Raise MIRROR_FENCED unless the process with this token may write (rule 63). An empty token is nobody's."""
+    """Raise MIRROR_FENCED unless the process with this token may write (rule 63). An empty token never may."""
     if not (token and topic.config.mirror and mirror_of(topic).token == token):
         raise _fenced(topic)
 
 
 def check_expected(topic: TopicInfo, expected_mirror: str) -> None:
-    """Raise MIRROR_FENCED if a request expects another setting than the topic has. Empty: it expects none."""
+    """Raise MIRROR_FENCED if a request expects another setting than the topic has. An empty value is not checked."""
     if expected_mirror and expected_mirror != topic.config.mirror:
         raise _fenced(topic)
 

@@ -23,7 +23,7 @@ class QueueSettings(NamedTuple):
     max_deliveries: int = limits.DEFAULT_MAX_DELIVERIES
     dead_letter_topic: str = ""
     dead_letter_user: str = ""
-    """Who has set the dead-letter topic. Dead letters are written with this user's rights."""
+    """The user who set the dead-letter topic. Dead letters are written with this user's rights."""
     dead_letter_host: str = ""
     ordered: bool = False
     start: int = v1.QUEUE_START_EARLIEST
@@ -46,7 +46,7 @@ class QueueInfo:
 
     @cached_property
     def snapshot_field(self) -> bytes:
-        """The queue as a field of MetadataSnapshot. Kept, because consensus stops while a snapshot is made."""
+        """The queue as a field of MetadataSnapshot. Cached, because consensus stops while a snapshot is made."""
         record = pb.QueueRecord(
             name=self.name,
             queue_id=self.queue_id,

@@ -10,11 +10,11 @@ from typing import NamedTuple, TypeAlias
 from penstock.internal.v1 import metadata_pb2 as pb
 
 EACH = ""
-"""Instead of a name: each one that has no limits of its own."""
+"""The name that stands for the default: each entity that has no limits of its own."""
 
 
 class QuotaEntity(NamedTuple):
-    """The user, client id or address to which quotas apply. None: it does not matter."""
+    """The user, client id or address to which quotas apply. A part that is None is not considered."""
 
     user: str | None = None
     client_id: str | None = None
@@ -22,7 +22,7 @@ class QuotaEntity(NamedTuple):
 
 
 Limits: TypeAlias = Mapping[str, float]
-"""By name, as `producer_byte_rate`. Never empty."""
+"""The limits by name, such as `producer_byte_rate`. Never empty."""
 QuotaTable: TypeAlias = Mapping[QuotaEntity, Limits]
 
 
@@ -32,12 +32,12 @@ def order_of(entity: QuotaEntity) -> tuple[tuple[bool, str], ...]:
 
 
 def entity_of(record: pb.QuotaEntityRecord) -> QuotaEntity:
-    """Read the stored form of whose limits they are."""
+    """Read the stored form of a quota entity."""
     return QuotaEntity(**{field.name: value for field, value in record.ListFields()})
 
 
 def entity_record(entity: QuotaEntity) -> pb.QuotaEntityRecord:
-    """Return the stored form of whose limits they are."""
+    """Return the stored form of a quota entity."""
     return pb.QuotaEntityRecord(user=entity.user, client_id=entity.client_id, ip=entity.ip)
 
 
@@ -47,7 +47,7 @@ def quotas_of(record: pb.QuotaTableRecord) -> QuotaTable:
 
 
 def quotas_record(table: QuotaTable) -> pb.QuotaTableRecord | None:
-    """Return the stored form of all limits. None: there are none."""
+    """Return the stored form of all limits, or None if there are none."""
     if not table:
         return None
     return pb.QuotaTableRecord(
@@ -71,7 +71,7 @@ class QuotaSnapshotEncoder:
         self._known: tuple[QuotaTable, bytes] = ({}, b"")
 
     def encode(self, table: QuotaTable) -> bytes:
-        """Return the serialized field `quotas` of MetadataSnapshot. Empty: there are no limits."""
+        """Return the serialized field `quotas` of MetadataSnapshot. It is empty if there are no limits."""
         if table is not self._known[0]:
             part = pb.MetadataSnapshot(quotas=quotas_record(table))
             self._known = table, part.SerializeToString(deterministic=True)

@@ -37,7 +37,7 @@ _ALWAYS_STORED = tuple(one.attribute for one in TOPIC_SETTINGS if one.feature_le
 _UNSTORED_DEFAULTS = {one.attribute: one.default for one in TOPIC_SETTINGS if one.attribute not in _ALWAYS_STORED}
 """These settings are stored only if they differ from the default, so that data of lower levels stays the same."""
 _TOPIC_AS_PARTITIONS = 4
-"""A topic's name and settings take as long to encode as so many partitions."""
+"""A topic's name and settings take as long to encode as this many partitions."""
 
 
 class SnapshotError(Exception):
@@ -73,7 +73,7 @@ class TopicSnapshotEncoder:
         self._known: dict[bytes, tuple[TopicInfo, bytes]] = {}
 
     def prepare(self, topics: Mapping[bytes, TopicInfo], partitions: int) -> bool:
-        """Encode changed topics until they have about so many partitions. Return whether none is left."""
+        """Encode changed topics with about this many partitions in total. Return whether none is left."""
         for topic in topics.values():
             former = self._known.get(topic.topic_id)
             if former is None or former[0] is not topic:

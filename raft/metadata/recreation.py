@@ -19,7 +19,7 @@ from penstock.raft.metadata.schemas import SchemaRegistryImage, SubjectInfo, Sub
 from penstock.v1.record_pb2 import COMPRESSION_ZSTD
 
 ACLS_IN_COMMAND = 200
-"""Names in ACLs have at most 1,000 characters, so they fit."""
+"""The number of ACLs in one command. Their names have at most 1,000 characters, so they fit."""
 RESERVED = "__reserved"
 """A subject that exists only for a moment, so that the id of a schema that was deleted for good is not used again."""
 T = TypeVar("T")
@@ -35,7 +35,7 @@ class FilteredRestoreCommand(NamedTuple):
 def commands_of(image: MetadataImage) -> Iterator[pb.MetadataCommand]:
     """Yield the commands in the order in which they must be applied."""
     for first in range(0, image.next_producer_id, MAX_BLOCK):
-        # Programs may go on with producer ids of this cluster. The other one must not give them to new producers.
+        # Clients may go on with producer ids of this cluster. The other one must not give them to new producers.
         block = pb.AllocateProducerIds(count=min(MAX_BLOCK, image.next_producer_id - first))
         yield pb.MetadataCommand(allocate_producer_ids=block)
     yield from _schema_commands(image.schemas)
@@ -69,7 +69,7 @@ def _user_change(user: UserInfo) -> pb.UserChange:
 
 
 def _schema_commands(registry: SchemaRegistryImage) -> Iterator[pb.MetadataCommand]:
-    """Rules come first: they do not restrict what is applied, but only what users register."""
+    """Yield the registry's commands. Rules come first: they restrict only what users register, not these commands."""
     subjects = [registry.subjects[name] for name in sorted(registry.subjects)]
     ruling: list[tuple[str, SchemaRegistryImage | SubjectInfo]] = [
         ("", registry),
@@ -88,7 +88,7 @@ def _schema_commands(registry: SchemaRegistryImage) -> Iterator[pb.MetadataComma
 
 
 def _version_commands(registry: SchemaRegistryImage, subjects: Sequence[SubjectInfo]) -> Iterator[pb.MetadataCommand]:
-    """A version cannot be deleted while one that is not deleted refers to it.
+    """Yield the versions' commands. A version cannot be deleted while a live one refers to it.
 
     So it is deleted after those that refer to it, or before they are there if one of them stays.
     """
@@ -145,7 +145,7 @@ def _ordered(
                 yield subject, version
             else:
                 left.append((subject, version))
-        if len(left) == len(waiting):  # never: what a schema refers to was there before it
+        if len(left) == len(waiting):  # cannot happen: references are older than their schema
             yield from left
             return
         waiting = left
@@ -155,7 +155,7 @@ def _ordered(
 
 
 def fitted(command: pb.MetadataCommand, image: MetadataImage) -> FilteredRestoreCommand | None:
-    """Return what is left of a command for the cluster with this image. None: it is not one of `commands_of`."""
+    """Return what is left of a command for the cluster with this image, or None if it is not from `commands_of`."""
     kind = command.WhichOneof("kind")
     fit = _FITS.get(kind) if kind else None
     return None if fit is None or kind is None else fit(command, getattr(command, kind), image)
@@ -200,7 +200,7 @@ def _fit_rules(command: pb.MetadataCommand, body: pb.ConfigureSchemas, image: Me
 
 
 def _fit_schema(command: pb.MetadataCommand, body: pb.RegisterSchema, image: MetadataImage) -> FilteredRestoreCommand:
-    """Name what is there now. Another schema with this id or version makes `apply` refuse the command."""
+    """Base a schema command on the current state. `apply` refuses it if another schema has this id or version."""
     del command
     registry = image.schemas
     if body.subject == RESERVED and registry.last_schema_id >= body.schema_id:

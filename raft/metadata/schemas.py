@@ -18,7 +18,7 @@ from penstock.protocol.record_set import varint
 from penstock.v1.record_pb2 import COMPRESSION_ZSTD
 
 _CONTENT_BYTES = 28
-"""Of a fingerprint: those that depend on the content alone."""
+"""The number of a fingerprint's bytes that depend on the content alone."""
 _REPLACED = ".replaced"
 
 
@@ -59,7 +59,7 @@ class SubjectVersionInfo(NamedTuple):
     version: int
     schema_id: int
     deleted: bool = False
-    """Deleted, but not for good: its schema can still be read."""
+    """Whether the version is soft-deleted. Its schema can then still be read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,13 +72,13 @@ class SchemaInfo:
     fingerprint: bytes
     """SHA-256 of type, text and references."""
     normalized: bytes
-    """The same with the normalized text. So it is equal for schemas that differ only in how they are written."""
+    """The fingerprint of the normalized text. It is equal for schemas that differ only in how they are written."""
     record: bytes
     """A serialized SchemaRegistryRecord with this schema alone. A snapshot contains their concatenation, so it is made
     quickly."""
     references: tuple[ResolvedSchemaReference, ...] = ()
     places: tuple[SubjectAndVersion, ...] = ()
-    """The versions that have it, in order. Not stored: the subjects say it."""
+    """The versions that have this schema, in order. They are derived from the subjects, and not stored."""
 
     @property
     def stored(self) -> pb.StoredSchema:
@@ -100,13 +100,13 @@ class SubjectInfo:
     subject_epoch: int
     """Raft index of its last change. A new version must name it (compare-and-set)."""
     versions: tuple[SubjectVersionInfo, ...] = ()
-    """Ascending."""
+    """The subject's versions, in ascending order."""
     last_version: int = 0
     """The highest version that it has ever had."""
     compatibility: int = 0
-    """v1.Compatibility. 0: that of the registry."""
+    """A v1.Compatibility, or 0 to use the registry's."""
     mode: int = 0
-    """SchemaMode. 0: that of the registry."""
+    """A SchemaMode, or 0 to use the registry's."""
     copied: frozenset[int] = frozenset()
     """Those of the versions that a mirror has added."""
 
@@ -128,19 +128,19 @@ class SchemaRegistryImage:
     config_epoch: int = 0
     """Raft index of the last change of the rules below."""
     compatibility: int = 0
-    """v1.Compatibility of subjects that have none of their own. 0: the default."""
+    """The v1.Compatibility of subjects that have none of their own, or 0 for the default."""
     mode: int = 0
-    """SchemaMode of subjects that have none of their own. 0: the default."""
+    """The SchemaMode of subjects that have none of their own, or 0 for the default."""
     schemas: Mapping[int, SchemaInfo] = field(default_factory=dict)
-    """By id."""
+    """The schemas by id."""
     schema_ids: Mapping[bytes, int] = field(default_factory=dict)
-    """By fingerprint."""
+    """The schema ids by fingerprint."""
     subjects: Mapping[str, SubjectInfo] = field(default_factory=dict)
-    """By name."""
+    """The subjects by name."""
     stored_bytes: int = 0
     """Size of the records of all schemas."""
     versions: int = 0
-    """Of all subjects, the deleted ones included."""
+    """The number of versions of all subjects, including deleted ones."""
     locked: bool = False
     """A mirror copies another registry into this one, which takes no other new versions (rule 67)."""
     release_epoch: int = 0
@@ -240,7 +240,7 @@ class SchemaSnapshotEncoder:
         self._known: dict[str, tuple[SubjectInfo, bytes]] = {}
 
     def encode(self, registry: SchemaRegistryImage) -> bytes:
-        """Return the serialized field `schemas` of MetadataSnapshot. Empty: the registry was never used."""
+        """Return the serialized field `schemas` of MetadataSnapshot. It is empty if the registry was never used."""
         if registry == EMPTY_REGISTRY:
             return b""
         rules = pb.SchemaRegistryRecord(

@@ -38,12 +38,12 @@ class TopicConfig(TopicConfigFields):
     explicit: frozenset[str] = frozenset()
     """Settings that count as set although they may have their default, by their names in the API.
 
-    Besides, as `name=value`, what programs for Kafka have set that has no effect here, or not exactly this one.
+    It also has, as `name=value`, settings from Kafka clients that have no effect here, or not quite the same one.
     """
 
     @property
     def foreign(self) -> dict[str, str]:
-        """What programs for Kafka have set that has no effect here."""
+        """The settings from Kafka clients that have no effect here."""
         kept = (one for one in self.explicit if "=" in one and not one.startswith(MIRROR_ENTRIES))
         return dict(sorted(one.split("=", 1) for one in kept))
 
@@ -74,7 +74,7 @@ class TopicConfig(TopicConfigFields):
 
     @property
     def against_tier(self) -> str:
-        """What the topic has that does not work with a tier, in words. Empty: nothing."""
+        """Names the topic's setting that does not work with a tier. Empty if there is none."""
         if self.compacts:
             return "compaction"
         return "" if self.finished_retention_ms is None else "finished_retention_time"
@@ -93,16 +93,16 @@ class TopicConfig(TopicConfigFields):
 _COMPACTING = frozenset({common.CLEANUP_POLICY_COMPACT, common.CLEANUP_POLICY_COMPACT_AND_DELETE})
 _DELETING = frozenset({common.CLEANUP_POLICY_DELETE, common.CLEANUP_POLICY_COMPACT_AND_DELETE})
 _SETTINGS = {setting.field: setting for setting in TOPIC_SETTINGS}
-"""By their names in the API."""
+"""The topic settings by their names in the API."""
 _DURATIONS = {name: one.attribute for name, one in _SETTINGS.items() if one.type is SettingType.DURATION}
 _PLAIN = {name: one.attribute for name, one in _SETTINGS.items() if name not in _DURATIONS}
 _CHECK_ORDER = sorted(TOPIC_SETTINGS, key=lambda setting: setting.type)
 _RETENTION = frozenset({"cleanup_policy", "retention_time", "retention_bytes", "finished_retention_time"})
 _EXPLICIT = "explicit"
 MAX_FOREIGN = 50
-"""Settings without effect that a topic keeps."""
+"""The maximum number of settings without effect that a topic keeps."""
 MAX_FOREIGN_CHARACTERS = 500
-"""For the name and the value of one."""
+"""The maximum length of the name and the value of such a setting."""
 
 
 def defaults(replication_factor: int) -> TopicConfig:
@@ -222,7 +222,7 @@ def _problem(setting: TopicSetting, value: Any, replication_factor: int) -> str 
             return "must be below 2^63"
         case SettingType.TEXT if len(value) > setting.most:
             return f"has more than {setting.most} characters"
-        case SettingType.RATIO if not 0 <= value <= 1:  # nor NaN
+        case SettingType.RATIO if not 0 <= value <= 1:  # this also refuses NaN
             return f"{value} is not in 0..1"
     return None
 
@@ -244,7 +244,7 @@ def _check_together(config: TopicConfig, asked: pb.TopicConfig) -> None:
 
 
 def _check_tier(config: TopicConfig, asked: pb.TopicConfig) -> None:
-    """Programs for Kafka name what they set. As in Kafka, they may set a local retention that has no effect."""
+    """Check the tier's settings. As in Kafka, Kafka clients may explicitly set a local retention without effect."""
     if config.remote_storage and config.against_tier:
         raise InvalidConfigError("remote_storage", f"a topic cannot have both remote_storage and {config.against_tier}")
     if config.remote_storage or asked.restoring or config.mirror:
@@ -255,7 +255,7 @@ def _check_tier(config: TopicConfig, asked: pb.TopicConfig) -> None:
 
 
 def _refuse_retention(config: TopicConfig, asked: pb.TopicConfig) -> None:
-    """Refuse a retention without effect. Programs for Kafka name what they set; they and copies may bring one."""
+    """Refuse a retention without effect. The caller exempts copies, and Kafka clients, which name what they set."""
     # This also checks values that were set earlier. If the policy changed to compact,delete, they would delete records.
     for name in ("retention_time", "retention_bytes", "finished_retention_time"):
         if getattr(config, _SETTINGS[name].attribute) != _SETTINGS[name].default:

@@ -123,7 +123,7 @@ class ControllerClient:
     reassign_partitions = ControllerRpc(Controller.reassign_partitions, Effect.UNREPEATABLE)
     """A repetition could undo a later request of another caller."""
     throttle_copies = ControllerRpc(Controller.throttle_copies, Effect.UNREPEATABLE, level=THROTTLE_LEVEL)
-    """The same."""
+    """Not repeated either, for the same reason."""
     elect_preferred_leaders = ControllerRpc(
         Controller.elect_preferred_leaders,
         Effect.IDEMPOTENT,
@@ -137,12 +137,12 @@ class ControllerClient:
     alter_schemas = ControllerRpc(Controller.alter_schemas, Effect.IDEMPOTENT, is_refused=_has_refusal)
     alter_access = ControllerRpc(Controller.alter_access, Effect.IDEMPOTENT, is_refused=_has_refusal)
     change_queue = ControllerRpc(Controller.change_queue, Effect.IDEMPOTENT, is_refused=_has_refusal)
-    """As with groups, STALE may be the work of this very change."""
+    """As with groups, STALE may have been caused by an earlier attempt of this same change."""
     change_tiers = ControllerRpc(Controller.change_tiers, Effect.IDEMPOTENT)
-    """The same."""
+    """Here too, STALE may have been caused by an earlier attempt."""
 
     _ensure_internal_topic = ControllerRpc(Controller.ensure_internal_topic, Effect.NONE)
-    _create_topic = ControllerRpc(Controller.create_topic, Effect.IDEMPOTENT)  # by its request_id
+    _create_topic = ControllerRpc(Controller.create_topic, Effect.IDEMPOTENT)  # its request_id makes it idempotent
     _alter_topic = ControllerRpc(Controller.alter_topic, _unless_validating)
     _add_partitions = ControllerRpc(Controller.add_partitions, _unless_validating)
     _delete_topic = ControllerRpc(Controller.delete_topic, _unless_validating)

@@ -30,9 +30,9 @@ from penstock.raft.metadata.image import MetadataImage, NodeInfo
 PROBE_PAUSE_MS = 100
 """Time between two probes of a silent node's address."""
 REGISTRATIONS_MS = 3_000
-"""So long a starting cluster waits for its voters before it places replicas, however long a session is."""
+"""How long a starting cluster waits for its voters before it places replicas, whatever the session timeout."""
 STALL_SESSIONS = 3
-"""A leader has so many session timeouts to gather the minimum of in-sync replicas."""
+"""A leader has this many session timeouts to gather the minimum of in-sync replicas."""
 
 
 Item = TypeVar("Item")
@@ -64,7 +64,7 @@ class ControllerCore:
     def __init__(
         self, cluster_id: str, cluster_uuid: str, timing: ControllerTimeouts, image: MetadataImage, now_ms: int
     ) -> None:
-        """`cluster_uuid`: what the cluster gets if it has none."""
+        """`cluster_uuid` is assigned to the cluster if it has none."""
         self._cluster_id = cluster_id
         self._cluster_uuid = cluster_uuid
         self._sessions = NodeSessionTable(timing.session_timeout_ms, timing.heartbeat_interval_ms)
@@ -72,11 +72,11 @@ class ControllerCore:
             timing.preferred_leader_delay_ms, STALL_SESSIONS * timing.session_timeout_ms
         )
         self.suspects = NO_SUSPECTS
-        """The shell keeps them current."""
+        """The nodes suspected of bad links. The shell keeps this current."""
         self.may_follow_outage = True
-        """Whether all nodes may have just started. The shell knows."""
+        """Whether all nodes may have just started. The shell sets this."""
         self.skips_producer_ids = image.feature_level > 0
-        """Until the first block of a term, unless the term founds the cluster (rule 15)."""
+        """True until the term's first block of producer ids, unless the term founds the cluster (rule 15)."""
         self._registrations_end_ms = now_ms + REGISTRATIONS_MS
         self._first_sessions_end_ms = now_ms + timing.session_timeout_ms
         self._reassignments = ReassignmentTracker()
@@ -173,7 +173,7 @@ class ControllerCore:
             raise PenstockError(Reason.NO_CONTROLLER, "the cluster is just starting; try again")
 
     def is_replacing(self, image: MetadataImage, registration: pb.Registration, now_ms: int) -> bool:
-        """Return whether a new process registers before the former was missed. It may run on an old copy of the disk.
+        """Return whether a new process registers before its predecessor timed out. It may run on an old disk copy.
 
         If all nodes have just started, no log is more trusted than another.
         """
@@ -182,7 +182,7 @@ class ControllerCore:
         return is_new and not self._is_starting(now_ms)
 
     def replace_former(self, image: MetadataImage, node_id: int) -> list[pb.MetadataCommand]:
-        """Return what takes such a node's leaderships, and the places in ISRs that can do without it (rule 27).
+        """Return commands that remove such a node as leader, and from the ISRs that can do without it (rule 27).
 
         It gets them back by showing its log to the leaders.
         """
@@ -205,7 +205,7 @@ class ControllerCore:
         self._sessions.postpone(pause_ms)
 
     def on_streams(self, unconnected: frozenset[int]) -> None:
-        """No stream is open between this node and these."""
+        """Note the nodes that have no open stream with this node."""
         self._sessions.unconnected = unconnected
 
     def on_probed(self, node_id: int, now_ms: int, *, refused: bool) -> None:

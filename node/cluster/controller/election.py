@@ -127,19 +127,19 @@ ELECTIONS_PER_COMMAND = 1_000
 """Nodes act on a command without a pause, so a larger one would keep them from their heartbeats."""
 
 PREFERRED_AT_ONCE = 50
-"""Leaderships that go back to preferred leaders in one step. Clients look for each of them anew."""
+"""The number of leaderships that return to preferred leaders in one step. Clients must look up each again."""
 PREFERRED_PAUSE_MS = 1_000
-"""Between two such steps."""
+"""The pause between two such steps."""
 
 STALL_MS = 9_000
-"""So long a partition may stay below its minimum before another eligible replica tries to lead it, by default."""
+"""How long a partition may stay below its minimum ISR, by default, before another eligible replica tries to lead."""
 MOST_RESCUE_DOUBLINGS = 6
 MOST_DOUBLINGS = 9
-"""Of the delay after which a preferred leader leads again."""
+"""The maximum number of doublings of the delay after which a preferred leader leads again."""
 STALL_RELAPSES = 4
-"""A stall that no probe explains counts as so many relapses: only another stall shows whether the fault is over."""
+"""A stall that no probe explains counts as this many relapses: only another stall shows if the fault persists."""
 FORGIVEN_DELAYS = 30
-"""A node that has led for so many of these delays has no relapses any more."""
+"""A node's relapses are forgotten once it has led for this many such delays."""
 
 Key = tuple[bytes, int]
 
@@ -158,7 +158,7 @@ class PendingElectionTracker:
         self._stalled: dict[Key, tuple[int, int, int]] = {}
         """Partitions that have a `rescuer`: since when, in which leader epoch, and which one."""
         self._rescues: dict[Key, int] = {}
-        """How many leaders a partition has had in vain since it last had its minimum."""
+        """How many leaders a partition has tried without success since it last had its minimum ISR."""
         self._short_since: dict[Key, int] = {}
         """Partitions that have an ELR, and since which version of the metadata."""
         self._started: dict[int, int] = {}
@@ -166,7 +166,7 @@ class PendingElectionTracker:
         self._relapses: defaultdict[int, Relapses] = defaultdict(
             lambda: Relapses(FORGIVEN_DELAYS * preferred_leader_delay_ms)
         )
-        """Of each node: how often it has failed soon after it got its leaderships back."""
+        """For each node, how often it has failed soon after it got its leaderships back."""
         self._giving_way: set[int] = set()
         """Nodes that should not lead: they are about to stop, or their store is full."""
         self._fit: set[int] = set()
@@ -174,7 +174,7 @@ class PendingElectionTracker:
         self._standings: set[tuple[int, bool, bool, bool, int]] = set()
         """Each node with all that `needs_leader` and `better_leader` read of it."""
         self._returned_ms = -PREFERRED_PAUSE_MS
-        """When leaderships went back to preferred leaders last."""
+        """When leaderships last returned to preferred leaders."""
 
     def update(self, image: MetadataImage, now_ms: int, suspects: Suspects = NO_SUSPECTS) -> None:
         """Use a newer image."""
@@ -193,7 +193,7 @@ class PendingElectionTracker:
                         self._look_at((topic_id, info.partition), info, now_ms)
 
     def rest_ms(self, now_ms: int) -> int | None:
-        """Return how long nothing is due, unless the image changes. None: for ever."""
+        """Return the time until an election is due, unless the image changes. None means that none is pending."""
         if self._leaderless:
             return 0
         due = [*map(self._move_due_ms, self._movable), *map(self._rescue_due_ms, self._stalled)]
@@ -258,7 +258,7 @@ class PendingElectionTracker:
             self._look_for_stall(key, info, now_ms)
 
     def _look_for_stall(self, key: Key, info: PartitionInfo, now_ms: int) -> None:
-        """Only a partition that is below its minimum has an ELR.
+        """Check whether a partition is stalled. Only a partition below its minimum ISR has an ELR.
 
         A member that has started since may run on an old copy of its disk, and be slow to catch up for that reason. It
         replaces only a leader that is known to be worse off.
@@ -366,7 +366,7 @@ def departures(image: MetadataImage, node_id: int) -> Iterator[pb.IsrChange]:
 
 
 def _isr_without(node_id: int, topic: TopicInfo, info: PartitionInfo) -> tuple[int, ...]:
-    """Return the other members. Nothing: the node is none, or records may depend on it.
+    """Return the other ISR members, or nothing if the node is not a member or records may depend on it.
 
     The others may be dead or have lost a disk, and nobody knows it yet. Then an unclean election could pass it over.
     """

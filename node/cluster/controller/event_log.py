@@ -33,7 +33,7 @@ Change = TypeVar("Change", bound=_PartitionReference)
 
 
 def event_lines(command: pb.MetadataCommand, result: pb.MetadataResult, before: MetadataImage) -> list[EventLogLine]:
-    """Tell what was applied of a command. `before`: the image from which it was planned."""
+    """Describe what was applied of a command. `before` is the image from which it was planned."""
     if result.refusal or result.repeated_request:
         return []
     text = _of_nodes(command, before) or _of_topics(command, before)
@@ -96,7 +96,7 @@ def _of_settings(topic: TopicInfo, config: TopicConfig) -> str:
 
 
 def _of_mirror(topic: TopicInfo, mirror: str) -> str:
-    """`mirror`: the new setting."""
+    """Describe a change of mirroring. `mirror` is the new setting."""
     if not mirror:
         return f"topic {topic.name!r} was promoted: it is no longer a mirror of {describe_source(topic.config.mirror)}"
     setting = MirrorSetting.parse(mirror)

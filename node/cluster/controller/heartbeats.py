@@ -117,7 +117,7 @@ class NodeSessionTable:
         return now_ms >= session.deadline_ms
 
     def rest_ms(self, now_ms: int) -> int:
-        """Return how long no node can be late or overdue, whatever they do. 0: one is."""
+        """Return how long no node can become late or overdue, or 0 if one already is."""
         if any(session.heard_ms is None or session.refused_ms is not None for session in self._nodes.values()):
             return 0
         if not self.unconnected.isdisjoint(self._nodes):
@@ -149,11 +149,11 @@ class ClusterWallTime(NamedTuple):
     """The time according to the live nodes' clocks."""
 
     wall_ms: int
-    """Their median. 0: most of them have not reported theirs, or only one of several nodes is left."""
+    """The median of the clocks, or 0 if most have not been reported or only one of several nodes is left."""
     is_disputed: bool = False
-    """No majority of them is near it, as between two that differ. So it does not tell whose clock is off."""
+    """No majority is close to the median, as with two clocks that differ. It then does not show whose clock is off."""
     median_high_ms: int = 0
-    """Of two in the middle the later one: a stamp that is too old costs records, one that is too new does not.
+    """The higher of two middle values: a timestamp that is too old loses records, one that is too new does not.
 
     Known as soon as two clocks are, also while the others are silent.
     """
@@ -220,8 +220,8 @@ class HeartbeatReports:
 def full_members(image: MetadataImage) -> frozenset[int]:
     """Return the nodes with a full store that are in the ISR of a leader with space.
 
-    So new partitions begin, if too few nodes have space. When their state is noted again, these nodes leave, as they
-    have left other partitions, and may lead if the last one with space is lost (rule 9).
+    New partitions start that way if too few nodes have space. When their state is noted again, these nodes leave, as
+    they have left other partitions, and may lead if the last one with space is lost (rule 9).
     """
     full = frozenset(node_id for node_id in image.nodes if is_full(image.nodes, node_id))
     if not full:

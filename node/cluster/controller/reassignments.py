@@ -39,7 +39,7 @@ class ReassignmentTracker:
     def __init__(self) -> None:
         self._image = MetadataImage()
         self._ready: dict[bytes, list[int]] = {}
-        """By topic id: partitions whose reassignment can be completed."""
+        """For each topic id, the partitions whose reassignment can be completed."""
 
     def update(self, image: MetadataImage) -> None:
         """Use a newer image."""

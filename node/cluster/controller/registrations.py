@@ -16,10 +16,10 @@ from penstock.raft.metadata.state import apply
 #
 # A request names the registration that it follows. So a request of a former process, or a second copy of one, cannot
 # undo what has happened since: it names an earlier registration than the present one. Nodes of version 0.1 name none.
-# Of these, a request is late if the start id of its process was seen as a former one.
+# Their requests count as late if the sender's start id is known to be a former one.
 
 REMEMBERED_STARTS = 100
-"""For each node."""
+"""The number of former start ids that are remembered for each node."""
 
 
 class FormerIncarnationIds:
@@ -35,12 +35,12 @@ class FormerIncarnationIds:
         known.extend(start_id for start_id in former if start_id not in known)
 
     def are_of(self, registration: pb.Registration) -> bool:
-        """Whether the request is of a process that has ended."""
+        """Return whether the request comes from a process that has ended."""
         return bool(registration.start_ids) and registration.start_ids[-1] in self._ids.get(registration.node_id, ())
 
 
 class StaleRegistrationError(Exception):
-    """The node has another present registration than the request names. `node_epoch`: that registration; 0: none."""
+    """The request names an outdated registration. `node_epoch` is the node's current one, or 0 if it has none."""
 
     def __init__(self, node_epoch: int) -> None:
         super().__init__(f"the node's present registration is {node_epoch}")
@@ -52,7 +52,7 @@ def registration_command(
 ) -> pb.MetadataCommand:
     """Return the command, valid for the node's present registration. Raises StaleRegistrationError.
 
-    `voters`: those of the Raft configuration.
+    `voters` are the voters in the Raft configuration.
     """
     registration = request.registration
     known = image.nodes.get(registration.node_id)
@@ -68,14 +68,14 @@ def registration_command(
 
 
 def level_for(image: MetadataImage, registration: pb.Registration) -> int:
-    """Return the highest feature level that keeps something of a registration, and that all nodes support. 0: none."""
+    """Return the highest feature level that all nodes support and that stores part of a registration, or 0."""
     needs = {MACHINE_LEVEL: registration.machine, LISTENERS_LEVEL: registration.listeners}
     levels = [level for level, kept in needs.items() if kept and all_support(image, level)]
     return max(levels, default=0) if registration.cluster_id == image.cluster_id else 0
 
 
 def follows(request: controller.RegisterRequest, present: int) -> bool:
-    """Whether the request was sent with the node's present registration in mind. Older versions do not say it."""
+    """Return whether the request names the node's current registration. Older versions name none."""
     return not request.HasField("previous_node_epoch") or request.previous_node_epoch == present
 
 
@@ -108,6 +108,6 @@ def check_retired(result: pb.MetadataResult) -> None:
 
 
 def rehearse(image: MetadataImage, command: pb.MetadataCommand) -> None:
-    """Raise the error that the command would have, without a change. The level may still be below the command's."""
+    """Raise the error that applying the command would cause, as a dry run. The feature level may still be too low."""
     raised = replace(image, feature_level=SUPPORTED_LEVEL)
     check_retired(apply(raised, image.version + 1, encode(command)).result)

@@ -1,4 +1,4 @@
-"""The reservation that a yes of `restart-check` makes (rule 83): who holds it, for how long, and who gets it next.
+"""The reservation that a successful `restart-check` makes (rule 83): its holder, its duration, and its next holder.
 
 The metadata has one reservation at most, and no time. Each node measures its age on its own monotonic clock, from the
 moment at which it applied it. So clocks need not agree, and a new controller goes on counting. Loop thread only.
@@ -15,7 +15,7 @@ from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.view import MetadataCache
 
 RESERVED_MS = 300_000
-"""The caller has so long to stop the node."""
+"""The time that the caller has to stop the node."""
 GRACE_MS = 10_000
 """The reservation outlasts that by this time and a session timeout, so that a stop at the last moment is noticed."""
 
@@ -27,7 +27,7 @@ def holders(image: MetadataImage) -> set[int]:
 
 
 def older_nodes(image: MetadataImage) -> list[int]:
-    """Return the nodes whose version knows no reservations, sorted."""
+    """Return the nodes whose version does not support reservations, sorted."""
     return sorted(node.node_id for node in image.nodes.values() if node.supported_level < RESTART_LEVEL)
 
 

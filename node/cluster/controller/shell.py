@@ -85,16 +85,16 @@ TICK_S = 0.05
 PROOF_S = 0.2
 """Interval at which the event loop proves that it runs. Shorter pauses go unnoticed, and do no harm."""
 COMMAND_TIMEOUT_S = 5.0
-"""For the controller's own commands and barriers."""
+"""The timeout for the controller's own commands and barriers."""
 VOTERS_INTERVAL_S = 1.0
 FAULT_PAUSE_S = 1.0
-"""Wait after an internal error of the controller."""
+"""The pause after an internal error of the controller."""
 MAX_CHANGES = 10_000
-"""Partition changes in one request."""
+"""The maximum number of partition changes in one request."""
 MAX_GROUP_CHANGES = 10_000
-"""Group changes in one request."""
+"""The maximum number of group changes in one request."""
 MAX_PRODUCER_IDS = 100_000
-"""Producer ids in one block."""
+"""The maximum number of producer ids in one block."""
 ATTEMPTS = 10
 """Plans made for one request before it fails as OVERLOADED."""
 TOPIC_ID_BYTES = 16
@@ -181,7 +181,7 @@ class ControllerRaftClient(RaftMembershipClient, Protocol):
 
     @property
     def stalled_s(self) -> float:
-        """For how long consensus has stood still on this node."""
+        """Return how long consensus has been stalled on this node."""
         ...
 
     @property
@@ -245,7 +245,7 @@ class Controller:
         )
         self._refuses = refuses
         self.links: LinkTable | None = None
-        """Who reaches whom. To be set before `start`."""
+        """The table of links between nodes. It must be set before `start`."""
         self.has_served: Callable[[], bool] = bool
         self._voters = VoterReconciler(raft, view, lambda command: self.submit(command, COMMAND_TIMEOUT_S))
         self.restarts = RestartReservations(view, self._submit_if_active, clock, limits.session_timeout_ms)
@@ -363,7 +363,7 @@ class Controller:
         core = term.core = ControllerCore(
             self.raft.cluster_id, cluster_uuid, self._timing, self.view.image, self.clock()
         )
-        # If one of three voters that has just started is elected, others were down too. Of fewer, that says nothing.
+        # If one of three voters is elected just after its start, others were down too. With fewer, that proves nothing.
         is_telling = len(self.raft.voters) > 2 or len(self.view.image.nodes) < 2
         core.may_follow_outage = is_telling and not self.has_served()
         _log.info(
@@ -483,7 +483,7 @@ class Controller:
             )
         except StaleRegistrationError as overtaken:
             return pb.RegisterResponse(present_node_epoch=overtaken.node_epoch)
-        if is_replacing:  # other changes may have overtaken some of the first
+        if is_replacing:  # concurrent changes may have invalidated some of the first ones
             await self._replace_former(registration.node_id, timeout_s)
         core = self.active_core()
         core.on_registered(outcome.image, registration.node_id, self.clock(), request.wall_time_ms)
@@ -606,7 +606,7 @@ class Controller:
     async def _elect(
         self, plan: Callable[[MetadataImage], list[metadata.Election | metadata.ChangeResult]], timeout_s: float
     ) -> list[metadata.ChangeResult]:
-        """Hold elections. Plan again what was overtaken."""
+        """Hold elections. Those that a concurrent change has invalidated are planned again."""
         results: list[metadata.ChangeResult] = []
         for _ in range(ATTEMPTS):
             planned = plan(self.view.image)
@@ -669,7 +669,8 @@ class Controller:
     ) -> pb.AllocateProducerIdsResponse:
         """Allocate a block of producer ids. No id is ever allocated twice.
 
-        Each term begins at a random distance, since a cluster on snapshots has forgotten the last ids that it gave out.
+        Each term skips a random number of ids, since a cluster restored from snapshots has forgotten the last ids that
+        it gave out.
         """
         core = self.active_core()
         if not 0 < request.count <= MAX_PRODUCER_IDS:

@@ -39,7 +39,7 @@ TOPIC_ID_BYTES = 16
 
 
 class TopicChangePlan(NamedTuple):
-    """A command, and the topic as it will be. No command: nothing has to change."""
+    """A command, and the topic as it will be. The command is None if nothing has to change."""
 
     command: pb.MetadataCommand | None
     topic: TopicInfo
@@ -197,7 +197,7 @@ def _initial_config(asked: v1.TopicConfig, replication_factor: int) -> TopicConf
 
 
 def _storable(image: MetadataImage, config: TopicConfig) -> TopicConfig:
-    """Leave out what no setting depends on, if the cluster does not know it yet: raising its level has a price."""
+    """Drop the list of explicit settings if the cluster's feature level lacks it: raising the level has a price."""
     return config if image.feature_level >= EXPLICIT_LEVEL else replace(config, explicit=frozenset())
 
 
@@ -259,7 +259,7 @@ def plan_alter(image: MetadataImage, request: v1.AlterTopicRequest) -> TopicChan
 
 
 def setting_values(config: TopicConfig) -> dict[str, object]:
-    """Return a topic's settings with the names and values that users write. None: no limit."""
+    """Return a topic's settings with the names and values that users write. None stands for no limit."""
     values = {one: getattr(config, one.attribute) for one in TOPIC_SETTINGS}
     return {one.name: one.choice_name(value) if one.choices else value for one, value in values.items()}
 
@@ -363,7 +363,7 @@ def _refuse_internal(topic: TopicInfo) -> None:
 # Invariant: the number of partitions never changes, because it determines which partition holds a record.
 
 INTERNAL_REPLICATION_FACTOR = 3
-"""Lower if the cluster has fewer machines."""
+"""The replication factor of internal topics. It is lower if the cluster has fewer machines."""
 
 _OFFSETS = v1.TopicConfig(cleanup_policy=common.CLEANUP_POLICY_COMPACT, min_dirty_ratio=0.3)
 _OFFSETS.min_compaction_lag.FromSeconds(600)  # `group history` shows every commit of this time
@@ -375,7 +375,7 @@ class _InternalTopicSpec(NamedTuple):
     """The settings, partition count and feature level with which an internal topic is created."""
 
     settings: v1.TopicConfig
-    """min_insync_replicas is the default for the number of replicas."""
+    """The topic's settings. Its min_insync_replicas is the default for the number of replicas."""
     partitions: Callable[[NodeLimits], int]
     level: int
     """The feature level that its records need."""
@@ -400,7 +400,7 @@ class NewTopicRandomValues(NamedTuple):
 def plan_internal(
     image: MetadataImage, name: str, limits: NodeLimits, seed: NewTopicRandomValues, voters: Collection[int]
 ) -> TopicChangePlan:
-    """Plan an internal topic, or return the existing one. `voters`: of consensus, registered or not.
+    """Plan an internal topic, or return the existing one. `voters` are all Raft voters, registered or not.
 
     Raises INVALID_ARGUMENT, and LEADER_NOT_AVAILABLE until the required nodes have registered.
     """

@@ -75,7 +75,7 @@ def _note(node_id: int, journal_id: bytes) -> pb.MetadataCommand:
 
 # ---- Carries out what operators want of voters: the next change of the Raft configuration, or its record.
 #
-# The wish is part of the metadata, so it continues under the next controller. Each step is decided from the
+# The requested change is part of the metadata, so it continues under the next controller. Each step is decided from the
 # configuration in force: a step that was taken by a former controller is not taken again. The metadata record a node
 # as removed only after the configuration without it is committed, because from then on its disk may be wiped.
 
@@ -102,7 +102,7 @@ ChangeStep = AddVoter | RemoveVoter | RecordVoterAdded | RecordVoterRemoved | Tr
 def next_change(image: MetadataImage, voters: Mapping[int, bytes], leader: int | None) -> ChangeStep | None:
     """Return the next step, or None. `voters`: the journal ids of the voters in the Raft configuration.
 
-    A voter that came back with a new journal comes first, unless the wish is about that voter.
+    A voter that came back with a new journal comes first, unless the requested change is about that voter.
     """
     wish, admission = image.voter_change, next_admission_step(image, voters)
     if admission is not None and (wish is None or wish.node_id != admission.node_id):

@@ -1,1 +1,1 @@
-"""Who reaches whom: each node probes all others, and each knows what all have found (rule 69)."""
+"""Connectivity between nodes: each node probes all others, and they share their results (rule 69)."""

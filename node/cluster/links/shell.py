@@ -1,9 +1,9 @@
 """Probes the other nodes, and answers their probes. Loop thread only.
 
-Each probe has a new connection, as a follower's stream and a restarted node need one. The nodes exchange their
-reports first in small messages, so that a link which passes only those tells that both run, and then in large ones.
-Where no new connection works, they exchange them on that of consensus: a node may be the controller by that alone.
-A call may take longer than a probe, so one connection to each peer is held after its probe, to see whether it lasts.
+Each probe has a new connection, as a follower's stream and a restarted node need one. The nodes exchange their reports
+first in small messages, so that a link which passes only small ones still shows that both nodes run, and then in large
+ones. Where no new connection works, they use the Raft connection: a node may be the controller through that alone. A
+call may take longer than a probe, so one connection to each peer is held after its probe, to see whether it lasts.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from penstock.node.process.clock import monotonic_ms, wait_with_timeout
 from penstock.protocol.connecting import plain_reason
 
 PADDING = bytes(10_000)
-"""More than a jumbo frame holds."""
+"""Padding that makes a probe larger than a jumbo frame."""
 
 ChannelTo = Callable[[int], grpc.aio.Channel | None]
 
@@ -28,7 +28,7 @@ ChannelTo = Callable[[int], grpc.aio.Channel | None]
 class LinkProber(services.LinkServiceServicer):
     """The shell of the link table. The broker calls `tick`.
 
-    `dial` opens a channel of its own to a node. `connected` returns the one of consensus.
+    `dial` opens a dedicated channel to a node. `connected` returns the channel that Raft uses.
     """
 
     def __init__(self, table: LinkTable, dial: ChannelTo, connected: ChannelTo = lambda _: None) -> None:
@@ -36,7 +36,7 @@ class LinkProber(services.LinkServiceServicer):
         self._dial = dial
         self._connected = connected
         self._watched: dict[int, tuple[asyncio.Task[None], asyncio.Event]] = {}
-        """The task that probes each peer, and what makes it do so at once."""
+        """For each peer, the task that probes it, and the event that triggers an immediate probe."""
         self._held: dict[int, tuple[grpc.aio.Channel, int]] = {}
         """The channel of an earlier probe of each peer, and since when it is held."""
 
@@ -96,7 +96,7 @@ class LinkProber(services.LinkServiceServicer):
                 await self._exchange(channel, peer, b"", monotonic_ms() + self.table.interval_ms)
 
     async def _probe(self, peer: int) -> str:
-        """Return why the peer cannot be called, or nothing."""
+        """Return why the peer cannot be called, or an empty string."""
         channel = self._dial(peer)
         if channel is None:
             return "its address is not known"
@@ -115,7 +115,7 @@ class LinkProber(services.LinkServiceServicer):
         return ""
 
     def _hold(self, peer: int, channel: grpc.aio.Channel) -> grpc.aio.Channel | None:
-        """Hold the channel of a probe that has passed, unless an earlier one is held on. Return the one to close."""
+        """Hold a successful probe's channel, unless an earlier one is still held. Return the channel to close."""
         now_ms = monotonic_ms()
         held, since_ms = self._held.get(peer, (None, now_ms))
         is_open = held is not None and held.get_state() is grpc.ChannelConnectivity.READY

@@ -1,9 +1,9 @@
 """Which links between nodes are broken, which nodes cannot work, and so which nodes should not lead (rule 69). Pure.
 
 Each probe and each answer carries its sender's report. So one working direction is enough to know what a peer has
-found, and a node that nobody can call learns that it is the one. Where both are dead, a third node passes reports on.
-A link counts as broken only while both of its nodes are known to run: one that has ended, is frozen or has just started
-is a matter for its session. Times are monotonic ms.
+found, and a node that nobody can call learns that it is at fault. Where both directions are dead, a third node passes
+reports on. A link counts as broken only while both of its nodes are known to run: one that has ended, is frozen or has
+just started is a matter for its session. Times are monotonic ms.
 """
 
 from collections import Counter
@@ -14,14 +14,14 @@ from typing import NamedTuple
 from penstock.internal.v1 import links_pb2 as pb
 
 LINK_WEIGHT = 840
-"""Divisible by each number of links up to 8."""
+"""The weight of a broken link. It is divisible by every number of links up to 8."""
 UNFIT_WEIGHT = 1_000_000_000
-"""More than all links of a node can weigh."""
+"""The weight of an unfit node: more than all links of a node can weigh."""
 WHY_CHARACTERS = 300
 LASTING_TIMEOUTS = 3
-"""A connection has lasted if it is open for so many session timeouts."""
+"""A connection counts as lasting once it has been open for this many session timeouts."""
 BREAKS = 3
-"""When so many connections in a row have not lasted, all probes count as failed until one has lasted twice as long."""
+"""After this many short-lived connections in a row, probes count as failed until one lasts twice the usual time."""
 
 
 class BrokenLink(NamedTuple):
@@ -34,7 +34,7 @@ class BrokenLink(NamedTuple):
 
 
 class UnfitNode(NamedTuple):
-    """A node that says of itself that it cannot do its work."""
+    """A node that reports that it cannot do its work."""
 
     node_id: int
     why: str
@@ -52,28 +52,28 @@ class _Span(NamedTuple):
 class LinkTable:
     """This node's own findings, and the last report of each other node. The shell calls `tick` several times a second.
 
-    All times follow from the session timeout, so a link is given at least the patience that a node is.
+    All times follow from the session timeout, so a link gets at least as much time as a node does.
     """
 
     def __init__(self, node_id: int, session_timeout_ms: int, now_ms: int) -> None:
         self.node_id = node_id
         self.timeout_ms = session_timeout_ms
-        """Of a probe. A link is broken when its probes have failed for so long."""
+        """The timeout of a probe. A link is broken when its probes have failed for this long."""
         self.metadata_version = 0
         self._peers: frozenset[int] = frozenset()
         self._running = _Span(now_ms, now_ms)
         self._unfit: _Span | None = None
         self._failing: dict[int, _Span] = {}
         self._breaks: dict[int, int] = {}
-        """How many connections in a row to each peer have not lasted."""
+        """For each peer, the number of consecutive connections that did not last."""
         self._reports: dict[int, tuple[int, pb.LinkReport]] = {}
-        """With the time at which each was made."""
+        """The last report of each node, with the time at which it was made."""
         self._suspects: dict[int, tuple[int, int]] = {}
         """The weight of each node that is worse off than the best one, and since when it is."""
 
     @property
     def interval_ms(self) -> int:
-        """From the end of one probe of a working link to the next. In a large cluster a node probes no more often."""
+        """The pause between probes of a working link. It grows with the cluster, to bound a node's probe rate."""
         return self.timeout_ms * max(8, len(self._peers)) // 12
 
     @property
@@ -106,7 +106,7 @@ class LinkTable:
                 self._reports[node] = (made_ms, report)
 
     def on_held(self, peer: int, since_ms: int, now_ms: int, *, is_open: bool) -> bool:
-        """A probe has passed, and the connection of an earlier one is still open or not. Return whether to hold it on.
+        """Note whether the held connection is still open after a successful probe. Return whether to keep holding it.
 
         A break counts only if both nodes have run all the time. The probe has just brought the peer's word on that.
         """
@@ -143,7 +143,7 @@ class LinkTable:
         return reports
 
     def running(self, now_ms: int) -> Collection[int]:
-        """Return the nodes that some node has heard of late, fenced or not. Older versions are never among them."""
+        """Return the nodes that any node has heard from recently, fenced or not. Older versions are never included."""
         return self._fresh(now_ms).keys()
 
     def failures(self, now_ms: int) -> dict[int, dict[int, str]]:
@@ -182,7 +182,7 @@ class LinkTable:
         return [node for node, (weight, _) in self._suspects.items() if weight >= UNFIT_WEIGHT]
 
     def doubted(self, now_ms: int) -> dict[int, int]:
-        """Return the suspects, and with weight 0 the nodes that are about to become some."""
+        """Return the suspects, plus the nodes that are about to become suspects, with weight 0."""
         return dict.fromkeys(self._suspects, 0) | self.suspects(now_ms)
 
     def confirmed_version(self) -> int:

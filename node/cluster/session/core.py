@@ -23,13 +23,13 @@ from typing import NamedTuple
 from penstock.node.cluster.relapses import Relapses
 
 RETRY_MS = 50
-"""Wait after an attempt that did not reach the controller."""
+"""The pause after an attempt that did not reach the controller."""
 REFUSED_RETRY_MS = 1_000
-"""Wait after an attempt that the controller refused."""
+"""The pause after an attempt that the controller refused."""
 TIME_WAIT_MS = 3_000
 """How long a node that has started waits for the cluster's time, at most."""
 FORGIVEN_SESSIONS = 10
-"""A node that has been registered for so many session timeouts has no relapses any more."""
+"""A node's relapses are forgotten once it has been registered for this many session timeouts."""
 LONGEST_PAUSE_SESSIONS = 4
 
 
@@ -72,7 +72,7 @@ class BrokerLifecycleCore:
         self._session_timeout_ms = session_timeout_ms
         self._heartbeat_interval_ms = heartbeat_interval_ms
         self.node_epoch: int | None = None
-        """From the last answered registration."""
+        """The node epoch from the last answered registration."""
         self.leaderships: int | None = None
         """While draining: how many leaderships can still move, according to the controller; None: not known yet."""
         self.draining = False
@@ -82,7 +82,7 @@ class BrokerLifecycleCore:
         """This node has signed off and sends nothing more."""
         self._must_register = True
         self._latest_node_epoch = 0
-        """This node's latest registration that it knows of, perhaps of a former process. 0: none."""
+        """The node's latest known registration, perhaps by a former process, or 0 if there is none."""
         self._heard_ms: int | None = None
         self._sent_ms: int | None = None
         self._due_ms: int | None = None
@@ -124,13 +124,13 @@ class BrokerLifecycleCore:
         return now_ms < self._resume_ms
 
     def lag(self, now_ms: int) -> str:
-        """Say how this node's metadata stays behind, or nothing."""
+        """Describe how this node's metadata lags behind, or return an empty string."""
         if self._awaited is None or now_ms - self._awaited[1] < self._session_timeout_ms:
             return ""
         return f"its metadata stays at version {self._version}, while others have {self._awaited[0]} or more"
 
     def trouble(self, now_ms: int) -> str:
-        """Say why this node does not serve, or nothing if that is as it should be: it starts or stops."""
+        """Say why this node does not serve. The text is empty if that is expected, as while it starts or stops."""
         if self.left or self.draining or self._heard_ms is None:
             return ""
         if self._is_held(now_ms):
@@ -161,7 +161,7 @@ class BrokerLifecycleCore:
         )
 
     def _is_held(self, now_ms: int) -> bool:
-        """A node with a new disk goes on asking: as a voter, it may get the metadata only while it is registered."""
+        """Return whether lag holds requests back. A voter with a new disk goes on: it must register to get metadata."""
         return self._in_view is not None and bool(self.lag(now_ms))
 
     def _is_heard(self, now_ms: int) -> bool:

@@ -50,7 +50,7 @@ class RaftJournalStatus(Protocol):
 
     @property
     def journal_id(self) -> bytes:
-        """Drawn when the journal was formatted."""
+        """A random id, drawn when the journal was formatted."""
         ...
 
     @property
@@ -164,7 +164,7 @@ class BrokerLifecycleManager:
 
     @property
     def node_epoch(self) -> int | None:
-        """From the last answered registration."""
+        """The node epoch from the last answered registration."""
         return self._core.node_epoch
 
     @property
@@ -174,12 +174,12 @@ class BrokerLifecycleManager:
 
     @property
     def trouble(self) -> str:
-        """Why this node does not serve, or nothing if that is as it should be."""
+        """Why this node does not serve. Empty if it does, or if that is expected."""
         return self._core.trouble(self._clock())
 
     @property
     def lag(self) -> str:
-        """How this node's metadata stays behind, or nothing."""
+        """How this node's metadata lags behind. Empty if it does not."""
         return self._core.lag(self._clock())
 
     def hear_version(self, version: int) -> None:
@@ -316,7 +316,7 @@ class BrokerLifecycleManager:
     def _hear_time(
         self, response: controller.RegisterResponse | controller.HeartbeatResponse, sent_ms: int, image: MetadataImage
     ) -> None:
-        """`image`: from before the request, so it has no node that the answer did not know of."""
+        """Take the cluster's time from an answer. `image` predates the request, so the answer knew all its nodes."""
         now_ms = self._clock()
         at_ms = (sent_ms + now_ms) // 2
         is_agreed = bool(response.wall_time_ms) and not response.clocks_disagree
@@ -327,7 +327,7 @@ class BrokerLifecycleManager:
             cluster_ms = response.wall_time_ms + abs(response.wall_time_ms - own_ms)
         is_final = bool(cluster_ms and response.wall_time_ms)
         cluster_ms = cluster_ms or response.wall_time_ms
-        if cluster_ms and (response.wall_time_ms or not self._has_time):  # a few clocks are better than only the own
+        if cluster_ms and (response.wall_time_ms or not self._has_time):  # a few clocks are better than this one alone
             self._call(self.on_cluster_time, cluster_ms, at_ms, not is_agreed, len(image.nodes) < 2)
         if is_final:
             self._has_time = True

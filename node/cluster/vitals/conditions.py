@@ -1,4 +1,4 @@
-"""The health conditions of a node: how each is detected from measures, and how it is put in words. Pure."""
+"""The health conditions of a node: how each is detected from measurements, and how it is worded. Pure."""
 
 import datetime as dt
 from collections.abc import Iterable, Iterator, Sequence
@@ -14,11 +14,11 @@ from penstock.raft.metadata.image import ConsumerGroupMetadata, MetadataImage
 from penstock.v1.cluster_service_pb2 import DamagedRange
 
 NOTICE = dt.timedelta(days=30)
-"""A certificate is warned of for this time before its end,"""
+"""How long before its expiry a certificate causes a warning."""
 NOTICE_SHARE = 0.2
-"""but for no more than this share of its life: programs renew short ones when a third of it is left."""
+"""The warning lasts at most this share of a certificate's life: tools renew short ones when a third is left."""
 FILES_SHARE = 0.8
-"""Of the limit of open files."""
+"""The share of the open-file limit at which a warning is raised."""
 STILL_REACHED_PERCENT = 98
 NAMED_PARTITIONS, FAILING_FILES, HOUR_MS = 20, 3, 3_600_000
 
@@ -29,21 +29,21 @@ class HealthCondition(NamedTuple):
     reason: str
     message: str
     file: str = ""
-    """Which one it is about, if any."""
+    """The file that the condition is about, if any."""
     is_problem: bool = False
-    """The cluster is not healthy with it. Otherwise it is a warning."""
+    """Whether the condition makes the cluster unhealthy. Otherwise it is a warning."""
     limit: str = ""
-    """Which count it is about, if any."""
+    """The limit that the condition is about, if any."""
     queue: str = ""
-    """Which one it is about, if any."""
+    """The queue that the condition is about, if any."""
     unreported_ms: int = 0
-    """For how long it holds before it is first reported."""
+    """How long the condition holds before it is first reported."""
     about: tuple[tuple[str, str], ...] = ()
-    """Further names for its advice. A `node_id` among them replaces that of the node which reports it."""
+    """Extra values for the advice text. A `node_id` among them replaces that of the reporting node."""
 
 
 def of_pace(node_id: int, loop: EventLoopLagDetector, disk: SlowDiskDetector) -> Iterator[HealthCondition]:
-    """Yield what is slow."""
+    """Yield conditions for a slow event loop or disk."""
     if disk.is_slow:
         yield HealthCondition("DISK_SLOW", f"the disk of broker {node_id} is slow: {disk.text()}")
     if loop.is_slow:
@@ -65,7 +65,7 @@ def of_clock(node_id: int, trust: ClockSkewDetector) -> Iterator[HealthCondition
 
 
 def of_certificates(node_id: int, files: Iterable[CertificateStatus], now: dt.datetime) -> Iterator[HealthCondition]:
-    """Yield the certificates that end or have ended, those that some refuse, and the new ones that cannot be used."""
+    """Yield conditions for certificates that expire or have expired, that some refuse, or that are new and unusable."""
     for one in files:
         own = next(iter(one.validities))
         for place, (begins, ends) in (one.further or {}).items():
@@ -93,7 +93,7 @@ def _ends_soon(begins: dt.datetime, ends: dt.datetime, now: dt.datetime) -> bool
 
 
 def of_files(node_id: int, opened: int, limit: int) -> Iterator[HealthCondition]:
-    """Yield that the process can soon open no more files and connections."""
+    """Yield a condition if the process is close to its limit of open files and connections."""
     if 0 < FILES_SHARE * limit <= opened:
         text = f"broker {node_id} has {opened} files and connections open, and may open {limit}"
         yield HealthCondition("FILES_RUN_OUT", text)
@@ -119,7 +119,7 @@ def of_damage(
 
 
 def of_wear(node_id: int, ages_ms: Iterable[int], unchecked_ms: int, interval_ms: int) -> Iterator[HealthCondition]:
-    """Yield that damage is found too often, or is not looked for. `ages_ms`: since it was found, for each file."""
+    """Yield conditions if damage is found too often, or is not checked for. `ages_ms` has each finding's age."""
     if (count := sum(age_ms < 24 * HOUR_MS for age_ms in ages_ms)) >= FAILING_FILES:
         yield HealthCondition("DISK_FAILING", f"broker {node_id} has found damage in {count} files within a day")
     if interval_ms and unchecked_ms > max(2 * interval_ms, HOUR_MS):
@@ -134,7 +134,7 @@ def of_segments(node_id: int, refusal: str) -> Iterator[HealthCondition]:
 
 
 def of_count(count: Count, former: str) -> Iterator[HealthCondition]:
-    """Yield that a count is near its limit, or at it. `former`: the reason that it had last, if any.
+    """Yield a condition if a count is near or at its limit. `former` is the reason that it had last, if any.
 
     Each condition ends at a lower mark than it begins at, so a count that wavers is reported once.
     """
@@ -156,7 +156,7 @@ def _span(time: dt.timedelta) -> str:
 
 
 def highest(limit: CountLimit, most: int, kind: str, counts: Iterable[tuple[int, str]]) -> Count:
-    """Return the highest of the counts of some groups, users or the like, which is their `kind`. Each has a name."""
+    """Return the highest of some named counts. `kind` says what they belong to, such as groups or users."""
     used, name = max(counts, default=(0, ""))
     return Count(limit, used, most, f"{kind} {name!r}")
 

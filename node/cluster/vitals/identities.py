@@ -1,4 +1,4 @@
-"""Reports what consensus has found out about who its peers are: twins, and voters on old disks. Loop thread only."""
+"""Reports what consensus has found out about peers: duplicate node ids, and voters on old disks. Loop thread only."""
 
 from collections.abc import Iterator
 
@@ -7,7 +7,7 @@ from penstock.node.process.clock import monotonic_ms
 from penstock.raft.cluster import RaftNode
 
 TWIN_REPORT_MS = 300_000
-"""A twin ends at once, so it is reported for this long afterwards."""
+"""A process with a duplicate node id exits at once, so it is reported for this long afterwards."""
 
 
 class NodeIdentityMonitor:

@@ -1,4 +1,4 @@
-"""Watches this node: takes the measures, remembers since when each condition holds, and logs its beginning and end.
+"""Watches this node: takes measurements, remembers since when each condition holds, and logs its beginning and end.
 
 Loop thread only.
 """
@@ -27,16 +27,16 @@ FILES_INTERVAL_MS = 10_000
 
 @dataclass(frozen=True, slots=True)
 class HealthMonitorDependencies:
-    """The sources of the measures."""
+    """The sources of the measurements."""
 
     node_id: int
     clock: ClockSkewDetector
     slow_commits: Callable[[], SlowCommitStats]
     certificates: Sequence[CertificateFiles]
     open_files: Callable[[], tuple[int, int]]
-    """How many the process has, and may have. 0: unknown."""
+    """Returns the number of open files and its limit, with 0 for unknown."""
     counts: Callable[[], Sequence[Count]] = tuple
-    """At most one of each limit."""
+    """Returns at most one count for each limit."""
     others: Callable[[], Sequence[HealthCondition]] = tuple
     """What other monitors have found. Called at each tick."""
     of_store: Callable[[], Iterable[HealthCondition]] = tuple
@@ -58,12 +58,12 @@ class NodeHealthMonitor:
         self._loop = loop
         self.disk = SlowDiskDetector()
         self._seen_closely: list[HealthCondition] = []
-        """What takes too long to look at in each tick."""
+        """The conditions that are too expensive to check on every tick."""
         self._due_ms = 0
         self._lasting: dict[tuple[str, str], ActiveHealthCondition] = {}
 
     def tick(self, now_ms: int) -> None:
-        """Take the measures."""
+        """Take the measurements."""
         self._loop.observe(now_ms, busy_ms())
         if (stall := self._loop.stall()) is not None:
             _log.warning("%s", stall)
@@ -73,7 +73,7 @@ class NodeHealthMonitor:
         self._follow(now_ms)
 
     def present(self, now_ms: int) -> list[ActiveHealthCondition]:
-        """Return what holds now. Whoever has just replaced a certificate sees the effect at once."""
+        """Return the current conditions, checked anew, so that a replaced certificate shows at once."""
         self._look_closely(now_ms)
         self._follow(now_ms)
         return list(self._lasting.values())

@@ -11,19 +11,19 @@ from typing import NamedTuple
 from penstock.storage.durations import SlowCommitStats
 
 TICKS = 25
-"""The event loop is judged by so many of its latest ticks."""
+"""The number of recent ticks by which the event loop is judged."""
 DISK_WINDOW_MS = 30_000
-"""The disk is judged by this time."""
+"""The time window over which the disk is judged."""
 DISK_SHARE = 0.1
-"""It is slow if slow commits have taken this share of that time."""
+"""The disk is slow if slow commits have taken this share of the window."""
 STEADY_COMMITS, STEADY_S = 3, 9.0
-"""It is slow most of the time if at least so many slow commits have taken so long together."""
+"""The disk is persistently slow if at least this many slow commits have taken this long in total."""
 HUNG_SESSIONS = 2
-"""A node gives way to others when one write to its disk has lasted for so many session timeouts."""
+"""A node gives up its leaderships when one write to its disk has lasted for this many session timeouts."""
 CRAWLING_SESSIONS, CRAWLING_S = 0.5, 1.5
-"""Or when its disk is slow most of the time, and a commit takes both of these."""
+"""It also does if its disk is persistently slow, and commits exceed both this many session timeouts and seconds."""
 RELIEF = 3
-"""A condition ends when a third of what made it begin is left."""
+"""A condition ends when its measurement falls to a third of the threshold that starts it."""
 STALL_MS = 1_000
 """A single tick that is this late is worth a line in the log."""
 BUSY_SHARE = 0.6
@@ -31,7 +31,7 @@ BUSY_SHARE = 0.6
 
 
 class _LoopLagSample(NamedTuple):
-    """One measure of how late a tick was, and how busy the process."""
+    """One measurement of how late a tick was, and how busy the process was."""
 
     at_ms: int
     late_ms: int
@@ -46,7 +46,7 @@ class EventLoopLagDetector:
         self._slow_ms = slow_ms
         self._ticks: deque[_LoopLagSample] = deque(maxlen=TICKS)
         self._late = 0
-        """How many of them were late by `slow_ms` or more."""
+        """The number of samples that were late by `slow_ms` or more."""
         self.is_slow = False
 
     def observe(self, now_ms: int, busy_ms: int) -> None:
@@ -92,7 +92,7 @@ class SlowDiskDetector:
 
     def __init__(self) -> None:
         self._seen: deque[tuple[int, SlowCommitStats]] = deque()
-        """The totals when they have changed. The first ones are from before the window."""
+        """The totals at each change. The first entry is from before the window."""
         self._frozen: deque[tuple[int, int]] = deque()
         """When the process ran again, and for how long it had not. A commit that lasted meanwhile ends a bit later."""
         self.is_slow = False
@@ -112,7 +112,7 @@ class SlowDiskDetector:
         self.is_slow = 1000 * slow_s * (RELIEF if self.is_slow else 1) >= DISK_SHARE * DISK_WINDOW_MS
 
     def unfit(self, session_timeout_ms: int) -> str:
-        """Say why the node should not lead with this disk, or nothing (rule 69)."""
+        """Say why the node should not lead with this disk, or return an empty string (rule 69)."""
         if not self._seen:
             return ""
         first, last, session_s = self._seen[0][1], self._seen[-1][1], session_timeout_ms / 1000

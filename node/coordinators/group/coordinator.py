@@ -58,13 +58,13 @@ Request = TypeVar("Request", bound=OffsetsRequest)
 LOG = logging.getLogger("penstock.node.coordinators.group.coordinator")
 EXPIRY_MAX_MS = 30_000
 EXPIRY_MIN_MS = 500
-"""Limits of the time between two checks for expired offsets, which is a tenth of the retention time."""
+"""The bounds of the time between two checks for expired offsets, which is a tenth of the retention time."""
 EXPIRING_GROUPS = 32
-"""So many expired groups are deleted at a time."""
+"""The number of expired groups that are deleted at a time."""
 NAMED_GROUPS = 20
-"""The one line in the log about the offsets that a check finds expired names so many groups."""
+"""The maximum number of groups named in the log line about a check's expired offsets."""
 CROWDED_RETENTION_MS = 600_000
-"""While the groups must make room, one that has neither members nor offsets is kept only for so long."""
+"""While there are too many groups, one that has neither members nor offsets is kept only for this long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ class GroupCoordinatorDependencies:
     producer_expiry_ms: int
     """How long a group remembers that a producer's transaction has ended."""
     pace: LoopWorkBudget = field(default_factory=LoopWorkBudget)
-    """Shared by all coordinators of the node, like the following."""
+    """The work budget. Like the following fields, it is shared by all coordinators of the node."""
     differences: GroupMetadataDeltaCache = field(default_factory=GroupMetadataDeltaCache)
 
 
@@ -267,7 +267,7 @@ class GroupCoordinator(BaseCoordinator):
         return await begin(request, "" if member is None else member.client_id)
 
     def _without_client_assigned_member(self, request: Request) -> tuple[Request, bool]:
-        """Return the request without its member if the metadata does not know that one, and whether this is so.
+        """Strip a client-assigned member, which the metadata lacks, from a request. Also return whether there was one.
 
         Raises why such a member may not commit.
         """
@@ -283,7 +283,7 @@ class GroupCoordinator(BaseCoordinator):
         await self._staging.end(group_id, transaction, committed=committed)
 
     async def settled(self, group_id: str, partitions: Set[GroupPartition] | None, timeout_s: float) -> None:
-        """Wait until no offset of these partitions is staged or in flight (rule 31). None: of any partition.
+        """Wait until no offset of these partitions is staged or in flight (rule 31). None means all partitions.
 
         Returns only if this coordinator still leads: a successor may have committed more. Raises GROUP_IN_TRANSACTION
         after the timeout, LEADER_NOT_AVAILABLE and NOT_SERVING.
@@ -440,7 +440,7 @@ class GroupCoordinator(BaseCoordinator):
         return self._dependencies.image().groups.get(group_id)
 
     def _unused_group(self, group_id: str) -> ConsumerGroupMetadata | None:
-        """Return a group if nobody is in it."""
+        """Return a group if it has no members."""
         try:
             self.membership.check_unused(group_id)
         except PenstockError:

@@ -32,7 +32,7 @@ class LocalGroupCoordinators(Local[GroupCoordinator]):
 
     @property
     def node_id(self) -> int:
-        """Of this node."""
+        """The id of this node."""
         return self._host.node_id
 
     def client_assigned_groups(self) -> dict[str, ClientAssignedGroupCore]:

@@ -22,9 +22,9 @@ from penstock.storage import StorageError
 
 LOG = logging.getLogger("penstock.node.coordinators.internal_log.faults")
 LOAD_RETRY_S = 1.0
-"""Wait after a failed read, if the leadership continues."""
+"""The pause after a failed read, if the leadership continues."""
 PAUSE_S = 1.0
-"""From a fault until the leadership ends. A fault that comes back at once keeps nobody else busy."""
+"""The delay between a fault and giving up the leadership, so that a recurring fault cannot keep other nodes busy."""
 Table = TypeVar("Table")
 
 
@@ -59,10 +59,10 @@ class BaseCoordinator(ABC):
 
     @abstractmethod
     def _stop_serving(self, error: PenstockError) -> None:
-        """Close the log, and answer whoever waits with `error`. Called once, and only if this has been ACTIVE."""
+        """Close the log, and answer all waiting calls with `error`. Called once, and only if this has been ACTIVE."""
 
     def close(self, error: PenstockError) -> None:
-        """End everything. Whoever waits gets `error`."""
+        """Close the coordinator. All waiting calls get `error`."""
         if self.state is CoordinatorState.CLOSED:
             return
         former, self.state = self.state, CoordinatorState.CLOSED

@@ -23,7 +23,7 @@ Coordinator = TypeVar("Coordinator", bound=BaseCoordinator)
 
 
 def internal_topic(image: MetadataImage, name: str) -> TopicInfo | None:
-    """Return an internal topic, or None. A user's topic that is older than the reservation of its name is none."""
+    """Return an internal topic, or None. A user's topic from before the name was reserved does not count."""
     topic = image.topics.get(image.topic_ids.get(name, b""))
     return topic if topic is not None and topic.internal else None
 
@@ -119,9 +119,9 @@ class CoordinatorKind(NamedTuple):
 
     topic: str
     things: str
-    """In messages, such as "groups"."""
+    """The word for what is coordinated in messages, such as "groups"."""
     index_key: str
-    """Names the partition's index in the metadata of errors."""
+    """The key of the partition's index in the metadata of errors."""
 
 
 class CoordinatorHostNode(NamedTuple):
@@ -153,7 +153,7 @@ class LocalCoordinators(Generic[Coordinator]):
 
     @property
     def topic(self) -> TopicInfo | None:
-        """The internal topic. None: nothing has been coordinated yet."""
+        """The internal topic, or None if nothing has been coordinated yet."""
         return internal_topic(self._host.image(), self._kind.topic)
 
     async def create_topic(self, timeout_s: float) -> None:

@@ -33,9 +33,9 @@ from penstock.v1 import common_pb2, record_pb2
 BATCH_BYTES = 1024 * 1024
 """No more writes are added to a batch of this size."""
 BATCH_RECORDS = 1_000
-"""Nor to one with so many records, so that the event loop is not busy for long."""
+"""No more writes are added to a batch with this many records, so that the event loop is not blocked for long."""
 WAITING_WRITES = 10_000
-"""Writes that wait for their batch; further ones are refused."""
+"""The maximum number of writes that wait for their batch. Further ones are refused."""
 LOG_LOST = {Reason.OUTCOME_UNKNOWN, Reason.NOT_LEADER, Reason.STALE_LEADER_EPOCH}
 """After these errors nothing more can be appended in this leadership, or the outcome of an append is unknown."""
 
@@ -58,7 +58,7 @@ class CoordinatorLogWrite(Protocol[Record]):  # type: ignore[misc]  # it only re
     """One write; a batch consists of several."""
 
     starts_batch: bool
-    """Its records depend on the table alone, so it must be the first write of its batch."""
+    """Whether the write must be the first of its batch, because its records depend on the table alone."""
 
     def build(self, view: Any) -> Sequence[Record]:
         """Return the records, based on the table as it will be by then. An empty result means nothing is written.

@@ -31,9 +31,9 @@ from penstock.v1.consumer_service_pb2 import EarliestOffset, LatestOffset
 DEFAULT_PAGE, MAX_PAGE = 100, 1_000
 TOKEN_CHARACTERS = 500
 RETRY_LETTERS = 2_000
-"""In one step."""
+"""The maximum number of dead letters that one step retries."""
 FEW_NOTES = 1_000
-"""A reset or restore reads no dead letters if the queue has at most so many notes of retired ones without that."""
+"""A reset or restore skips reading dead letters if the queue then has at most this many notes of retired ones."""
 Place = TypeVar("Place", JobPlace, StatePosition)
 
 
@@ -46,7 +46,7 @@ def queue_info(coordinator: QueueCoordinator, name: str) -> QueueInfo:
 
 
 def _queue(coordinator: QueueCoordinator, name: str) -> Queue:
-    """Return a queue to look at. It may show what is not committed yet, and does so also while nothing can be."""
+    """Return a queue for inspection. It may show uncommitted state, and is available even while commits fail."""
     return coordinator.core.view(queue_info(coordinator, name))
 
 
@@ -54,7 +54,7 @@ def _queue(coordinator: QueueCoordinator, name: str) -> Queue:
 
 
 def description(coordinator: QueueCoordinator, name: str, *, with_details: bool) -> v1.DescribeQueueResponse:
-    """Return all of a queue but its settings and its coordinator."""
+    """Return a queue's description, without its settings and its coordinator."""
     response = operations.describe(_queue(coordinator, name), monotonic_ms(), wall_ms(), with_details=with_details)
     response.summary.queue = name
     if coordinator.refusal is not None:
@@ -107,7 +107,7 @@ async def check_unused(at: QueueCoordinator, request: v1.DeleteQueueRequest, _: 
 
 
 async def attach(at: QueueCoordinator, request: pb.AttachTopicsRequest, timeout_s: float) -> pb.AttachTopicsRequest:
-    """Let a queue begin in topics that it has not met."""
+    """Start a queue in the topics that it does not read yet."""
     queue_info(at, request.queue)
     await at.meet(request.queue, request.topic_ids, timeout_s)
     return pb.AttachTopicsRequest()
@@ -174,7 +174,7 @@ async def _letter_ends(at: QueueCoordinator, info: QueueInfo, timeout_s: float) 
 async def _search(
     at: QueueCoordinator, info: QueueInfo, records: list[tuple[int, ...]], retried: operations.LetterEnds, wait_s: float
 ) -> operations.LetterSearch:
-    """Find the letters of some records, as far as time allows. Each unsearched partition costs a note for each."""
+    """Find the dead letters of some records, as time allows. An unsearched partition costs one note per record."""
     ends = await _letter_ends(at, info, wait_s)
     unsearched = {place: end for place, end in ends.items() if end > retried.get(place, 0)}
     search: dict[tuple[int, ...], dict[TopicPartition, int]] = {(): unsearched}
@@ -183,7 +183,7 @@ async def _search(
         if len(retried) + len(records) * len(unsearched) <= FEW_NOTES:
             break
         position = retried.get(place, 0)
-        with contextlib.suppress(PenstockError):  # it stays unsearched
+        with contextlib.suppress(PenstockError):  # the partition stays unsearched
             while position < end and loop_s() < deadline_s:
                 letters, position = await read_letters(at, place, position, end, restoring=True)
                 for letter in letters:
@@ -305,7 +305,7 @@ async def change_jobs(at: QueueCoordinator, request: v1.ChangeJobsRequest, timeo
 async def read_letters(
     at: QueueCoordinator, place: TopicPartition, offset: int, end: int, *, restoring: bool = False
 ) -> tuple[list[Letter], int]:
-    """Return some letters from an offset on, and the offset that follows them."""
+    """Return some dead letters from an offset on, and the offset that follows them."""
     found = await at.dependencies.reader.records(*place, offset, restoring=restoring)
     next_offset = min(end, max(found.next_offset, found.log_start_offset))
     if next_offset <= offset:

@@ -23,9 +23,9 @@ from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND
 OVERHEAD_BYTES = 100
 """Counted for each record, and for each header: about what it takes in an answer besides its content."""
 _DUE_DIGITS = 18
-"""So a time fits into 64 bits."""
+"""The digit limit that makes a due time fit into 64 bits."""
 _TRUSTED_BYTES = 32 * 1024
-"""More is split into pieces even if its batch claims few records: it may be millions of empty ones."""
+"""A larger batch is split in pieces even if it claims few records: it may hold millions of empty ones."""
 _INT64 = range(-(2**63), 2**63)
 
 _Row: TypeAlias = tuple[int, int, bytes | None, bytes | None, Headers]
@@ -44,18 +44,18 @@ class JobContent(NamedTuple):
     size: int
     append_time_ms: int
     due_ms: int = 0
-    """0: it has no delay."""
+    """When the job is due, or 0 if it has no delay."""
     problem: str = ""
-    """Why no worker can get it. Then it has no key, value or headers."""
+    """Why the record cannot be delivered, if so. It then has no key, value or headers."""
 
 
 def key_hash(key: bytes | None) -> int:
-    """Return 64 bits that stand for a key. 0: there is none. Stored data depends on it, so this must never change."""
+    """Return a 64-bit hash of a key, or 0 for no key. Stored data depends on it, so it must never change."""
     return 0 if key is None else int.from_bytes(hashlib.blake2b(key, digest_size=8).digest()) or 1
 
 
 class BatchSplitter:
-    """The steps from a stored batch with records to their contents. Both raise InvalidBatchError."""
+    """Turns a stored batch into job contents, in two steps. Both raise InvalidBatchError."""
 
     def __init__(self, batch: StoredBatch) -> None:
         self._batch = batch
@@ -132,7 +132,7 @@ class BatchSplitter:
 
 
 def without_content(batch: StoredBatch, offset: int, problem: str) -> JobContent:
-    """Return what stands for a record, or for the rest of a batch, that no worker can get."""
+    """Return a placeholder for a record, or for the rest of a batch, that cannot be delivered."""
     epoch, appended_ms = batch.leader_epoch, batch.append_time_ms
     return JobContent(offset, NO_TIMESTAMP, None, None, (), epoch, OVERHEAD_BYTES, appended_ms, 0, problem)
 
@@ -155,7 +155,7 @@ def _rows_of(piece: bytes) -> list[_Row]:
 
 
 def _due_ms(headers: Headers) -> int:
-    """Return what the last header with a delay says. A malformed one is ignored."""
+    """Return the due time from the last delay header. A malformed header is ignored."""
     for name, value in reversed(headers):
         if name == NOT_BEFORE_HEADER and value is not None and value.isdigit() and len(value) <= _DUE_DIGITS:
             return int(value)

@@ -55,13 +55,13 @@ class QueueCoordinatorDependencies:
     wall: RetentionClock
     reader: QueueReader
     find_offsets: Callable[[Sequence[OffsetQuery], float], Awaitable[Sequence[FoundOffset | PenstockError]]]
-    """Of committed records."""
+    """Looks up offsets, counting only committed records."""
     check_letters: Callable[[QueueInfo, str, str], None]
     """Raises ACCESS_DENIED unless a queue may write the records of one topic into another."""
     publish: Callable[[PublishRequest], Awaitable[object]]
     cache_bytes: int
     open_jobs: int
-    """Both for all coordinators of the node."""
+    """This limit and the previous one are shared by all coordinators of the node."""
 
 
 class QueueCoordinator(BaseCoordinator):
@@ -109,7 +109,7 @@ class QueueCoordinator(BaseCoordinator):
         self.tick(monotonic_ms())
 
     async def _replay(self, partition: Partition, leader_epoch: int) -> QueueLogTable:
-        """Read the log. With older metadata than its last step had, a new topic would be taken for a deleted one."""
+        """Read the log. Metadata older than that of its last step would make a new topic look deleted."""
         end, offset = await known_end(partition, leader_epoch), partition.log_start_offset
         table = QueueLogTable(offset)
         while offset < end:
@@ -129,7 +129,7 @@ class QueueCoordinator(BaseCoordinator):
         self._refuse_callers(error)
 
     def _refuse_callers(self, error: PenstockError) -> None:
-        """Answer everybody now. The step under way may still be committed."""
+        """Answer all waiting callers now. The step in progress may still be committed."""
         text = f"the queue's coordinator could not commit this, but may still do so: {error.message}"
         unknown = PenstockError(Reason.OUTCOME_UNKNOWN, text)
         answers = self.core.refuse_callers(error, unknown)
@@ -158,7 +158,7 @@ class QueueCoordinator(BaseCoordinator):
         elif self.refusal is None and self._is_appending and self.partition.lacks_replicas:
             text = f"partition {self.partition.name}: {Reason.NOT_ENOUGH_REPLICAS.text}"
             self._refuse(PenstockError(Reason.NOT_ENOUGH_REPLICAS, text))
-        if self.partition.has_new_gap:  # this coordinator still knows all, and the next one would repeat jobs
+        if self.partition.has_new_gap:  # this coordinator has the full state; the next would repeat jobs
             self.partition.has_new_gap, self.core.must_restate = False, True
         if self.core.queues:
             self.core.tick()
@@ -169,7 +169,7 @@ class QueueCoordinator(BaseCoordinator):
     # ---- calls
 
     async def work(self, request: WorkerRequest, timeout_s: float) -> WorkerResponse:
-        """Make a worker's settlements and lease jobs to it. The queue begins in topics that it has not met."""
+        """Apply a worker's settlements and lease jobs to it. The queue starts in topics that are new to it."""
         arrived_ms = monotonic_ms()
         if request.max_jobs:
             queue = self.core.queues.get(request.queue_id)
@@ -191,7 +191,7 @@ class QueueCoordinator(BaseCoordinator):
             raise
 
     async def operate(self, info: QueueInfo, operation: Callable[[Queue], Result]) -> Result:
-        """Let a step do something to a queue, and return its result when it is committed."""
+        """Run an operation on a queue in the next step, and return its result once that is committed."""
         self._check_open()
         future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         self.core.operate(info.name, info.queue_id, operation, partial(_resolve, future))
@@ -204,7 +204,7 @@ class QueueCoordinator(BaseCoordinator):
             raise PenstockError(error.reason, error.message, error.metadata)
 
     async def meet(self, name: str, topic_ids: Iterable[bytes], timeout_s: float) -> None:
-        """Let a queue begin in these topics, as its setting `start` says. Those that it has met stay as they are."""
+        """Start a queue in these topics, as its setting `start` says. Topics that it already reads are unchanged."""
         image = self.dependencies.image()
         info = image.queues.get(name)
         for topic_id in dict.fromkeys(topic_ids):
@@ -301,12 +301,12 @@ class QueueCoordinator(BaseCoordinator):
             self._refuse(outcome)
 
     def _refuse(self, error: PenstockError) -> None:
-        """Serve nobody until the batch is committed."""
+        """Refuse all calls until the batch is committed."""
         self.refusal = PenstockError(error.reason, f"the queue cannot write its state: {error.message}")
         self._refuse_callers(self.refusal)
 
     def _perform(self, step: Step) -> None:
-        """Do what follows from a committed step."""
+        """Carry out the effects of a committed step."""
         self._writing = None
         self.core.on_committed(monotonic_ms())
         for call, answer in step.answers:
@@ -332,7 +332,7 @@ class QueueCoordinator(BaseCoordinator):
             self._plan_step()
 
     def _set_timer(self, due_ms: int | None) -> None:
-        """Make a step at this time at the latest."""
+        """Schedule a step for this time at the latest."""
         if due_ms is None or (self._timer_ms is not None and self._timer_ms <= due_ms):
             return
         if self._timer is not None:
@@ -407,7 +407,7 @@ def _resolve(future: "asyncio.Future[Any]", answer: object) -> bool:
     """Answer a caller. Return False if it has left, or has been answered."""
     if future.done():
         return False
-    if isinstance(answer, PenstockError):  # a copy, because many may get it, and each adds a traceback
+    if isinstance(answer, PenstockError):  # copy it: many callers may get it, and each adds a traceback
         future.set_exception(PenstockError(answer.reason, answer.message, answer.metadata))
     else:
         future.set_result(answer)

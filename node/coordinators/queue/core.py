@@ -28,18 +28,18 @@ from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.queues import QueueInfo
 
 LEASE_GRACE_MS = 100
-"""A lease ends so much later than its worker is told, for clocks whose speeds differ and answers that are under way."""
+"""A lease ends this much later than its worker is told, to allow for clock drift and for answers in flight."""
 STALL_MS, MAX_STALL_MS = 400, 5_000
-"""A time without a step that counts as a stall, two ticks; and for how long leases are spared after one."""
+"""The time without a step that counts as a stall (two ticks), and the longest grace period for leases after one."""
 WAITING_INPUTS = 20_000
-"""Calls that wait for a step; further ones are refused."""
+"""The maximum number of calls that wait for a step. Further calls are refused."""
 RESTATE_BYTES = 4 * 1024 * 1024
 """A log that is longer than this, and than RESTATE_FACTOR times the state, is written again and trimmed."""
 RESTATE_FACTOR = 4
 RESTATED_ENTRIES = 2_000
-"""In one step."""
+"""The maximum number of entries that one step writes again."""
 ENTRY_BYTES, PARTITION_BYTES = 25, 100
-"""About what they take in the log."""
+"""The approximate size of an entry and of a partition in the log."""
 
 
 class StepInput(NamedTuple):
@@ -52,17 +52,18 @@ class StepInput(NamedTuple):
     is_clock_trusted: bool
     log_end_offset: int
     cache_limit: int
-    """Bytes for this coordinator: the node's limit, less what its others have. The same for open jobs."""
+    """This coordinator's cache size in bytes: the node's limit minus what the others use. Likewise for open jobs."""
     open_limit: int
     lease_lag_ms: int = 0
-    """Leases end so much later. See StallAllowance."""
+    """The time by which lease expiry is postponed. See StallAllowance."""
 
 
 class StallAllowance:
-    """The time for which leases are spared after the coordinator could not answer: its commit or its process stood.
+    """The grace period for leases after the coordinator could not answer because a commit or its process stalled.
 
     A settlement that was sent in time may be unread then, or wait at its worker behind one that was not answered. So
-    for as long again, up to MAX_STALL_MS, leases end later by twice the stall. However slow each step is, they do end.
+    for a period as long as the stall, up to MAX_STALL_MS, leases end later by twice the stall. However slow each step
+    is, they do end.
     """
 
     def __init__(self, now_ms: int) -> None:
@@ -84,26 +85,26 @@ class Step(NamedTuple):
     """The effects of a step. Only the reads may begin before its record is committed."""
 
     record: bytes | None
-    """None: nothing has changed."""
+    """The record to append, or None if nothing has changed."""
     reads: Sequence[QueueRead]
     answers: Sequence[tuple[WorkerCall, WorkerResponse | PenstockError]]
     outcomes: Sequence[tuple[Reply, object]]
-    """Of operations."""
+    """The results of operations, each with its reply callback."""
     parcels: Sequence[ParcelOrder]
     dropped: Sequence[Entry]
-    """Given up without a dead-letter topic."""
+    """The jobs that were given up without a dead-letter topic."""
     log_start_offset: int | None
     """The records below it are no longer needed."""
 
 
 class _Input(NamedTuple):
-    """Something that waits for a step."""
+    """An input that waits for the next step."""
 
     run: Callable[[], None]
     reply: Reply | None = None
-    """Who must be told if it is never run."""
+    """The callback to notify if the input is never processed."""
     arrived_ms: int | None = None
-    """Of a worker's call."""
+    """The arrival time, if this is a worker's call."""
 
 
 class QueueCoordinatorCore:
@@ -112,10 +113,10 @@ class QueueCoordinatorCore:
     def __init__(self, leader_epoch: int) -> None:
         self.context = CoordinatorContext(leader_epoch)
         self.queues: dict[int, Queue] = {}
-        """By id. A queue of the metadata that is not here has never met a topic."""
+        """The queues by id. A queue that is in the metadata but not here has not started in any topic."""
         self._inputs: deque[_Input] = deque()
         self._touched: dict[Queue, None] = {}
-        """May have something to do at the end of the next step."""
+        """The queues that may have work to do at the end of the next step."""
         self._waits: Deadlines[WorkerCall] = Deadlines(1)
         self._answers: list[tuple[WorkerCall, WorkerResponse | PenstockError]] = []
         self._outcomes: list[tuple[Reply, object]] = []
@@ -130,10 +131,10 @@ class QueueCoordinatorCore:
         """The whole state is to be written again, however short the log is."""
         self._restated_from = 0
         self._restated_bytes = 0
-        """Of the log when the state had last been written again. Long names and reasons exceed ENTRY_BYTES by far."""
+        """The log's size after the state was last rewritten. Long names and reasons far exceed ENTRY_BYTES."""
 
     def load(self, table: QueueLogTable, image: MetadataImage, now_ms: int) -> Iterator[None]:
-        """Take what the log says. `image` has at least the table's version. Yields now and then.
+        """Load the state replayed from the log. `image` has at least the table's version. Yields periodically.
 
         Call `on_committed` afterwards: it starts each lease anew.
         """
@@ -150,18 +151,18 @@ class QueueCoordinatorCore:
         return queue
 
     def view(self, info: QueueInfo) -> Queue:
-        """Return a queue to look at."""
+        """Return a queue for inspection."""
         return self.queues.get(info.queue_id) or Queue(info, self.context, self._waits, [])
 
     # ---- what arrives
 
     def submit(self, call: WorkerCall) -> None:
-        """Take a worker's call. Raises OVERLOADED."""
+        """Accept a worker's call. Raises OVERLOADED."""
         self._check_room()
         self._inputs.append(_Input(partial(self._receive, call), call.reply, call.arrived_ms))
 
     def operate(self, name: str, queue_id: int, operation: Callable[[Queue], object], reply: Reply) -> None:
-        """Let the next step do something to a queue. `operation` raises PenstockError before any effect."""
+        """Run an operation on a queue in the next step. `operation` raises PenstockError before any effect."""
         self._check_room()
         self._inputs.append(_Input(partial(self._operate, name, queue_id, operation, reply), reply))
 
@@ -171,13 +172,13 @@ class QueueCoordinatorCore:
             raise PenstockError(Reason.OVERLOADED, text)
 
     def withdraw(self, call: WorkerCall) -> None:
-        """The caller has left. Its settlements are still made."""
+        """Withdraw a call whose caller has left. Its settlements are still applied."""
         call.is_withdrawn = True
         if (queue := self.queues.get(call.request.queue_id)) is not None:
             queue.withdraw(call)
 
     def on_undelivered(self, call: WorkerCall, response: WorkerResponse) -> None:
-        """The caller had left when its answer was ready, so nobody has these jobs."""
+        """Put back the jobs of an answer whose caller had already left."""
         request = putting_back(call.request, response)
         self._inputs.append(_Input(partial(self._receive, WorkerCall(request, call.arrived_ms, lambda _: True))))
 
@@ -217,7 +218,7 @@ class QueueCoordinatorCore:
     # ---- a step
 
     def step(self, given: StepInput) -> Step:
-        """Decide what has arrived or is due, as far as one step has room."""
+        """Process the inputs and due timers, as many as fit into one step."""
         context = self._begin(given)
         while self._inputs and context.changes < STEP_CHANGES:
             self._inputs.popleft().run()

@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 Item = TypeVar("Item", bound=Hashable)
 
 SPARE_TIMES = 1_000
-"""Times without items that stay in the heap, besides as many as there are with items."""
+"""The heap may hold this many times without items, plus one for each time that has items."""
 
 
 class Deadlines(Generic[Item]):

@@ -15,7 +15,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 RANGE_OFFSETS = 2_000
-"""When a letter leaves its topic, at most so many are read again."""
+"""The size of a range. When a dead letter leaves its topic, at most this many offsets are read again."""
 READING_SHARE = 0.25
 """The share of a call's timeout in which it reads letters. The next call goes on from there."""
 
@@ -34,7 +34,7 @@ class LetterRange:
 
 
 async def find_holds(at: QueueCoordinator, request: QueueHolds, timeout_s: float) -> QueueHolds:
-    """A job is open until its letter is committed, so the letters are read after the open jobs."""
+    """Find the offsets that a queue needs. Jobs stay open until their dead letters commit, so read them first."""
     info = queue_info(at, request.queue)
     look = partial(_of_jobs, request)
     queue, retried, found = await at.operate(info, look) if request.committed else look(at.core.view(info))

@@ -19,7 +19,7 @@ class DyingJob(NamedTuple):
     deliveries: int
     reason: str
     content: JobContent | None
-    """None: it is not in memory."""
+    """The job's content, or None if it is not in memory."""
 
 
 class LetterOrigin(NamedTuple):
@@ -55,7 +55,7 @@ def letter_of(origin: LetterOrigin, job: DyingJob) -> PublishRecord:
 
 
 def place_of(letter: JobContent) -> tuple[bytes, int, int] | None:
-    """Return the source, partition and offset that a dead letter names. None: no queue has written it."""
+    """Return the source, partition and offset that a dead letter names, or None if no queue wrote it."""
     told = dict(letter.headers)  # a record that has failed twice has them twice, and the last ones count
     source, partition, offset = (told.get(PREFIX + name) or b"" for name in ("source", "partition", "offset"))
     are_numbers = all(one.isdigit() and len(one) <= _DIGITS for one in (partition, offset))

@@ -1,4 +1,4 @@
-"""What workers of any protocol ask of a queue's coordinator, what they get, and its form between nodes. Pure."""
+"""The requests of workers of any protocol to a queue's coordinator, the answers, and their encoding. Pure."""
 
 import struct
 from collections.abc import Sequence
@@ -15,28 +15,28 @@ EXTEND, UNTOUCHED = v1.SETTLEMENT_ACTION_EXTEND, v1.SETTLEMENT_ACTION_UNTOUCHED
 OK, GONE, LOST = v1.SETTLEMENT_RESULT_OK, v1.SETTLEMENT_RESULT_GONE, v1.SETTLEMENT_RESULT_LOST
 
 ANSWER_BYTES = 1024 * 1024
-"""The jobs of an answer have no more than this, unless it is a single one."""
+"""The size limit for the jobs of one answer. A single job may exceed it."""
 NUMBER = struct.Struct(">IQ")
-"""Of a lease or a parcel: the coordinator's leader epoch, and a counter. So numbers never repeat (rule 49)."""
+"""A lease or parcel number: the coordinator's leader epoch and a counter, so numbers never repeat (rule 49)."""
 
 Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
 TopicPartition: TypeAlias = tuple[bytes, int]
 
 
 class Settlement(NamedTuple):
-    """What became of a job."""
+    """A worker's report of a job's outcome."""
 
     topic_id: bytes
     partition: int
     offset: int
     lease: bytes
-    """The number of the delivery. Empty, with `by_member` only: it is not known."""
+    """The lease number of the delivery. It may be empty (unknown) only with `by_member`."""
     action: int
     """v1.SettlementAction."""
     delay_ms: int = 0
     reason: str = ""
     by_member: bool = False
-    """By Kafka's protocol, whose acknowledgements name no delivery (rule 56)."""
+    """Whether it came by Kafka's protocol, whose acknowledgements name no delivery (rule 56)."""
 
 
 class WorkerRequest(NamedTuple):
@@ -49,17 +49,17 @@ class WorkerRequest(NamedTuple):
     topic_ids: tuple[bytes, ...] = ()
     """Jobs may be from any partition of these topics."""
     partitions: tuple[TopicPartition, ...] = ()
-    """And from these partitions. Calls that name the same, in the same order, cost less."""
+    """Jobs may also be from these partitions. Calls are cheaper if they list the same ones in the same order."""
     max_jobs: int = 0
-    """0: it only settles."""
+    """The maximum number of jobs to take. With 0, the call only settles."""
     max_bytes: int = ANSWER_BYTES
     lease_ms: int = 0
-    """0: the queue's."""
+    """The lease duration, or 0 for the queue's default."""
     wait_ms: int = 0
     yield_ms: int | None = None
     """After this time the call waits no longer while other partitions of its topics have jobs."""
     is_busy: bool = False
-    """The worker wants no suspect now."""
+    """Whether the worker is busy, and so must not get a job that is suspected of killing workers."""
 
 
 class Job(NamedTuple):
@@ -75,25 +75,25 @@ class Job(NamedTuple):
     headers: Headers
     leader_epoch: int
     size: int
-    """About the bytes that it has in an answer."""
+    """The job's approximate size in an answer, in bytes."""
 
 
 class WorkerResponse(NamedTuple):
-    """The answer to a WorkerRequest. All that it says is committed."""
+    """The answer to a WorkerRequest. Everything that it reports is committed."""
 
     results: Sequence[int] = ()
     """A v1.SettlementResult for each settlement."""
     jobs: Sequence[Job] = ()
-    """In no particular order."""
+    """The leased jobs, in no particular order."""
     lease: bytes = b""
-    """The number of all these jobs' leases."""
+    """The lease number, which all these jobs share."""
     lease_ms: int = 0
     waited_ms: int = 0
     """The leases began no earlier than this long after the call."""
     is_suspect: bool = False
-    """The only job may be what kills workers. Without a job: such a one waits for a call that is not busy."""
+    """The single job is suspected of killing workers. With no job: a suspect waits for a call that is not busy."""
     is_repeated: bool = False
-    """An earlier attempt was not answered, so GONE and LOST may be its work."""
+    """An earlier attempt went unanswered, so it may have caused the results GONE and LOST."""
 
 
 def putting_back(request: WorkerRequest, response: WorkerResponse) -> WorkerRequest:

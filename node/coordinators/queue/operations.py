@@ -25,7 +25,7 @@ from penstock.v1 import queue_service_pb2 as v1
 STATE_PAGE_JOBS = 2_000
 MAX_SOURCE_BYTES = 64
 MAX_RETIRED = 20_000
-"""Rows of `Queue.retried`. The open jobs of a restore take at most half of them."""
+"""The maximum number of rows in `Queue.retried`. The open jobs of a restore take at most half of them."""
 _RECORDS = struct.Struct(">16s16sIq?")
 """The ids of the dead-letter topic and of a topic, a partition, an offset, and whether all later ones count too."""
 LetterEnds: TypeAlias = Mapping[TopicPartition, int]
@@ -42,7 +42,7 @@ _SUMMED = tuple(one.name for one in v1.QueueCounts.DESCRIPTOR.fields if one.name
 
 
 def topic_named(image: MetadataImage, name: str, topic_id: bytes = b"") -> TopicInfo:
-    """Return a topic. Raises UNKNOWN_TOPIC, also if it has not this id."""
+    """Return a topic. Raises UNKNOWN_TOPIC, also if its id differs."""
     topic = image.topics.get(image.topic_ids.get(name, b""))
     if topic is None or topic_id not in {b"", topic.topic_id}:
         text = f"no topic is named {name!r}" if topic is None else f"topic {name!r} was deleted and created again"
@@ -51,20 +51,20 @@ def topic_named(image: MetadataImage, name: str, topic_id: bytes = b"") -> Topic
 
 
 def check_count(things: str, count: int, most: int) -> None:
-    """Raise INVALID_ARGUMENT if a request has too many."""
+    """Raise INVALID_ARGUMENT if a request has more than `most` items."""
     if count > most:
         raise PenstockError(Reason.INVALID_ARGUMENT, f"the request has {count} {things}, the limit is {most}")
 
 
 def check_partition(topic: TopicInfo, index: int) -> None:
-    """Raise UNKNOWN_PARTITION."""
+    """Raise UNKNOWN_PARTITION if the topic has no such partition."""
     if index >= len(topic.partitions):
         text = f"topic {topic.name!r} has partitions 0 to {len(topic.partitions) - 1}, not {index}"
         raise PenstockError(Reason.UNKNOWN_PARTITION, text, {"topic": topic.name, "partition": str(index)})
 
 
 def shortened(reason: str) -> str:
-    """Return what is kept of the reason for which a job was given up."""
+    """Truncate the reason for which a job was given up to the length that is stored."""
     return reason.encode()[:MAX_REASON_BYTES].decode(errors="ignore")
 
 
@@ -77,7 +77,7 @@ def _named(queue: Queue) -> list[tuple[str, QueuePartition]]:
 
 
 def describe(queue: Queue, now_ms: int, wall_ms: int, *, with_details: bool) -> v1.DescribeQueueResponse:
-    """Return what the coordinator knows of a queue: all but its settings. Details are partitions and workers."""
+    """Return a queue's description without its settings. The details are its partitions and workers."""
     response = v1.DescribeQueueResponse()
     summary, ages = response.summary, list[int]()
     summary.topics.extend(sorted(name for name, met in queue.topics.items() if met.topic_id in queue.partitions))
@@ -158,7 +158,7 @@ def _workers(queue: Queue, now_ms: int) -> list[v1.QueueWorker]:
 
 
 class JobPlace(NamedTuple):
-    """Where a record is, in the order of listings."""
+    """A record's position in the order of listings."""
 
     topic: str
     partition: int
@@ -166,7 +166,7 @@ class JobPlace(NamedTuple):
 
 
 def _ascending(queue: Queue, partition: QueuePartition, entries: Mapping[int, Entry], first: int) -> Iterator[Entry]:
-    """Yield entries from an offset on. Only the first page sorts them, so later ones may lack what has come since."""
+    """Yield entries from an offset on. Only the first page sorts them, so later pages may miss newer entries."""
     listed = partition, partition.generation, entries is partition.leased
     if first <= 0 or queue.listing[0] != listed:
         queue.listing = listed, sorted(entries)
@@ -176,7 +176,7 @@ def _ascending(queue: Queue, partition: QueuePartition, entries: Mapping[int, En
 
 
 def leases(queue: Queue, request: v1.ListLeasesRequest, after: JobPlace, now_ms: int) -> Iterator[v1.JobLease]:
-    """Yield the leased or open jobs behind a place."""
+    """Yield the leased or open jobs after a position."""
     for name, partition in (one for one in _named(queue) if (one[0], one[1].index) >= after[:2]):
         first = after.offset + 1 if (name, partition.index) == after[:2] else 0
         for entry in _ascending(queue, partition, partition.entries if request.all_open else partition.leased, first):
@@ -203,7 +203,7 @@ def purge(below: Sequence[v1.QueueOffset], queue: Queue, *, validate_only: bool)
 
 
 def retire(queue: Queue, partition: QueuePartition, offset: int, ends: LetterEnds, *, onward: bool = False) -> None:
-    """Let no retry use the letters of a record that lie below these ends; `onward`: nor those of later ones (rule 81).
+    """Exclude from retries a record's dead letters below `ends`; with `onward`, those of later records too (rule 81).
 
     This is a row of `Queue.retried` whose key is no topic's id, so an older node drops it.
     """
@@ -224,7 +224,7 @@ def _ends_of(search: LetterSearch, *records: int) -> LetterEnds:
 
 
 def _retired(queue: Queue, only: Container[int] | None = None) -> dict[TopicPartition, list[v1.RetiredLetters]]:
-    """Return the notes on the present dead-letter topic, or `only` these of its partitions, by those of the records."""
+    """Return the retirement notes of the dead-letter topic (or of `only` some partitions), by source partition."""
     letters_id = queue.context.coordinator.image.topic_ids.get(queue.info.settings.dead_letter_topic)
     rows: dict[TopicPartition, list[v1.RetiredLetters]] = defaultdict(list)
     for (key, index), end in queue.retried.items():
@@ -280,14 +280,14 @@ class RetryPiece(NamedTuple):
 
     place: TopicPartition
     position: int | None
-    """What the queue must have stored for this partition. None: only count, and change nothing."""
+    """The retry position that the queue must have stored for this partition. With None, only count the letters."""
     letters: Sequence[Letter]
     next_offset: int
     most: int
 
 
 class Retried(NamedTuple):
-    """What became of a RetryPiece."""
+    """The result of retrying a RetryPiece."""
 
     retried: int
     skipped: int
@@ -298,7 +298,7 @@ class Retried(NamedTuple):
 def retryable(
     queue: Queue, letters: Mapping[TopicPartition, Iterable[Letter]]
 ) -> Iterator[tuple[TopicPartition, Letter, QueuePartition | None]]:
-    """Yield a queue's own letters, each with its record's partition. None: no retry will ever use it (rule 81)."""
+    """Yield a queue's own dead letters, each with its record's partition, or None if it cannot be retried (rule 81)."""
     deleted_first = sorted(queue.topics.values(), key=lambda met: met.topic_id in queue.partitions)
     sources = {met.source: queue.partitions.get(met.topic_id, []) for met in deleted_first}
     retired = _retired(queue, {index for _, index in letters})
@@ -341,7 +341,7 @@ def retry(piece: RetryPiece, queue: Queue) -> Retried:
             _reopen(partition, letter)
     if piece.position not in {None, position}:
         for key, end in list(queue.retried.items()):
-            if (key[0][:16], key[1]) == piece.place and end <= position:  # the new position says as much
+            if (key[0][:16], key[1]) == piece.place and end <= position:  # the new position implies this note
                 queue.changed_retried[key] = None
                 del queue.retried[key]
         queue.retried[piece.place], queue.changed_retried[piece.place] = position, None
@@ -362,7 +362,7 @@ def partition_of(job: v1.QueueOffset, queue: Queue) -> QueuePartition:
 
 
 def open_through(job: v1.QueueOffset, read: QueueRead, found: ReadResult, queue: Queue) -> None:
-    """Move a cursor towards a job without giving anything. The records that it passes become open (rule 50)."""
+    """Move a cursor towards a job without delivering anything. The records that it passes become open (rule 50)."""
     partition = partition_of(job, queue)
     if (partition, partition.generation) == read[:2]:
         partition.on_log_start(found.log_start_offset)
@@ -382,7 +382,7 @@ def open_through(job: v1.QueueOffset, read: QueueRead, found: ReadResult, queue:
 def change_jobs(
     request: v1.ChangeJobsRequest, letters: Mapping[TopicPartition, Sequence[Letter]], queue: Queue
 ) -> v1.ChangeJobsResponse:
-    """Drop, retry or release jobs. `letters`: those that may be of these jobs."""
+    """Drop, retry or release jobs. `letters` are the dead letters that may belong to these jobs."""
     dead: dict[tuple[QueuePartition, int], dict[TopicPartition, Letter]] = defaultdict(dict)
     for place, letter, source in retryable(queue, letters):
         if source is not None and letter.letter_offset >= queue.retried.get(place, 0):
@@ -415,7 +415,7 @@ class StatePosition(NamedTuple):
     partition: int = 0
     offset: int = 0
     cursor: int | None = None
-    """What an earlier page has said of this partition. None: the page begins with the partition."""
+    """The cursor that an earlier page reported for this partition, or None if this page starts the partition."""
 
 
 def read_state(queue: Queue, position: StatePosition) -> tuple[v1.QueueStatePage, StatePosition | None]:
@@ -462,7 +462,7 @@ def _open_job(entry: Entry) -> v1.OpenJob:
 
 
 def copy_state(request: v1.CopyQueueStateRequest, queue: Queue) -> None:
-    """Take a page from a mirror, unless the queue has given jobs of its topics here (rule 80). It may be repeated."""
+    """Apply a page from a mirror, unless the queue has delivered jobs of its topics here (rule 80). Idempotent."""
     own: list[QueuePartition] = []
     for name in {one.topic: None for one in request.state.partitions}:
         topic = topic_named(queue.context.coordinator.image, name)
@@ -480,7 +480,7 @@ def copy_state(request: v1.CopyQueueStateRequest, queue: Queue) -> None:
 
 
 def restore_state(page: v1.QueueStatePage, search: LetterSearch, queue: Queue, *, is_copy: bool = False) -> None:
-    """Take a page that `read_state` has returned. Repeating it does no harm."""
+    """Apply a page that `read_state` has returned. Idempotent."""
     if not is_copy:
         queue.check_unused(with_letters=False)
     image, coordinator = queue.context.coordinator.image, queue.context.coordinator
@@ -489,7 +489,7 @@ def restore_state(page: v1.QueueStatePage, search: LetterSearch, queue: Queue, *
     for state in page.partitions:
         _check_state(state, topics[state.topic], queue, is_copy=is_copy)
     check_count("jobs", jobs := sum(len(state.jobs) for state in page.partitions), STATE_PAGE_JOBS)
-    for state in (one for one in page.partitions if not one.continued):  # it replaces these
+    for state in (one for one in page.partitions if not one.continued):  # the page replaces these
         known = queue.partitions.get(topics[state.topic].topic_id)
         jobs -= 0 if known is None else len(known[state.partition].entries)
     if jobs > max(0, min(MAX_OPEN_JOBS - queue.context.open_jobs, coordinator.open_limit - coordinator.open_jobs)):

@@ -12,7 +12,7 @@ Invariants:
 - Below the cursor, a record without an entry is settled. The cursor passes a record in the step that writes its entry
   (rule 50).
 - Each change of an entry is noted in `changed`, so it is in the batch of its step.
-- Each entry that may be given is in `_ready` or `lacking`. These also hold offsets that may not be given any more.
+- Each entry that may be delivered is in `_ready` or `lacking`. These also hold offsets that are no longer deliverable.
 """
 
 import heapq
@@ -45,30 +45,30 @@ from penstock.raft.metadata.image import EMPTY_IMAGE
 from penstock.raft.metadata.queues import QueueInfo
 
 LOG_START = -1
-"""As a cursor: wherever the log starts."""
+"""A cursor value that means the log start offset, wherever that is."""
 NO_EPOCH = -1
 STEP_CHANGES = 5_000
-"""A step begins no further work when it has changed so many entries, so that the event loop is not busy for long."""
+"""A step starts no further work once it has changed this many entries, so that it does not block the event loop."""
 CACHED_BYTES = 200
-"""What a content takes in memory besides its size."""
+"""The memory overhead of a cached job, on top of its size."""
 LISTED_OFFSETS = 100
-"""A key with more has a deque: a list is smaller, but moves all its items when the first one goes."""
+"""A key with more open offsets gets a deque. A list is smaller, but shifts all items when the first is removed."""
 PARCEL_RECORDS = 100
 PARCEL_BYTES = 256 * 1024
 LETTER_BYTES = 1024
-"""A dead letter is at most so much larger than its record and its reason."""
+"""A dead letter is at most this much larger than its record and its reason."""
 ROOM_FACTOR = 10
-"""One of several partitions has at most so many open jobs for each place that is free in its queue (rule 57)."""
+"""One of several partitions may have at most this many open jobs for each free slot in its queue (rule 57)."""
 SOON_MS = 10 * 60_000
-"""Jobs that are due later get no more than a quarter of the cache."""
+"""Jobs that are due later than this get no more than a quarter of the cache."""
 SUSPECT_DELIVERIES = 2
-"""A suspect is given alone after so many deliveries. A worker's first death is rarely the fault of a job."""
+"""After this many deliveries, a suspect job is delivered alone. A worker's first crash is rarely a job's fault."""
 MAX_DYING = 10_000
-"""With so many unwritten dead letters in a queue, its cursors stop. Each may have a reason of 1 KiB."""
+"""A queue's cursors stop at this many unwritten dead letters. Each may have a reason of 1 KiB."""
 
 
 class Total(IntEnum):
-    """What a partition counts, by its place in the stored list."""
+    """The counters of a partition. Each value is an index into the stored list."""
 
     DONE = 0
     GIVEN_UP = 1
@@ -94,7 +94,7 @@ class Parcel:
         self.number = number
         self.source = source
         self.target_id = target_id
-        """Empty: there was no such topic."""
+        """The id of the dead-letter topic, or empty if that did not exist."""
         self.target_partition = target_partition
         self.entries: list[Entry] = []
         self.size = 0
@@ -110,7 +110,7 @@ class Entry:
     offset: int
     size: int
     key_hash: int
-    """0: it waits for no other record."""
+    """The hash of the record's key, or 0 if it waits for no other record."""
     append_time_ms: int
     deliveries: int = 0
     has_expired: bool = False
@@ -121,13 +121,13 @@ class Entry:
     backoff_ms: int = 0
     """The delay with which it was put back."""
     is_dated: bool = False
-    """With a back-off: the time was known then, so the next coordinator may believe `due_ms` (rule 52)."""
+    """Whether the wall time was known when the back-off began, so the next coordinator may trust `due_ms` (rule 52)."""
     lease: Lease | None = None
     parcel: Parcel | None = None
     reason: str = ""
-    """With a parcel: why it was given up."""
+    """Why the job was given up, if it is in a parcel."""
     timer_ms: int = 0
-    """Leased: when that ends; 0 until its step is committed. Waiting: when it is due; 0 if it is."""
+    """If leased: when the lease ends (0 until its step is committed). If waiting: when the job is due (0 if now)."""
 
 
 class CoordinatorContext:
@@ -144,17 +144,17 @@ class CoordinatorContext:
         self.leases: Deadlines[Entry] = Deadlines(20)
         self.delays: Deadlines[Entry] = Deadlines(10)
         self.backoffs: Deadlines[Entry] = Deadlines(10)
-        """By monotonic time, and `delays` by wall time. A back-off of an earlier coordinator may be in both."""
+        """Back-offs by monotonic time; `delays` is by wall time. An earlier coordinator's back-off may be in both."""
         self.cache_limit = 0
-        """Bytes that this coordinator may have: the node's limit, less what its others have."""
+        """This coordinator's cache size in bytes: the node's limit minus what the other coordinators use."""
         self.cached_bytes = 0
         self.open_limit = 0
         self.open_jobs = 0
         self.partitions = 0
         self.changes = 0
-        """Of entries, in this step."""
+        """The number of entries changed in this step."""
         self.started: list[Entry] = []
-        """Their leases begin, or begin again, when this step is committed."""
+        """The entries whose leases start or restart when this step is committed."""
         self._counter = 0
 
     def new_number(self) -> bytes:
@@ -182,20 +182,20 @@ class QueueContext:
         self.open_jobs = 0
         self.dying = 0
         self.scheduled = 0
-        """Delayed jobs without a back-off. Only the wall time ends their delays."""
+        """The number of delayed jobs without a back-off. Only the wall time ends their delays."""
         self.ahead_bytes = 0
         self.dirty: dict[QueuePartition, None] = {}
-        """To be written in this step."""
+        """The partitions to write in this step."""
         self.offering: dict[QueuePartition, None] = {}
-        """May have a job at hand. The next in turn is first."""
+        """The partitions that may have a deliverable job in memory, in the order of their turns."""
         self.to_plan: dict[QueuePartition, None] = {}
-        """May need a read."""
+        """The partitions that may need a read."""
         self.to_sweep: dict[QueuePartition, None] = {}
-        """May have waiting entries below their floor or log start."""
+        """The partitions that may have waiting entries below their floor or log start."""
         self.parcels: dict[Parcel, None] = {}
         self.unsent: dict[Parcel, None] = {}
         self.dropped: list[Entry] = []
-        """Given up in this step without a dead-letter topic."""
+        """The jobs given up in this step without a dead-letter topic."""
 
     @property
     def is_full(self) -> bool:
@@ -231,7 +231,7 @@ class QueuePartition:
         self.cursor = LOG_START
         self.cursor_epoch = NO_EPOCH
         self.floor = 0
-        """Of a purge. Nothing below it, or below the log start, is given."""
+        """The offset of the last purge. Nothing below it, or below the log start, is delivered."""
         self.log_start_offset = 0
         self.totals = [0] * len(Total)
         self.entries: dict[int, Entry] = {}
@@ -243,13 +243,13 @@ class QueuePartition:
         self.put_back = self.delayed = self.dying = 0
         self._ready: list[int] = []
         self.lacking: list[int] = []
-        """Heaps of offsets. The contents of the second must be read again."""
+        """Like `_ready`, a heap of offsets, but the contents of these must be read again."""
         self._keys: dict[int, list[int] | deque[int]] = {}
         """The open offsets of each key, ascending."""
         self._leased_keys: set[int] = set()
         self._stale: list[int] = []
         self._parcel: Parcel | None = None
-        """The one of this step that takes further records."""
+        """This step's parcel, which still accepts records."""
         # What was read:
         self._contents: dict[int, JobContent] = {}
         self.ahead: deque[JobContent] = deque()
@@ -258,10 +258,10 @@ class QueuePartition:
         self.read_offset = LOG_START
         self.read_epoch = NO_EPOCH
         self.generation = 0
-        """Reads that were begun in an earlier one are ignored."""
+        """Reads that began in an earlier generation are ignored."""
         self.end_offset: int | None = None
         self.next_append_time_ms: int | None = None
-        """Of a record that is not much later than the first unread one."""
+        """The append time of the first unread record, or of one shortly after it."""
         self.error: PenstockError | None = None
 
     # ---- settling
@@ -338,7 +338,7 @@ class QueuePartition:
         """Open a record in the state that its entry has."""
         self._insert(entry)
         self._enter(entry)
-        if entry.backoff_ms and entry.is_dated:  # a part of it has passed under another coordinator
+        if entry.backoff_ms and entry.is_dated:  # part of the back-off passed under another coordinator
             self._coordinator.delays.add(entry, entry.due_ms)
         self._offer(entry)
 
@@ -397,7 +397,7 @@ class QueuePartition:
         entry.lease, entry.parcel, entry.timer_ms, entry.due_ms, entry.backoff_ms = None, None, 0, 0, 0
 
     def _start(self, entry: Entry) -> None:
-        """Let a lease begin when this step is committed. It is written also if it only begins again (rule 47)."""
+        """Start a lease when this step is committed. The entry is written even if the lease only restarts (rule 47)."""
         entry.timer_ms = 0
         self._coordinator.started.append(entry)
         self._note(entry.offset)
@@ -448,7 +448,7 @@ class QueuePartition:
 
     @property
     def lowest_offset(self) -> int:
-        """Nothing below it is given."""
+        """The lowest offset that may be delivered."""
         return max(self.floor, self.log_start_offset)
 
     @property
@@ -459,7 +459,7 @@ class QueuePartition:
 
     @property
     def at_hand(self) -> int:
-        """At most so many jobs can be given without a read."""
+        """An upper bound on the jobs that can be delivered without a read."""
         return len(self._ready) + (0 if self.is_full else len(self.ahead))
 
     @property
@@ -474,7 +474,7 @@ class QueuePartition:
         return not hashed or (self._keys[hashed][0] == entry.offset and hashed not in self._leased_keys)  # rule 51
 
     def state_of(self, entry: Entry) -> str:
-        """Return what operators call the state of an entry."""
+        """Return an entry's state as it is shown to operators."""
         waiting = "delayed" if entry.timer_ms else "waiting" if self._may_give(entry) else "blocked"
         if entry.parcel is not None:
             return "oversized" if entry.parcel.is_oversized else "dying"
@@ -527,7 +527,7 @@ class QueuePartition:
         return bool(ready)
 
     def give_next(self, delivery: Delivery) -> bool:
-        """Move the cursor over what was read, and lease what may be given. Return whether it can go on."""
+        """Move the cursor over what was read, and lease what is deliverable. Return whether it can go on."""
         ahead, queue, coordinator = self.ahead, self.queue, self._coordinator
         is_ordered = queue.info.settings.ordered
         while ahead and delivery.jobs_left > 0 and not self.is_full and coordinator.changes < 2 * STEP_CHANGES:
@@ -628,7 +628,7 @@ class QueuePartition:
     # ---- reading
 
     def first_lacking(self) -> int | None:
-        """Return the lowest offset that could be given if its content were read again."""
+        """Return the lowest offset that could be delivered if its content were read again."""
         lacking = self.lacking
         while lacking:
             entry = self.entries.get(lacking[0])
@@ -692,7 +692,7 @@ class QueuePartition:
         self._drop(entry)
 
     def purge(self, offset: int) -> int:
-        """Give nothing below an offset any more. Return how many waiting jobs that concerns."""
+        """Stop delivering jobs below an offset. Return the number of waiting jobs that this drops."""
         if offset <= self.floor:
             return 0
         waiting = self.waiting_below(offset)
@@ -749,7 +749,8 @@ class QueuePartition:
     def diverge(self, end_offset: int, last_epoch: int | None) -> None:
         """After an unclean election, the log has other records from this offset on, or none.
 
-        `last_epoch`: of the record before. None: the log may differ below too, and the next read will tell.
+        `last_epoch` is the epoch of the preceding record. If it is None, the log may differ below too, and the next
+        read will tell.
         """
         lost = [entry for entry in self.entries.values() if entry.offset >= end_offset]
         parcels = {entry.parcel: None for entry in lost if entry.parcel is not None}
@@ -766,7 +767,7 @@ class QueuePartition:
         self.forget_contents()
 
     def extend(self, cursor: int, floor: int) -> None:
-        """Move on in the step that adds a further page of a mirror's open jobs (rule 80)."""
+        """Advance the cursor and floor, in the step that adds another page of a mirror's open jobs (rule 80)."""
         self.cursor, self.floor = cursor, floor
         self.queue.dirty[self] = None
         self.forget_contents()

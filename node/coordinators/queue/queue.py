@@ -32,15 +32,15 @@ from penstock.raft.metadata.mirrors import describe_mirror
 from penstock.raft.metadata.queues import QueueInfo
 
 IDLE_MS = 10_000
-"""A worker, or a selection of partitions, counts for so long after its last call."""
+"""A worker, or a selection of partitions, counts as active for this long after its last call."""
 READ_WAIT_MS = 2_000
-"""A call without settlements waits so long for jobs that exist and are being read, also if its own wait is shorter."""
+"""A call without settlements waits this long for existing jobs that are being read, even if it asked for less."""
 WAITING_CALLS = 10_000
 IDLE_SELECTIONS = 100
 """Above this number, selections for which no call waits are dropped."""
 SENDING_PARCELS = 8
 PARCEL_PAUSE_MS = 1_000
-"""Between attempts to publish a refused parcel."""
+"""The pause between attempts to publish a refused parcel."""
 
 Reply: TypeAlias = Callable[[object], bool]
 """Takes an answer or a PenstockError, and returns whether the caller still waited. Only the shell calls it."""
@@ -62,7 +62,7 @@ class WorkerCall:
         self.step = 0
         """The number of the step that made its settlements."""
         self.selection: Selection | None = None
-        """While it waits."""
+        """The partitions that the call takes jobs from, while it waits."""
         self.timer_ms = 0
 
 
@@ -76,12 +76,12 @@ class Selection:
         self.members: dict[QueuePartition, None] = {}
         self.waiting: dict[WorkerCall, None] = {}
         self.yielding: dict[WorkerCall, None] = {}
-        """Of the waiting calls, those that are past their `yield_ms`."""
+        """The waiting calls that are past their `yield_ms`."""
         self.used_ms = 0
 
 
 class QueueTopic(NamedTuple):
-    """A topic that a queue has met. It may have been deleted since."""
+    """A topic in which a queue has started. It may have been deleted since."""
 
     topic_id: bytes
     source: bytes
@@ -113,29 +113,29 @@ class Queue:
         self._answers = answers
         self.topics: dict[str, QueueTopic] = {}
         self.partitions: dict[bytes, list[QueuePartition]] = {}
-        """Of those topics that exist."""
+        """The partitions by topic id, only for topics that still exist."""
         self.retried: dict[TopicPartition, int] = {}
-        """In dead-letter topics: the letters below these offsets were retried. `operations.retire` adds longer keys."""
+        """Per dead-letter partition, the offset below which all was retried. `operations.retire` adds longer keys."""
         self.listing: tuple[object, list[int]] = None, []
-        """What is being read page by page, and its sorted offsets."""
-        self.letter_scans: dict[TopicPartition, tuple[object, dict[int, Any]]] = {}  # of holds.py
+        """The listing that is being read page by page, and its sorted offsets."""
+        self.letter_scans: dict[TopicPartition, tuple[object, dict[int, Any]]] = {}  # the cache of holds.py
         self.changed_topics: dict[str, None] = {}
         self.changed_retried: dict[TopicPartition, None] = {}
         self.reads = ReadPlanner(self.context, self._is_awaited)
         self.workers: dict[str, int] = {}
-        """With the time of their last call."""
+        """The workers, each with the time of its last call."""
         self._selections: dict[_SelectionKey, Selection] = {}
         self._selected: dict[QueuePartition, dict[Selection, None]] = {}
         self._awaited: dict[Selection, None] = {}
         self._waiting = 0
         self._sending = 0
         self._refused: dict[Parcel, int] = {}
-        """With the time of the next attempt."""
+        """The refused parcels, each with the time of its next attempt."""
         self.dead_letter_error: PenstockError | None = None
 
     @property
     def info(self) -> QueueInfo:
-        """Name, id and settings."""
+        """The queue's name, id and settings."""
         return self.context.info
 
     def all_partitions(self) -> list[QueuePartition]:
@@ -176,13 +176,13 @@ class Queue:
     # ---- topics
 
     def meet(self, topic: TopicInfo, cursors: Sequence[int] = ()) -> None:
-        """Begin in a topic, unless the queue has met its name. Partitions without a cursor begin at their start."""
+        """Start in a topic, unless the queue knows its name. Partitions without a cursor begin at their log start."""
         if topic.name not in self.topics:
             self.check_room([topic])
             self._begin(topic, cursors)
 
     def check_room(self, topics: Sequence[TopicInfo]) -> None:
-        """Raise an error if the queue cannot begin in those of these topics that it has not met."""
+        """Raise an error if the queue has no room for those of these topics that are new to it."""
         new = [topic for topic in topics if topic.name not in self.topics]
         for topic in new:
             self._check_source(topic)
@@ -209,7 +209,7 @@ class Queue:
             partition.clear(cursors[partition.index] if partition.index < len(cursors) else LOG_START)
 
     def own_source(self, topic_id: bytes) -> bytes:
-        """Return what dead letters call a topic, unless a restore says otherwise."""
+        """Return the id by which dead letters refer to a topic, unless a restore has set another."""
         return self.info.queue_id.to_bytes(8) + topic_id
 
     def follows(self, topic: TopicInfo) -> bool:
@@ -223,7 +223,7 @@ class Queue:
         self.changed_topics[name] = None
 
     def grow(self, topic: TopicInfo) -> None:
-        """Add the partitions that the queue lacks of a topic that it has met."""
+        """Add the missing partitions of a topic that the queue already reads."""
         partitions = self.partitions.setdefault(topic.topic_id, [])
         if len(partitions) == len(topic.partitions):
             return
@@ -235,7 +235,7 @@ class Queue:
                 self._fill(key, selection)
 
     def forget(self, name: str) -> None:
-        """Be as if the queue had never met a topic."""
+        """Forget a topic, as if the queue had never read it."""
         if name in self.topics:
             self._drop_partitions(self.topics.pop(name).topic_id)
             self.changed_topics[name] = None
@@ -251,7 +251,7 @@ class Queue:
                 del selection.members[partition]
 
     def follow(self, info: QueueInfo) -> None:
-        """The metadata has changed. A topic that was made again is another one, and begins at its start (rule 58)."""
+        """Apply new metadata. A recreated topic counts as a new one, and is read from its start (rule 58)."""
         self.context.info, image = info, self._coordinator.image
         for name, met in list(self.topics.items()):
             topic = image.topics.get(image.topic_ids.get(name, b""))
@@ -402,7 +402,7 @@ class Queue:
 
     @property
     def has_work(self) -> bool:
-        """Whether another step has something to do, also if nothing arrives. Each part of a step may leave some."""
+        """Whether another step has work even if nothing arrives. Each phase of a step may leave some."""
         context = self.context
         if context.to_sweep or (context.unsent and self._sending < SENDING_PARCELS):
             return True
@@ -419,7 +419,7 @@ class Queue:
                 self._serve(selection)
 
     def _serve(self, selection: Selection) -> None:
-        """Repeats go first, partitions take turns, and the calls share what there is."""
+        """Serve a selection: redeliveries go first, partitions take turns, and the calls share the jobs."""
         offering = self.context.offering
         partitions = [partition for partition in offering if partition in selection.members]
         known = sum(partition.at_hand + partition.unread for partition in partitions)
@@ -447,7 +447,7 @@ class Queue:
     def _give_by_turns(
         self, turns: deque[QueuePartition], give: Callable[[QueuePartition, Delivery], bool], delivery: Delivery
     ) -> None:
-        """Fill a delivery from the first partitions. One that has given goes last; one that has no more leaves."""
+        """Fill a delivery round-robin. A partition that has delivered goes last, and an exhausted one is removed."""
         offering = self.context.offering
         while turns and delivery.jobs_left > 0:
             partition, before = turns[0], len(delivery.jobs)
@@ -474,7 +474,7 @@ class Queue:
                     self._answer(call)
 
     def tick(self) -> None:
-        """Forget who has not called for some time, and let refused parcels be sent again."""
+        """Forget idle workers and selections, and allow refused parcels to be sent again."""
         now_ms = self._coordinator.now_ms
         self.workers = {worker: seen_ms for worker, seen_ms in self.workers.items() if now_ms - seen_ms < IDLE_MS}
         for key, selection in list(self._selections.items()):

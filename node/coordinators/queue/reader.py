@@ -17,10 +17,10 @@ KEPT_RECORDS = 20_000
 KEPT_BYTES = 8 * 1024 * 1024
 """A read ends with the record that exceeds one of these, also within a batch."""
 STRICT_BYTES = 256 * 1024
-"""Instead of KEPT_BYTES, for reads at the end of a log: each partition may have one."""
+"""Replaces KEPT_BYTES for reads at the end of a log, since every partition may have such a read."""
 RECORDS_BYTES = 256 * 1024
 UNBOUNDED_READS = 4
-"""Reads at a time that return at least one batch, however large it is. For each leader: a silent one keeps its own."""
+"""The limit on concurrent reads that return at least one batch of any size. Per leader, as one may hang."""
 
 
 class QueueReader:
@@ -84,9 +84,9 @@ class QueueReader:
         return ReadResult(*ends, kept.contents, next_offset, last_epoch, peeked_ms, response.high_watermark)
 
     async def _split(self, batch: StoredBatch, first: int, kept: "_KeptContents", *, is_strict: bool) -> bool | None:
-        """Keep the records of a batch. Return whether these were all. None: it expands too much for a strict read.
+        """Keep a batch's records. Return whether all fit, or None if it expands too much for a strict read.
 
-        What is unreadable stands at the batch's last offset.
+        An unreadable batch gets a placeholder at the batch's last offset.
         """
         try:
             splitter = BatchSplitter(batch)

@@ -17,21 +17,21 @@ from penstock.protocol.reasons import Reason
 BACKLOG_BYTES = 256 * 1024
 TAIL_BYTES = 64 * 1024
 BACKLOG_READS = 4
-"""Of one queue at a time."""
+"""The maximum number of concurrent backlog reads of one queue."""
 AHEAD_BYTES = 512 * 1024
-"""A partition is read no further while the records ahead of its cursor take so much memory."""
+"""Read-ahead for a partition stops while the records ahead of its cursor take this much memory."""
 QUEUE_AHEAD_BYTES = 8 * 1024 * 1024
 """Above this, a queue reads only for calls that wait."""
 SPARED_BYTES = 1024 * 1024
-"""A queue with waiting calls keeps so much also when the cache is full, or it would split a batch again and again."""
+"""A queue with waiting calls keeps this much even if the cache is full, or it would split a batch repeatedly."""
 READY_JOBS = 2_000
-"""Nothing is read again while so many are at hand."""
+"""No content is read again while this many jobs are ready in memory."""
 TAIL_WAIT_MS = 10_000
 WATCH_WAIT_MS = 30_000
 WATCH_PAUSE_MS = 1_000
-"""Least time between news of a partition and the next watch."""
+"""The minimum time between an update about a partition and its next watch."""
 WATCH_SPACING_MS = 10
-"""The same, for each partition of the coordinator's queues. So it makes at most 100 watches a second."""
+"""The same minimum, per partition of the coordinator's queues. This allows at most 100 watches a second."""
 
 
 class ReadKind(Enum):
@@ -55,7 +55,7 @@ class QueueRead(NamedTuple):
     known_start: int = 0
     known_end: int = -1
     is_backlog: bool = False
-    """Otherwise it returns no batch that is larger than `max_bytes`, or that expands much."""
+    """Only a backlog read may return a batch that is larger than `max_bytes`, or that expands a lot."""
     peeks: bool = False
 
 
@@ -80,17 +80,17 @@ class ReadPlanner:
         self._is_awaited = is_awaited
         self.active: dict[QueuePartition, None] = {}
         self.unknown: dict[QueuePartition, None] = {}
-        """Active partitions of which no read has said since then how much they have."""
+        """The active partitions whose backlog no read has reported since they became active."""
         self.stocked: dict[QueuePartition, None] = {}
         """Partitions that are known to have jobs which must be read first."""
         self._backlog: dict[QueuePartition, None] = {}
-        """Wait for their turn."""
+        """The partitions that wait for their turn at a backlog read."""
         self._backlog_reads = 0
         self._under_way: dict[tuple[QueuePartition, ReadKind], QueueRead] = {}
         self._failed: dict[QueuePartition, None] = {}
-        """Not read until the next tick."""
+        """The partitions whose read has failed. They are not read until the next tick."""
         self._unwatched: dict[QueuePartition, int] = {}
-        """With the time from which on they may be watched."""
+        """The partitions without a watch, each with the earliest time for the next one."""
 
     def add(self, partition: QueuePartition) -> None:
         """The queue has another partition."""
@@ -119,7 +119,7 @@ class ReadPlanner:
 
     def is_coming(self, partition: QueuePartition) -> bool:
         """Whether a read may soon bring jobs that exist already."""
-        if partition.is_full:  # only records that are open can be given
+        if partition.is_full:  # only records that are open can be delivered
             return partition.error is None and partition.first_lacking() is not None
         return partition.error is None and (partition in self.unknown or partition in self.stocked)
 
@@ -222,7 +222,7 @@ class ReadPlanner:
     # ---- results
 
     def on_read(self, read: QueueRead, result: ReadResult | PenstockError) -> None:
-        """Take what a read has found, or why it has failed."""
+        """Handle the result or the error of a read."""
         partition, queue = read.partition, self._queue
         self._backlog_reads -= read.is_backlog
         if self._under_way.get((partition, read.kind)) is not read:

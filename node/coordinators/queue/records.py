@@ -82,7 +82,7 @@ def _write_partition(partition: QueuePartition, written: pb.QueueLogPartition) -
 
 
 class StoredState(NamedTuple):
-    """What some entries have in common."""
+    """The stored state that a group of entries has in common."""
 
     deliveries: int
     has_expired: bool
@@ -90,14 +90,14 @@ class StoredState(NamedTuple):
     due_ms: int
     lease: Lease | None
     parcel: tuple[bytes, bytes, int] | None
-    """Number, and the topic id and partition of its target."""
+    """The parcel's number, and the topic id and partition of its target."""
     reason: str
     backoff: tuple[int, bool]
 
 
 @dataclass(slots=True)
 class StoredPartition:
-    """What the log says of a partition."""
+    """A partition's state, as replayed from the log."""
 
     cursor: int = 0
     cursor_epoch: int = 0
@@ -107,21 +107,21 @@ class StoredPartition:
     entries: dict[int, tuple[int, int, int, StoredState]] = field(default_factory=dict)
     """By offset: size, hash of the key, append time, and the rest."""
     again_from: int | None = None
-    """Records about the partition may have been given up. Then jobs from this offset on may be open."""
+    """Set if log records about the partition may be lost. Jobs from this offset on may then be open."""
 
 
 @dataclass(slots=True)
 class StoredQueue:
-    """What the log says of a queue."""
+    """A queue's state, as replayed from the log."""
 
     topics: dict[str, QueueTopic] = field(default_factory=dict)
     partitions: dict[TopicPartition, StoredPartition] = field(default_factory=dict)
-    """Also of topics that were forgotten or deleted."""
+    """The partitions, including those of topics that were forgotten or deleted."""
     retried: dict[TopicPartition, int] = field(default_factory=dict)
 
 
 RESTATING_RECORDS = 5_000
-"""A trimmed log has stated all its open jobs within so many records, unless they are more than ten million."""
+"""A trimmed log restates all its open jobs within this many records, unless there are over ten million."""
 
 
 class QueueLogTable:
@@ -129,13 +129,13 @@ class QueueLogTable:
 
     def __init__(self, log_start_offset: int = 0) -> None:
         self._incomplete_for = RESTATING_RECORDS if log_start_offset else 0
-        """For so many more records, jobs may be open of which the table knows nothing (rule 55)."""
+        """For this many more records, there may be open jobs that the table does not know (rule 55)."""
         self.queues: dict[int, StoredQueue] = {}
-        """By id, also those that were deleted."""
+        """The queues by id, including deleted ones."""
         self.metadata_version = 0
         self.log_bytes = 0
         self._again_from: int | None = None
-        """For the partitions that are first met from now on."""
+        """The `again_from` of partitions that first appear from now on."""
 
     def apply_gap(self) -> None:
         """Records are missing here, because an operator has given them up (rule 77)."""
@@ -188,11 +188,11 @@ def _apply(written: pb.QueueLogPartition, stored: StoredPartition) -> None:
 
 
 LOADED_ENTRIES = 5_000
-"""`load_queue` pauses after so many."""
+"""`load_queue` pauses after this many entries."""
 
 
 def load_queue(queue: Queue, stored: StoredQueue, image: MetadataImage) -> Iterator[None]:
-    """Give a new queue the state that the log has, and empty that. Yields now and then, so that others can work.
+    """Move the replayed state into a new queue, emptying `stored`. Yields periodically, so that other tasks can run.
 
     What the metadata lacks was deleted. Leases go on (rule 48), and parcels keep their numbers (rule 54).
     """

@@ -65,7 +65,7 @@ LOG = logging.getLogger("penstock.node.coordinators.transaction.coordinator")
 EXPIRY_MS = 7 * 24 * 3_600_000
 EXPIRY_CHECK_MS = 30_000
 UNFINISHED = 10
-"""Participants in a summary that do not show the end of their transaction yet."""
+"""The maximum number of unfinished participants that a summary lists."""
 
 
 SendEnd = Callable[[TransactionKey, Participant, bool, Callable[[PenstockError | None], None]], None]
@@ -100,11 +100,11 @@ class TransactionCoordinatorDependencies:
     max_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
     """Longest timeout that a producer may ask for. Those that have begun with a longer one keep it."""
     most_ids: int = MAX_TRANSACTIONAL_IDS
-    """Of all coordinators together."""
+    """The limit on transactional ids, for all coordinators together."""
     keep_ms: int = EXPIRY_MS
     """An id that was used within this time is not forgotten to make room."""
     is_own_producer_id: Callable[[int], bool] = lambda _: True
-    """False: another cluster may have it too."""
+    """Returns False for a producer id that another cluster may have too."""
 
 
 _FOR_GOOD = frozenset({Reason.PRODUCER_FENCED, Reason.UNKNOWN_TRANSACTIONAL_ID, Reason.TRANSACTION_ABORTED})
@@ -169,17 +169,18 @@ class TransactionCoordinator(BaseCoordinator):
         )
 
     def has(self, transactional_id: str) -> bool:
-        """Whether somebody has used this id."""
+        """Return whether this transactional id has been used."""
         self._check_active()
         return self._table.get(transactional_id) is not None
 
     async def take_over(
         self, transactional_id: str, request: InitProducerEvent, present: TransactionKey | None = None
     ) -> TransactionKey:
-        """Begin for a client that cannot say which takeovers it has seen, and replaces whoever has the id.
+        """Initialize a client that cannot say which takeovers it has seen. It replaces the id's current producer.
 
-        `present`: what the client was told last, if it goes on (KIP-360). Then the instance is named after that, so the
-        repeated request gets the answer of the first one. Raises PRODUCER_FENCED if there was another instance since.
+        `present` is the client's last producer id and epoch, if it continues (KIP-360). Then the instance is named
+        after that, so the repeated request gets the answer of the first one. Raises PRODUCER_FENCED if there was
+        another instance since.
         """
         messages.check_transactional_id(transactional_id)
         self._check_active()
@@ -192,7 +193,7 @@ class TransactionCoordinator(BaseCoordinator):
         return transaction
 
     def _check_present(self, transactional_id: str, named: TransactionKey, request: InitProducerEvent) -> None:
-        """Check that a client still has its transactional id. Perhaps it has begun anew, and was not told so."""
+        """Check that a client still has its transactional id. It may have reinitialized and missed the answer."""
         state = self._table.get(transactional_id)
         if state is None or request.instance_id == state.instance_id:
             return
@@ -219,7 +220,7 @@ class TransactionCoordinator(BaseCoordinator):
         return find()
 
     def present(self, transactional_id: str, kept: TransactionKey) -> TransactionKey:
-        """Return the transaction that a producer means which keeps its epoch.
+        """Return the transaction meant by a producer that keeps its epoch across transactions.
 
         Raises TRANSACTION_ENDING until the former one has ended everywhere, TRANSACTION_ABORTED if the producer has not
         noticed that, PRODUCER_FENCED, UNKNOWN_TRANSACTIONAL_ID.
@@ -238,12 +239,12 @@ class TransactionCoordinator(BaseCoordinator):
         return state.transaction
 
     async def find_present(self, transactional_id: str, kept: TransactionKey) -> CurrentTransaction:
-        """Do the same, but refuse for good only if this coordinator was not replaced."""
+        """Like `present`, but refuse permanently only after confirming that this coordinator was not replaced."""
         transaction = await self._surely(transactional_id, partial(self.present, transactional_id, kept))
         return CurrentTransaction(transaction, self._table.committed_since(transactional_id))
 
     def has_participant(self, transactional_id: str, participant: Participant) -> bool:
-        """Whether it is registered in the id's present transaction. False while this does not serve."""
+        """Return whether a participant is in the id's current transaction. False while this does not serve."""
         state = self._table.get(transactional_id) if self.state is CoordinatorState.ACTIVE else None
         return state is not None and participant in state.participants
 
@@ -255,7 +256,7 @@ class TransactionCoordinator(BaseCoordinator):
     async def finish(
         self, transactional_id: str, transaction: TransactionKey, *, committed: bool, is_kept: bool
     ) -> EndTransactionResult:
-        """End a transaction for one of Kafka's clients. `is_kept`: it keeps its epoch."""
+        """End a transaction for a Kafka client. `is_kept` says that the client keeps its epoch."""
         if is_kept:
             return await self._finish_kept(transactional_id, transaction, committed=committed)
         ended: EndTransactionResult = await self._request(transactional_id, EndTransactionEvent(transaction, committed))
@@ -278,10 +279,11 @@ class TransactionCoordinator(BaseCoordinator):
         return self._find(transactional_id).unnoticed == kept
 
     def _check_decision(self, transactional_id: str, *, committed: bool) -> None:
-        """A client that keeps its epoch never changes its mind. If it seems to, it means the next transaction.
+        """Check for a contrary decision. From a client that keeps its epoch, it refers to the next transaction.
 
-        So does one that has taken over: what is decided here is the transaction of its predecessor. That the decided
-        one has ended everywhere can be known only to a former coordinator: it is written with the next record.
+        The same holds for a client that has taken over: what is decided here is the transaction of its predecessor.
+        Only a former coordinator may know that the decided one has ended everywhere, since that is written with the
+        next record.
         """
         state = self._find(transactional_id)
         if state.is_decided and (state.taken or (state.state is TransactionPhase.COMMITTING) is not committed):
@@ -301,7 +303,7 @@ class TransactionCoordinator(BaseCoordinator):
         )
 
     async def _await_metadata(self, version: int) -> None:
-        """Wait until this node knows the topics that a program has seen. Raises METADATA_BEHIND."""
+        """Wait until this node knows the topics that a client has seen. Raises METADATA_BEHIND."""
         if self._dependencies.image().version >= version:
             return
         try:
@@ -329,7 +331,7 @@ class TransactionCoordinator(BaseCoordinator):
                 self._core.withdraw(transactional_id, answer)
 
     def describe(self, transactional_id: str) -> pb.DescribeTransactionResponse:
-        """Raises UNKNOWN_TRANSACTIONAL_ID."""
+        """Describe a transactional id. Raises UNKNOWN_TRANSACTIONAL_ID."""
         state = self._find(transactional_id)
         return pb.DescribeTransactionResponse(
             transaction=self._summary(transactional_id, state),
@@ -407,7 +409,7 @@ class TransactionCoordinator(BaseCoordinator):
         return topic is not None and participant.partition < len(topic.partitions)
 
     def _is_deleted(self, participant: Participant) -> bool:
-        """Rule 41. A registered topic was in the metadata, and this node's metadata is not older than that."""
+        """Return whether a participant's topic is gone (rule 41). This node's metadata postdates its registration."""
         return not isinstance(participant, TransactionGroupParticipant) and (
             participant.topic_id not in self._dependencies.image().topics
         )
@@ -470,7 +472,7 @@ class TransactionCoordinator(BaseCoordinator):
         record = self._core.build(transactional_id, self._dependencies.wall.now_ms())
         state = None if record is None else record.state
         if state is not None and state.state is TransactionPhase.ABORTING and state.cause == self._transitions.too_many:
-            advice = CountLimit.TRANSACTION_PARTITIONS.remedy  # Kafka's clients hear no cause
+            advice = CountLimit.TRANSACTION_PARTITIONS.remedy  # Kafka clients are not told a cause
             LOG.warning("a transaction of %r is aborted, as %s: %s", transactional_id, state.cause, advice)
         return record
 

@@ -44,17 +44,17 @@ FIRST_PAUSE_MS = 100
 LONGEST_PAUSE_MS = 1_000
 """Pause before a participant that could not be reached is told again. It doubles from FIRST_PAUSE_MS on."""
 END_WAIT_MS = 1_000
-"""A program is told the decision about its transaction after this time, though not all participants show it."""
+"""A client is told its transaction's outcome after this time, even if some participants have no marker yet."""
 INIT_WAIT_MS = 5_000
 """Other requests wait this long for the end of the former transaction."""
 WRITE_END_MS = 1_000
 """Without a further record of the id, the end of a transaction is written after this time."""
 WAITING_REQUESTS = 10_000
-"""Requests without an answer; further ones are refused."""
+"""The maximum number of unanswered requests. Further ones are refused."""
 EXPIRED_AT_ONCE = 50
-"""Ids that one check forgets. All coordinators of a node check in the same step of its event loop."""
+"""The maximum number of ids that one check expires. All coordinators of a node check in the same loop turn."""
 LARGEST_KEPT_MS = 600_000
-"""The largest transaction counts for this long: most are open for a moment only."""
+"""How long the largest transaction is remembered, since most are open only for a moment."""
 NOBODY = ""
 """Stands for the owner of producer ids that no transactional id has: it has expired, or has used them up."""
 
@@ -79,14 +79,14 @@ class TransactionMarkerSender:
         self._is_deleted = is_deleted
         first = in_order(state.participants)
         self._untold = [(0, participant) for participant in first]
-        """When to tell whom."""
+        """The participants that still need a marker, each with the time at which to send it."""
         self._pauses: dict[Participant, int] = {}
         """The last pause of participants that answered with an error."""
         self.missing: dict[Participant, PenstockError | None] = dict.fromkeys(first)
         """Participants that do not show the end yet, and why."""
 
     def due(self, now_ms: int) -> list[SendTransactionMarker]:
-        """Return whom to tell now: everybody once, and later again who answered with an error."""
+        """Return the participants to send a marker to now: each once, and again later if it answered with an error."""
         for participant in [one for one in self.missing if self._is_deleted(one)]:
             del self.missing[participant]
         due = [participant for at_ms, participant in self._untold if at_ms <= now_ms]
@@ -137,13 +137,13 @@ Action = WriteTransactionState | AllocateProducerId | SendTransactionMarker | Se
 
 @dataclass(slots=True, eq=False)
 class _PendingTransactionRequest:
-    """A request that is not answered yet. `ticket` None: the coordinator's own request."""
+    """A request that is not answered yet. The coordinator's own requests have no `ticket`."""
 
     request: Request
     ticket: object | None
     deadline_ms: int
     is_proven: bool = False
-    """A record was built after the request had come, and was committed. So this coordinator was not replaced before."""
+    """Whether a record built after the request arrived was committed, which proves that this coordinator still led."""
 
 
 @dataclass(slots=True)
@@ -153,12 +153,12 @@ class _TransactionalIdActivity:
     since_ms: int = 0
     """When the transaction was opened, or has ended, as far as this coordinator knows."""
     opened: TransactionKey | None = None
-    """The transaction that `since_ms` means."""
+    """The transaction that `since_ms` refers to."""
     waiting: list[_PendingTransactionRequest] = field(default_factory=list)
     markers: TransactionMarkerSender | None = None
     """Exists while the transaction is decided and has not ended."""
     proving: list[_PendingTransactionRequest] = field(default_factory=list)
-    """The requests that had come when the present record was built."""
+    """The requests that had arrived when the current record was built."""
     new_producer_id: int | None = None
     is_writing: bool = False
     is_drawing: bool = False
@@ -189,7 +189,7 @@ class TransactionCoordinatorCore:
         self._active: dict[str, _TransactionalIdActivity] = {}
         self._requests = 0
         self._largest = (0, "", 0)
-        """Of the recent transaction with the most participants: their number, its id, and until when it counts."""
+        """The recent transaction with the most participants: their number, its id, and until when it counts."""
 
     def begin(self, now_ms: int) -> list[Action]:
         """The table was loaded. Timeouts begin anew, and participants are told again."""
@@ -213,7 +213,7 @@ class TransactionCoordinatorCore:
         return self._take(transactional_id, request, ticket, now_ms)
 
     def ask(self, request: AddParticipantEvent, ticket: object, now_ms: int) -> list[Action]:
-        """Take the question of a participant."""
+        """Handle a participant's query about a transaction."""
         transactional_id = self._table.owner(request.transaction.producer_id)
         if self._requests >= WAITING_REQUESTS:
             return [SendTransactionReply(ticket, TransactionRegistrationStatus.UNKNOWN)]
@@ -314,7 +314,7 @@ class TransactionCoordinatorCore:
         return self._go_on(transactional_id, activity, now_ms)
 
     def on_producer_id(self, transactional_id: str, drawn: int | PenstockError) -> list[Action]:
-        """A new producer id is there, or could not be had."""
+        """Take a newly allocated producer id, or the error of the allocation."""
         activity = self._active[transactional_id]
         activity.is_drawing = False
         if isinstance(drawn, int):
@@ -340,7 +340,7 @@ class TransactionCoordinatorCore:
         return [_refusal(one, error) for one in failed if one.ticket is not None]
 
     def _go_on(self, transactional_id: str, activity: _TransactionalIdActivity, now_ms: int) -> list[Action]:
-        """A committed state holds from now on."""
+        """Act on a state that has just been committed."""
         state = self._table.get(transactional_id)
         self._active[transactional_id] = activity
         activity.is_end_unwritten = False
@@ -363,7 +363,7 @@ class TransactionCoordinatorCore:
         state = self._table.get(transactional_id)
         if markers.missing or state is None:
             return actions
-        # All show the end. Usually the next record implies that, so it is not written at once.
+        # All participants have ended it. Usually the next record implies that, so it is not written at once.
         self._table.apply(TransactionStateRecord(transactional_id, ended(state)))
         activity.markers, activity.is_end_unwritten, activity.since_ms = None, True, now_ms
         return self._advance(transactional_id, activity)
@@ -387,7 +387,7 @@ class TransactionCoordinatorCore:
         }
 
     def count(self, holder: str) -> Count:
-        """Return how many ids there are. `holder`: what this coordinator is called."""
+        """Return the number of ids. `holder` is this coordinator's name in messages."""
         return Count(CountLimit.TRANSACTIONAL_IDS, len(self._table), self._most_ids, holder)
 
     def largest(self, now_ms: int) -> Count:
@@ -420,7 +420,7 @@ class TransactionCoordinatorCore:
     def _give_up(
         self, transactional_id: str, activity: _TransactionalIdActivity, markers: TransactionMarkerSender, now_ms: int
     ) -> list[Action]:
-        """Answer those who have waited long enough for an end."""
+        """Answer the requests that have waited long enough for a transaction to end."""
         state = self._table.get(transactional_id)
         late = [one for one in activity.waiting if one.deadline_ms <= now_ms]
         self._keep(activity, [one for one in activity.waiting if one.deadline_ms > now_ms])
@@ -453,7 +453,7 @@ class TransactionCoordinatorCore:
     def make_room(self, wall_ms: int, keep_ms: int, now_ms: int) -> list[Action]:
         """If there are too many ids, forget those that were unused longest, but none that was used within `keep_ms`.
 
-        Only EXPIRED_AT_ONCE, and the others are not looked at. Those that a wrong clock has stamped are passed over.
+        One call looks at no more than EXPIRED_AT_ONCE ids. Those that a wrong clock has stamped are skipped.
         """
         before_ms = wall_ms - keep_ms
         due = takewhile(lambda one: not before_ms < one[1].updated_ms <= wall_ms, self._table.dispensable())

@@ -31,7 +31,7 @@ _STATES = {
 
 
 def check_transactional_id(transactional_id: str) -> None:
-    """Raise INVALID_TRANSACTIONAL_ID if it is not one."""
+    """Raise INVALID_TRANSACTIONAL_ID if the id is not valid."""
     if not 1 <= len(transactional_id) <= MAX_TRANSACTIONAL_ID:
         text = f"a transactional id must have 1 to {MAX_TRANSACTIONAL_ID} characters, not {len(transactional_id)}"
         raise PenstockError(Reason.INVALID_TRANSACTIONAL_ID, text)
@@ -94,7 +94,7 @@ def _invalid(text: str) -> PenstockError:
 
 
 class TransactionListFilter(NamedTuple):
-    """Which transactional ids a list shows: the first ones after an id. No states: all."""
+    """Selects the transactional ids of a listing: the first ones after an id. Empty `states` match every state."""
 
     states: Set[int] = frozenset()
     min_duration_ms: int = 0

@@ -1,4 +1,4 @@
-"""Whose producer ids are. They are numbers in a row, so a user could guess one and disturb transactions of others.
+"""Maps producer ids to their owners. The ids are consecutive, so a user could guess one and disturb its owner.
 
 A coordinator is asked once for each producer id: it belongs to one transactional id for ever. That no transactional id
 has it may change, so this is asked again after a while. Loop thread only.
@@ -17,11 +17,11 @@ from penstock.v1.access_service_pb2 import OPERATION_WRITE, RESOURCE_TYPE_TRANSA
 NOBODY = ""
 """No transactional id has the producer id: an idempotent producer uses it, or nobody does."""
 NOBODY_S = 600.0
-"""How long that counts for batches outside of transactions."""
+"""How long the answer NOBODY is cached for batches outside of transactions."""
 NOBODY_YET_S = 1.0
-"""How long it counts for batches in transactions: the id may be new."""
+"""How long the answer NOBODY is cached for transactional batches, whose id may be new."""
 MAX_KNOWN = 100_000
-"""Producer ids. Above this number all are forgotten."""
+"""The maximum number of cached producer ids. Above it, the cache is cleared."""
 
 Ask = Callable[[int], Awaitable[str]]
 
@@ -43,7 +43,7 @@ class ProducerIdOwnerCache:
     def __init__(self, ask: Ask) -> None:
         self._ask = ask
         self._known: dict[int, tuple[str, float]] = {}
-        """With the time of the answer."""
+        """The owner of each producer id, with the time of the answer."""
 
     def knows(self, producer_id: int, *, transactional: bool) -> bool:
         """Whether a batch of this producer can be checked now."""
@@ -65,7 +65,7 @@ class ProducerIdOwnerCache:
             permissions.check_some(OPERATION_WRITE, RESOURCE_TYPE_TRANSACTIONAL_ID)
 
     async def check_transaction(self, permissions: CallerPermissions, producer_id: int) -> None:
-        """Do the same for a call that takes part in a transaction of this producer."""
+        """Like `check`, for a call that takes part in a transaction of this producer."""
         if not permissions.is_open:
             await self.learn(producer_id, transactional=True)
             self.check_known(permissions, producer_id)
@@ -109,4 +109,4 @@ async def _nobody(producer_id: int) -> str:
 
 
 NO_OWNERS = ProducerIdOwnerCache(_nobody)
-"""Where there are no transactions."""
+"""The cache to use where there are no transactions."""

@@ -128,9 +128,9 @@ def error_of(message: pb.ParticipantEnded) -> PenstockError | None:
 
 ITEMS_PER_MESSAGE = 1_000
 PATIENCE_S = 10.0
-"""After this time without an answer, an item fails."""
+"""An item fails after this time without an answer."""
 CHECK_S = 1.0
-"""How often that is checked, and whether another node is in charge of the item."""
+"""How often items are checked for timeouts, and for a change of the node in charge."""
 
 Message = pb.TransactionQuestion | pb.ParticipantEnd
 Answer = pb.TransactionAnswer | pb.ParticipantEnded
@@ -153,14 +153,14 @@ class _TransactionPeerClientStream:
         self._forwarder = forwarder
         self._waiting: list[Message] = []
         self._unanswered: dict[int, _InFlightPeerRequest] = {}
-        """By number, in the order of sending. Has those that wait, too."""
+        """The unanswered items by number, in the order of sending, including those not sent yet."""
         self._last_number = 0
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
 
     def send(self, owner: Owner, message: Message, answered: Answered) -> None:
-        """`answered` is called once, later."""
+        """Queue an item. `answered` is called once, later."""
         self._last_number += 1
         message.number = self._last_number
         self._unanswered[self._last_number] = _InFlightPeerRequest(loop_s(), owner, answered)
@@ -186,7 +186,7 @@ class _TransactionPeerClientStream:
         except PenstockError as failure:
             error = failure
         except (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError):
-            pass  # the latter two: the channel or the call had ended
+            pass  # the last two mean that the channel or the call had ended
         except asyncio.CancelledError:  # also raised when the node cancels the call
             task = asyncio.current_task()
             if task is None or task.cancelling():
@@ -246,7 +246,7 @@ class TransactionPeerClient:
     def ask(
         self, owner: Owner, question: TransactionStatusQuery, answered: Callable[[TransactionRegistrationStatus], None]
     ) -> None:
-        """Ask the coordinator of a transaction. UNKNOWN: ask again."""
+        """Ask the coordinator of a transaction. If the answer is UNKNOWN, ask again."""
 
         def on_answer(answer: Answer | PenstockError) -> None:
             answered(
@@ -289,14 +289,14 @@ def _error(answer: object) -> PenstockError:
 # same work, which is not begun twice.
 
 MAX_UNFINISHED_ITEMS = 100_000
-"""Items of one stream that are being worked on. Further ones are refused."""
+"""The maximum number of items in progress on one stream. Further ones are refused."""
 
 Item = TypeVar("Item", bound=Hashable)
 Result = TypeVar("Result")
 
 
 class PeerRequestDeduplicator(Generic[Item, Result]):
-    """Work that other nodes wait for, by what they have sent."""
+    """The work in progress for other nodes, keyed by their request, so that a retry joins it."""
 
     def __init__(self, begin: Callable[[Item], Awaitable[Result]]) -> None:
         self._begin = begin
@@ -462,7 +462,7 @@ def _too_many() -> PenstockError:
 # ---- The router: what stays on this node is called directly.
 
 WAITING_ABORTS = 10_000
-"""Requests to abort that no coordinator has taken yet. Further ones are dropped: those transactions time out."""
+"""The limit on abort requests that wait for a coordinator. Further ones are dropped; those transactions time out."""
 
 
 class TransactionNodeLookup(Protocol):
@@ -500,7 +500,7 @@ class TransactionRequestRouter(TransactionRegistrar):
         self._ask_here = ask_here
         self._end_here = end_here
         self._aborts: dict[TransactionStatusQuery, bool] = {}
-        """Those that no coordinator has taken yet. True: the question is under way."""
+        """The abort requests that no coordinator has accepted yet, each with whether it is in flight."""
         self._tasks: set[asyncio.Future[Any]] = set()
 
     # ---- for participants

@@ -133,7 +133,7 @@ def in_order(participants: frozenset[Participant]) -> list[Participant]:
 
 
 class TransactionStateTable:
-    """The transactional ids of one partition, as its log says, and who has which producer id.
+    """The transactional ids of one partition, as replayed from its log, and the owner of each producer id.
 
     Memory grows with the ids, not with their transactions.
     """
@@ -144,7 +144,7 @@ class TransactionStateTable:
         """The transactional id of each producer id that is in use, or that a decision has named as the next one."""
         self._committed_since: dict[str, int] = {}
         self._dispensable: OrderedDict[str, TransactionMetadata] = OrderedDict()
-        """In the order of their last records. A plain dict would scan the gaps at its front for each look."""
+        """The ids that may be dropped early, oldest first. A plain dict would rescan the gaps at its front."""
 
     def __len__(self) -> int:
         return len(self._states)
@@ -165,7 +165,7 @@ class TransactionStateTable:
         return self._ids.get(producer_id)
 
     def dispensable(self) -> Iterator[tuple[str, TransactionMetadata]]:
-        """Yield the ids that may be forgotten before they expire, those first that were unused longest.
+        """Yield the ids that may be forgotten before they expire, least recently used first.
 
         They have no unfinished transaction, and have never had a second instance. The record of any other id is all
         that keeps a replaced instance from beginning again (rule 40).

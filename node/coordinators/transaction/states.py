@@ -42,20 +42,22 @@ class TransactionMetadata(NamedTuple):
     taken: bool = False
     """Another instance takes over when this transaction has ended."""
     cause: str = ""
-    """Of the last abort that the program did not ask for."""
+    """The cause of the last abort that the client did not ask for."""
     started_ms: int = 0
-    """Wall time, for people; 0: no transaction is open."""
+    """The wall time at which the transaction began, for display. 0 if none is open."""
     updated_ms: int = 0
     next_producer_id: int | None = None
     """Set with the decision in the last epoch of a producer id, or with one that gives up an id of another base."""
     former_producer_id: int | None = None
-    """In epoch 0: the producer id that it had before."""
+    """The previous producer id, set only in epoch 0."""
     kept: TransactionKey | None = None
-    """What the present instance names in all its transactions, if it keeps its first epoch, as older clients of
-    Kafka's do. None: it does not, or its last transaction was aborted without its doing."""
+    """The key that the current instance uses for all its transactions, if it keeps its first epoch, as older Kafka
+    clients do. None if it does not, or if its last transaction was aborted without its request.
+    """
     unnoticed: TransactionKey | None = None
-    """What it named before such an abort. Nothing of it is taken until it has noticed that: it asks for an abort too,
-    or renews its epoch."""
+    """The key that it used before such an abort. Its requests are refused until it has noticed the abort, which it
+    shows by asking for an abort too, or by renewing its epoch.
+    """
 
     @property
     def transaction(self) -> TransactionKey:
@@ -102,7 +104,7 @@ class EndTransactionEvent(NamedTuple):
     transaction: TransactionKey
     committed: bool
     participants: frozenset[Participant] = frozenset()
-    """Those that the program names. Others have registered themselves."""
+    """The participants that the client names. The others have registered themselves."""
 
 
 class AcknowledgeAbortEvent(NamedTuple):

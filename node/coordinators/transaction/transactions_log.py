@@ -41,7 +41,7 @@ class TransactionLogWrite:
         return [] if record is None else [record]
 
     def on_result(self, error: PenstockError | None) -> bool:
-        """Report the result. What must be written in spite of an error is asked for again."""
+        """Report the result. A write that is still needed after an error is requested again."""
         self._written(error)
         return False
 

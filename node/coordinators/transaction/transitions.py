@@ -44,7 +44,7 @@ class EndTransactionResult(NamedTuple):
 
 
 def taken(takeovers: int) -> PenstockError:
-    """Return the error for a program that has not seen who uses the id (rule 40)."""
+    """Return the error for a client that does not know of the id's latest takeover (rule 40)."""
     text = "another instance uses this transactional id; to replace it, repeat the call with this takeover"
     return PenstockError(Reason.TRANSACTIONAL_ID_TAKEN, f"{text}: {takeovers}", {"takeover": str(takeovers)})
 
@@ -138,7 +138,7 @@ class TransactionStateTransitions:
         self._most_participants = most_participants
 
     def decide(self, state: TransactionMetadata | None, request: Request, new_id: int | None) -> Step:
-        """Return the answer to a request, or what must happen before. `new_id`: a producer id to continue with."""
+        """Return the answer to a request, or what must happen first. `new_id` is a producer id to continue with."""
         if isinstance(request, InitProducerEvent):
             return self._init(state, request, new_id)
         if isinstance(request, AddParticipantEvent):
@@ -167,7 +167,7 @@ class TransactionStateTransitions:
             return _kept(TransactionStateChange(first), request)
         if request.instance_id == state.instance_id:
             return TransactionWaitReason.END if state.is_decided else state.transaction
-        if request.takeover != state.takeovers:  # it has not seen who was there last (rule 40)
+        if request.takeover != state.takeovers:  # it has not seen the latest takeover (rule 40)
             return taken(state.takeovers)
         if state.is_decided:
             return TransactionWaitReason.END
@@ -190,7 +190,7 @@ class TransactionStateTransitions:
         return _kept(self._raised(successor, PreviousTransactionOutcome.FENCED, new_id), request)
 
     def _ask(self, state: TransactionMetadata, request: AddParticipantEvent, new_id: int | None) -> Step:
-        """Rule 34. Without a write, only what can never change is answered."""
+        """Answer a participant's query (rule 34). Without a write, only facts that can never change are answered."""
         if request.transaction != state.transaction:
             return (
                 TransactionRegistrationStatus.UNKNOWN
@@ -239,7 +239,7 @@ class TransactionStateTransitions:
     def _finished(
         self, state: TransactionMetadata, request: EndTransactionEvent, new_id: int | None
     ) -> TransactionStateChange | TransactionWaitReason:
-        """Decide as the program asks. With too many participants it is aborted; who is left out asks by itself."""
+        """Decide as the client asks. Too many participants cause an abort; those left out query it themselves."""
         participants = state.participants | request.participants
         decision, cause = TransactionPhase.COMMITTING if request.committed else TransactionPhase.ABORTING, ""
         if len(participants) > self._most_participants:
@@ -271,7 +271,7 @@ class TransactionStateTransitions:
     ) -> TransactionStateChange | TransactionWaitReason:
         """Decide an open transaction. In the last epoch the decision names the next producer id.
 
-        `cause`: of an abort that the program did not ask for. If it keeps its epoch, it would not notice.
+        `cause` explains an abort that the client did not ask for. A client that keeps its epoch would not notice it.
         """
         state = state._replace(kept=None, unnoticed=state.kept) if cause else state._replace(unnoticed=None)
         if state.producer_epoch < self._last_epoch:
@@ -296,7 +296,7 @@ class TransactionStateTransitions:
         return None if state.former_producer_id is None else TransactionKey(state.former_producer_id, self._last_epoch)
 
     def is_of_present_instance(self, state: TransactionMetadata, named: TransactionKey) -> bool:
-        """Whether the present instance of a program may name this: it was told that, and no other has begun since."""
+        """Return whether the current instance may use this key: it was given it, and no other has begun since."""
         if state.taken:  # the transaction that is ending is its predecessor's, and so is the one before
             return named == state.following
         former = None if state.last is PreviousTransactionOutcome.FENCED else self._former(state)
@@ -312,7 +312,7 @@ class TransactionStateTransitions:
 def _kept(
     change: TransactionStateChange | TransactionWaitReason, request: InitProducerEvent
 ) -> TransactionStateChange | TransactionWaitReason:
-    """Note the epoch that the new instance will be told, if it keeps that."""
+    """Note the epoch that the new instance will be given, if it keeps its epoch."""
     if isinstance(change, TransactionWaitReason) or change.state is None or not request.keeps_epoch:
         return change
     state = change.state
@@ -320,7 +320,7 @@ def _kept(
 
 
 def _notice(state: TransactionMetadata, request: AcknowledgeAbortEvent) -> Step:
-    """From now on the program names the next transaction."""
+    """Note that the client has noticed an abort. From now on it refers to the next transaction."""
     if request.kept not in {state.kept, state.unnoticed}:
         return AnswerNeedingLeadershipProof(fenced())
     if state.is_decided:
@@ -360,7 +360,7 @@ def ended(state: TransactionMetadata) -> TransactionMetadata:
 def outcome(
     how: PreviousTransactionOutcome, committed: bool, end: EndTransactionResult, cause: str
 ) -> EndTransactionResult | PenstockError:
-    """Return the answer to a program that asked for a commit or an abort."""
+    """Return the answer to a client that asked for a commit or an abort."""
     if how is PreviousTransactionOutcome.FENCED:
         return fenced()
     if how is PreviousTransactionOutcome.COMMITTED:
@@ -369,7 +369,7 @@ def outcome(
 
 
 def without_waiting(state: TransactionMetadata | None, request: Request) -> Answer | None:
-    """Return the answer to a request that has waited for long: the decision is final before all show it."""
+    """Answer a request that has waited too long. The decision is final even before all participants have it."""
     if state is None or not state.is_decided or not isinstance(request, EndTransactionEvent | ForceAbortEvent):
         return None
     if request.transaction != state.transaction:

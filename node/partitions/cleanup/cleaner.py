@@ -21,7 +21,7 @@ LOG = logging.getLogger("penstock.node.partitions.cleanup.cleaner")
 AT_ONCE = 4_096
 """The log start moves by at most this many batches. The rest follows at the next check."""
 LOGS_AT_ONCE = 16
-"""The most logs that are read in one call of the thread, and one for each so many that are due."""
+"""The maximum number of logs read in one call of the thread. A call reads one for every this many that are due."""
 AGAIN_MS = 1_000
 """The shortest pause before the next check of a log. If its start has not moved by then, that is requested again."""
 PAUSE_FOR_EACH_MS = 50
@@ -40,7 +40,7 @@ class _NextRetentionCheck:
     """Wall time at which the first batch must go."""
     due_bytes: int | None = 0
     offsets: tuple[int, int] = (0, 0)
-    """The log's first and cleaned offset for which both hold. A trim or a compaction may remove that batch."""
+    """The log's first and cleaned offset for which the due time and size hold. A trim or compaction may change them."""
     again_ms: int = 0
     """Monotonic time before which the log is not checked again."""
     limit: int | None = None
@@ -62,7 +62,7 @@ class RetentionClock(NamedTuple):
 
     now_ms: Callable[[], int]
     is_trusted: Callable[[], bool]
-    """Judges the clock as it is at the call."""
+    """Returns whether the clock is trusted at the moment of the call."""
     majority_ms: Callable[[], int | None] = lambda: None
     """The time of most nodes, if it is known. Delays end by it while this clock is not trusted (rule 52)."""
 
@@ -81,7 +81,7 @@ class RetentionClock(NamedTuple):
         )
 
     def trusted_ms(self) -> int | None:
-        """Return the time, if it may decide what is old. It is read first, so no jump comes between verdict and use."""
+        """Return the time if it is trusted. It is read before the check, so no jump comes between check and use."""
         now_ms = self.now_ms()
         return now_ms if self.is_trusted() else None
 
@@ -91,7 +91,7 @@ class RetentionScope(NamedTuple):
 
     policy: Callable[[TopicConfig], RetentionPolicy]
     limit: Callable[[Partition], int | None]
-    """Returns the offset below which batches may go. None: all that are committed may."""
+    """Returns the offset below which batches may be deleted, or None if all committed ones may."""
     move: Callable[[Partition, int], None]
 
 
@@ -137,7 +137,7 @@ class RetentionCleaner:
         self._scope = scope or topic_retention(Partition.move_start)
         self._topics: Mapping[bytes, TopicInfo] = {}
         self._limited: dict[bytes, RetentionPolicy] = {}
-        """By topic id: the topics of `_topics` that have a retention."""
+        """The retention policies by topic id, for the topics of `_topics` that have one."""
         self._known: dict[PartitionKey, _NextRetentionCheck] = {}
         self._due: dict[PartitionKey, _DueRetentionCheck] = {}
         self._worker: asyncio.Task[None] | None = None
@@ -222,7 +222,7 @@ def _end_of(known: _NextRetentionCheck, high_watermark: int) -> int:
 
 
 def _choose(due: _DueRetentionCheck, mark: int) -> RetentionDecision | None:
-    """Determine which batches must go. Runs in another thread. None: the log cannot be read now."""
+    """Determine which batches to delete, or return None if the log is unreadable now. Runs in another thread."""
 
     def look(size_bytes: int, batches: Iterator[BatchSummary]) -> RetentionDecision:
         end = _end_of(due.known, mark)

@@ -321,7 +321,7 @@ class LogCompactor:
             LOG.warning("partition %s: compaction stopped early: %s", partition.name, error)
         finally:
             did = (cleaned, replaced) != (log.state.cleaned_offset, self._replaced)
-            passed = min(passed, partition.passed_offset)  # less now, if it stopped because of a replica
+            passed = min(passed, partition.passed_offset)  # lower now, if it stopped because of a replica
             now_s = asyncio.get_running_loop().time()
             self._past[partition.key] = _LastCompaction(now_s, not did, ended.due_ms, passed, ended.is_partial)
 
@@ -429,7 +429,7 @@ class LogCompactor:
         return _CompactionResult(end.due_ms, end.is_partial)
 
     async def _write_what_is_left(self, partition: Partition, log: Log, group: Sequence[Compact]) -> bool:
-        """Like `_write`, for what lies from the log's first batch on.
+        """Like `_write`, but only for the steps from the log's first batch on.
 
         Retention may move the start every second, and a plan is older than that. Each further try has less to write.
         """
@@ -464,7 +464,7 @@ class LogCompactor:
 
 
 def _look_at(log: Log) -> tuple[int, int | None]:
-    """Return the dirty bytes and the time of the first dirty batch. None: there is none that can be compacted yet."""
+    """Return the dirty bytes and the time of the first dirty batch, or None if none can be compacted yet."""
     state = log.state
     open_from = [transaction.first_offset for transaction in log.open_transactions()]
     end = min([state.high_watermark, *open_from])  # the stored HW lags by some seconds

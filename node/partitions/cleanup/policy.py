@@ -47,11 +47,11 @@ class RetentionDecision(NamedTuple):
     """The decision what to drop, and when to check again."""
 
     log_start_offset: int | None
-    """The new log start. None: it does not change."""
+    """The new log start, or None if it does not change."""
     whole: bool
-    """All given batches are dropped, so there may be more."""
+    """Whether all given batches are dropped, so that more may follow."""
     due_ms: int | None
-    """Wall time at which the first remaining batch must go. None: not by time, or not known."""
+    """The wall time at which the first remaining batch expires. None if it does not, or if that is unknown."""
     due_bytes: int | None
     """Size of the log at which that batch must go."""
 
@@ -65,7 +65,7 @@ def choose_log_start(
 ) -> RetentionDecision:
     """Choose from the log's first batches, in order.
 
-    `size_bytes`: of all committed batches. `now_ms`: None if nothing may be dropped by time.
+    `size_bytes` is the size of all committed batches. `now_ms` is None if nothing may be dropped by time.
     """
     start, left = None, size_bytes
     for batch in batches:
@@ -109,9 +109,9 @@ class CompactionCandidate(NamedTuple):
     idle_ms: int | None
     """Time since its last compaction ended. None: there was none since the node started."""
     was_vain: bool
-    """Whether that compaction could do nothing."""
+    """Whether the last compaction could do nothing."""
     least_dirty_bytes: int = 0
-    """With fewer the log is not compacted, except to remove tombstones. A round of compactions costs a process."""
+    """With fewer dirty bytes, the log is compacted only to remove tombstones. Each round costs a process."""
     was_partial: bool = False
     """Whether its last compaction ended because the memory for keys was used up."""
 

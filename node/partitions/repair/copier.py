@@ -63,7 +63,7 @@ class RangeCopier:
         writes: AwaitedWrites,
         timeout_s: float,
     ) -> None:
-        """`channels`: for each other replica, in the order in which they are asked. None: its node is down."""
+        """`channels` has one for each other replica, in the order in which to ask them; None if its node is down."""
         self.copied_bytes = 0
         self.sources: set[int] = set()
         self.silent: dict[int, str] = {}
@@ -71,7 +71,7 @@ class RangeCopier:
         self._partition, self._log, self._channels, self._writes = partition, log, channels, writes
         self._timeout_s = timeout_s
         self._taken_over = (0, 0, 0)
-        """Up to where all batches were replaced in this round, the data id, and `RepairedLog.applied_below` there."""
+        """The end of the range that this round replaced whole, the data id, and `RepairedLog.applied_below` there."""
 
     async def repair(self, damage: DamagedBlockError) -> int:
         """Replace a damaged range, or a first portion of it. Return where that ends.

@@ -1,4 +1,4 @@
-"""What stands in a log for records that are given up: empty batches, and the markers that were among them (rule 77).
+"""Placeholders in a log for records that are given up: empty batches, and the markers among them (rule 77).
 
 This log knows how its transactions have ended. But a replica that is filled from it learns that only from markers.
 """
@@ -41,7 +41,7 @@ def _epoch_at(epochs: Sequence[EpochStart], offset: int) -> int:
 
 
 class GapFiller:
-    """The maker of what stands for the lost ranges of one log, from the lowest on. Its methods read the log."""
+    """Makes the placeholders for the lost ranges of one log, from the lowest on. Its methods read the log."""
 
     def __init__(self, log: Log, *, has_transactions: bool) -> None:
         """With `has_transactions`, it reads the heads of all batches before the first range."""
@@ -52,7 +52,7 @@ class GapFiller:
         """The transactions without a marker below `_read_end`, with their first offsets."""
 
     def fill(self, batches: Sequence[CopiedBatch], start: int, end: int) -> list[CopiedBatch]:
-        """Return the batches that were found of [start, end), and something in each gap between them."""
+        """Return the batches that were found of [start, end), with placeholders in the gaps between them."""
         epochs, markers = self._log.epochs(), dict[int, CopiedBatch]()
         if self._has_transactions:
             markers = self._lost_markers(epochs, batches, start, end)

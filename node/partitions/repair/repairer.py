@@ -33,15 +33,15 @@ from penstock.storage.segment_files import DENIED
 LOG = logging.getLogger("penstock.node.partitions.repair.repairer")
 
 LOGS_AT_ONCE = 2
-"""So many logs read or copy at a time."""
+"""The maximum number of logs that read or copy at a time."""
 READER_WAIT_MS = 3_000
-"""A reader waits so long for a repair. Then it is told to try again."""
+"""How long a reader waits for a repair before it is told to retry."""
 FIRST_PAUSE_MS, LAST_PAUSE_MS = 250, 16_000
-"""Between rounds. It is at least three times as long as the round."""
+"""The bounds of the pause between rounds. The pause is at least three times as long as the round."""
 LASTING_MS = 1_000
 """Repairs that go on for longer show in health."""
 TIMEOUT_MS = 1_500
-"""For the answer of another node, plus the pause before the round."""
+"""The timeout for another node's answer. The pause before the round is added to it."""
 
 
 class Damage(NamedTuple):
@@ -51,7 +51,7 @@ class Damage(NamedTuple):
     start: int
     end: int
     file: str
-    """Its path in the store's folder."""
+    """The damaged file's path in the store's folder."""
     what: str
     why_unrepaired: str = ""
     """Empty until a repair has failed."""
@@ -68,10 +68,10 @@ class RepairCounts:
     """What was done since the node started."""
 
     repaired: int = 0
-    """Ranges."""
+    """The number of ranges that were repaired."""
     copied_bytes: int = 0
     given_up: int = 0
-    """Offsets."""
+    """The number of offsets that were given up."""
     found_ms: deque[int] = field(default_factory=lambda: deque(maxlen=100))
     """When damage was found in each of the latest files, by the monotonic clock."""
 
@@ -83,11 +83,11 @@ class _DamagedLog:
     suspects: dict[int, int] = field(default_factory=dict)
     """Ranges that are to be read, by their start. They take turns."""
     segments: dict[int, bool] = field(default_factory=dict)
-    """Those in which damage was reported. True: all their blocks have become suspects."""
+    """The segments with reported damage, each with whether all its blocks have become suspects."""
     known: list[Damage] = field(default_factory=list)
-    """In order. Neighbours that are alike are joined."""
+    """The confirmed damage, in offset order. Adjacent ranges that are alike are merged."""
     files: set[str] = field(default_factory=set)
-    """Those whose damage is in the node's log."""
+    """The files whose damage has been logged."""
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held for a round, and while records are given up."""
     reported: asyncio.Event = field(default_factory=asyncio.Event)

@@ -46,7 +46,7 @@ class RepairedLog(NamedTuple):
         return cls(stage, EVERYTHING if start <= state.first_offset else stage.applied_below)
 
     def mismatch(self, source: CompactionStage, start: int, end: int) -> Mismatch | None:
-        """Return why the source's batches of [start, end) could bring a deleted key back. None: they cannot."""
+        """Return why the source's batches of [start, end) could bring a deleted key back, or None if they cannot."""
         if self.stage.tombstones_below > max(start, source.applied_below):
             return Mismatch.BEHIND
         if min(source.tombstones_below, end) > max(start, self.applied_below):

@@ -29,7 +29,7 @@ class LeaderEpochCache:
         self._epochs = [epoch for epoch, _ in pairs]
         self._starts = [start for _, start in pairs]
         self.log_end_offset = log_end_offset
-        """A batch of the last epoch only moves this. Any other needs `append_epoch`."""
+        """The log end. A batch of the last epoch only moves this; a batch of a new epoch needs `append_epoch`."""
         self.last_epoch = self._epochs[-1] if self._epochs else NO_EPOCH
         """The leader epoch of the last record, or -1."""
 
@@ -40,7 +40,7 @@ class LeaderEpochCache:
     def end_of(self, asked: int) -> LeaderEpochEnd | None:
         """Return the largest epoch that is not above `asked`, and where it ends (rule 2).
 
-        None: there is no such epoch.
+        Return None if there is no such epoch.
         """
         i = bisect_right(self._epochs, asked) - 1
         if i < 0:
@@ -51,7 +51,7 @@ class LeaderEpochCache:
     def end_for_consumer(self, asked: int) -> LeaderEpochEnd | None:
         """Like `end_of`, but an epoch before all of this log ends where the first one begins, as in Kafka (rule 3).
 
-        None: `asked` is no epoch.
+        Return None if `asked` is not a valid epoch.
         """
         if asked < 0:
             return None
@@ -132,7 +132,7 @@ class LogBounds:
 
 
 def divergence(log: LogBounds, position: FollowerPosition) -> LeaderEpochEnd | None:
-    """Return where the follower's log must be cut. None: it is a prefix of the leader's `log`.
+    """Return where the follower's log must be truncated, or None if it is a prefix of the leader's `log`.
 
     Epoch -1 in the result: the follower has nothing that can be compared and must start again at the log start.
     """

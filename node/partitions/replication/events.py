@@ -10,7 +10,7 @@ from typing import NamedTuple
 NO_LEADER = -1
 NO_EPOCH = -1
 ANY_START = 2**63 - 1
-"""The accepted log start of a node of version 0.1, which knows no announcements."""
+"""The accepted log start of a version 0.1 node, which does not support announcements."""
 
 
 class InvariantViolationError(Exception):
@@ -55,7 +55,7 @@ class LeaderAndIsr(NamedTuple):
     isr: frozenset[int]
     leader_node_epoch: int
     min_insync_replicas: int
-    """The topic's, plus the members of `isr` that do not count as copies: see `PartitionInfo.copies`."""
+    """The topic's setting, plus the members of `isr` that do not count as copies: see `PartitionInfo.copies`."""
     elr: frozenset[int] = frozenset()
 
 

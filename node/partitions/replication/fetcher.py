@@ -52,7 +52,7 @@ class ReplicaFetcherDependencies(Protocol):
     credit_bytes: int
 
     def dial(self, node_id: int) -> grpc.aio.Channel | None:
-        """Open a new channel to a node's peer address. None: the address is not known yet."""
+        """Open a new channel to a node's peer address. Return None if the address is not known yet."""
         ...
 
     def connection_refused(self, node_id: int) -> None:
@@ -82,7 +82,7 @@ class ReplicaFetcher:
         self._members: dict[PartitionKey, ReplicaShell] = {}
         self._slots: dict[int, tuple[ReplicaShell, ReplicaSessionKey]] = {}
         self._numbers: dict[ReplicaShell, set[int]] = {}
-        """Of each replica's slots."""
+        """The slot numbers of each replica."""
         self._reopen_ms: dict[PartitionKey, int] = {}
         self._opened: dict[PartitionKey, float] = {}
         self._timers: dict[PartitionKey, asyncio.TimerHandle] = {}
@@ -150,7 +150,7 @@ class ReplicaFetcher:
 
     def _close_slot(self, number: int) -> None:
         self._fetches.pop(number, None)
-        if self._opens.pop(number, None) is None:  # else the leader never hears of it
+        if self._opens.pop(number, None) is None:  # an open that was never sent needs no close
             self._closes.append(number)
             self._changed.set()
 

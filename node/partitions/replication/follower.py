@@ -76,7 +76,7 @@ class FollowerCore:
         self._leader_start = -1
         """The leader's log start in this session. May be above our high watermark while we are behind."""
         self.leader_stable: int | None = None
-        """The leader's last stable offset at `_leader_mark`. None: it has not told one in this session."""
+        """The leader's last stable offset at `_leader_mark`, or None if it has not sent one in this session."""
         self._asked_start = -1
         self._accepted_start = 0
         """The log start that the leader has announced in this session (rule 22)."""
@@ -132,7 +132,7 @@ class FollowerCore:
     # ---- consumers
 
     def readable(self) -> ReadableEnds | None:
-        """Return how far consumers may read here. None: only the leader may serve them.
+        """Return how far consumers may read here, or None if only the leader may serve them.
 
         Both offsets are the leader's, from the present session (rules 84, 86). The store must have all that is
         committed, so that it knows every abort below the last stable offset (rule 85).
@@ -253,7 +253,7 @@ class FollowerCore:
         return [WriteLogTruncation(self.leader_epoch, end), *self._leave(at_once=True)]
 
     def _is_due(self) -> bool:
-        """Whether an order is about this log as it is now (rule 43).
+        """Return whether an order still applies to this log as it is now (rule 43).
 
         If we have said or written anything since the session opened, others may rely on it. A leader of this version
         sends no such order; one of version 0.1 does.

@@ -41,7 +41,7 @@ from penstock.protocol.tuples import new
 
 NO_SESSION = ReplicaSessionKey(-1, -1, -1)
 FORGIVEN_LAGS = 10
-"""A follower that has been in sync for so many times `lag_max_ms` has no relapses any more."""
+"""A follower's relapses are forgotten once it has been in sync for this many times `lag_max_ms`."""
 LONGEST_TRIAL_LAGS = 8
 
 
@@ -76,9 +76,9 @@ class FollowerProgress:
     relapses: Relapses | None = None
     """None until it first joins the ISR in this leadership."""
     steady_ms: int | None = None
-    """While it is on trial: since when it has kept up in this session."""
+    """While the follower is on trial, the time since which it has kept up in this session."""
     is_on_trial: bool = False
-    """It has left the ISR again and again, and has not kept up for long enough since (rule 72)."""
+    """Whether the follower has left the ISR repeatedly, and has not kept up for long enough since (rule 72)."""
 
     def open(self, session: ReplicaSessionKey) -> None:
         """Begin a session and forget what the previous one reported."""
@@ -137,7 +137,7 @@ class LogStartTracker:
     """The three offsets by which a leader moves the start of its log (rule 22), and what was confirmed to callers.
 
         announced   the leader wants the log to begin here
-        agreed      everybody who may lead next still follows this leader, and has heard of it: now all delete
+        agreed      all possible next leaders still follow this one and have accepted the start: all delete now
         moved       the leader's own log begins there, durably; the followers report theirs
 
     So a leader that was replaced without knowing it deletes nothing, and nobody deletes because of it.
@@ -153,11 +153,11 @@ class LogStartTracker:
 
     @property
     def is_settled(self) -> bool:
-        """Whether this log begins where it is to begin."""
+        """Whether this log already starts at its target offset."""
         return self._log.log_start_offset >= self.announced
 
     def announce(self, log_start_offset: int) -> bool:
-        """Let the log begin here, or at the high watermark if that is lower. Return whether it has moved."""
+        """Announce this log start, or the high watermark if that is lower. Return whether the announcement moved."""
         start = min(log_start_offset, self._log.high_watermark)
         if start <= self.announced:
             return False
@@ -165,7 +165,7 @@ class LogStartTracker:
         return True
 
     def agree(self, accepted: Iterable[int]) -> bool:
-        """Take note of how far those who may lead next have accepted the announced start. Return whether it moved."""
+        """Note how far the possible next leaders have accepted the announced start. Return whether it moved."""
         start = min([self.announced, *accepted])
         if start <= self.agreed:
             return False
@@ -208,7 +208,7 @@ class LeaderCore:
         """Where this epoch's records start (rules 6, 12)."""
         self.resigned = False
         self.leaves_isr = False
-        """If it resigns, a member of the ELR is to lead (rule 76)."""
+        """Whether the leader leaves the ISR when it resigns, so that a member of the ELR leads (rule 76)."""
         self._view = view
         self._log = log
         self._lag_max_ms = lag_max_ms
@@ -216,11 +216,11 @@ class LeaderCore:
         self._removing_below = 0
         """While a write that removes tombstones is in progress: they are below this offset (rule 19)."""
         self._repairing_below = 0
-        """The same, for a repair (rule 74)."""
+        """Like `_removing_below`, for a repair in progress (rule 74)."""
         self._pushed_end = log.log_end_offset
         self._lost: set[int] = set()
         self.unfit: frozenset[int] = frozenset()
-        """Other nodes that say that they cannot work. They are in the ISR only while it needs them (rule 72)."""
+        """Other nodes that report that they cannot work. They are in the ISR only while it needs them (rule 72)."""
         self._change = _PendingIsrChange()
         self._progress: dict[int, FollowerProgress] = {}
         self._meet_replicas(now_ms)
@@ -231,12 +231,12 @@ class LeaderCore:
         self.isr = self._view.isr
         """The committed ISR, as this node knows it."""
         self._is_frozen = self._below_min_insync()
-        """Nothing is appended, and the high watermark stands still (rule 8)."""
+        """Whether appends are refused and the high watermark is frozen (rule 8)."""
         self._is_isr_full = len(self._view.isr) == len(self._view.replicas)
         self._awaited = [
             self._progress.get(node) or FollowerProgress(0, 0) for node in self._counted() if node != self.node_id
         ]
-        """The followers for which the high watermark waits. One that is no replica never acknowledges."""
+        """The followers for which the high watermark waits. One that is not a replica never acknowledges."""
 
     # ---- questions
 
@@ -312,7 +312,7 @@ class LeaderCore:
         return not (progress.unreachable or progress.is_late) and progress.log_start_offset <= offset <= progress.acked
 
     def next_push(self, follower: int, session: ReplicaSessionKey) -> int | None:
-        """Return the first offset to send to this follower. None: the session is not aligned, or has ended."""
+        """Return the first offset to send to this follower, or None if the session is not aligned or has ended."""
         progress = self._progress.get(follower)
         if progress is None or progress.session != session or not progress.aligned:
             return None
@@ -321,7 +321,7 @@ class LeaderCore:
     def report(self, follower: int, session: ReplicaSessionKey) -> tuple[int, int, int, int, int] | None:
         """Return what to tell a follower: its slot, high watermark, log start, passed offset and announced start.
 
-        None: as for `next_push`. The high watermark means nothing to a log that may diverge (rule 2).
+        Return None when `next_push` does. The high watermark means nothing to a log that may diverge (rule 2).
         """
         progress, start = self._progress.get(follower), self._start
         if progress is None or progress.session != session or not progress.aligned:
@@ -381,7 +381,7 @@ class LeaderCore:
         return announced + self._settle_start()
 
     def _settle_start(self) -> Outputs:
-        """Let all logs begin where everybody who may lead next has agreed to (rule 22).
+        """Move all log starts to the offset that every possible next leader has accepted (rule 22).
 
         One of them may lead already, and then it does not answer.
         """
@@ -409,7 +409,7 @@ class LeaderCore:
         first = self._log.first_offset
         outputs: Outputs = [WatermarkAdvanced(self._log.high_watermark)]
         for node, progress in self._progress.items():
-            if progress.aligned and progress.next_offset < first:  # it needs what is gone
+            if progress.aligned and progress.next_offset < first:  # it needs records that were deleted
                 outputs += self._end_session(node, progress)
         return outputs
 
@@ -429,7 +429,7 @@ class LeaderCore:
         self._removing_below = 0
 
     def set_repairing(self, tombstones_below: int) -> Outputs:
-        """A repair is being written whose batches lack tombstones below this offset. 0: it has ended (rule 74).
+        """Note that a repair's batches lack tombstones below this offset, or with 0 that it has ended (rule 74).
 
         It cannot wait until all followers have passed them: they may be waiting for it. Those start again.
         """
@@ -572,7 +572,7 @@ class LeaderCore:
         return self._counted() | self._view.elr
 
     def _below_min_insync(self) -> bool:
-        """Rule 8. Counts the members of the committed ISR, never those of the pending one."""
+        """Whether the ISR is below its minimum (rule 8). Counts the committed ISR, never the pending one."""
         return len(self._view.isr) < self._view.min_insync_replicas
 
     def _was_pushed_beyond(self, end_offset: int) -> bool:
@@ -657,7 +657,7 @@ class LeaderCore:
         return starts + (self._shrink(lagging) or self._expand())
 
     def _remind(self) -> Outputs:
-        """Tell the log start again to whoever could have moved its own, and has not: its write may have failed."""
+        """Resend the log start to followers that could have moved theirs but have not: a write may have failed."""
         start = self._start.agreed
         return [
             ResendLogStart(node, progress.session)
@@ -675,7 +675,7 @@ class LeaderCore:
         return not self.resigned and self._change.pending is None and self._is_complete()
 
     def _is_complete(self) -> bool:
-        """Whether all replicas are in the ISR, and all logs begin where they are to begin."""
+        """Whether all replicas are in the ISR, and all logs start at the target offset."""
         if self._lost or not self._is_isr_full or not self._start.is_settled:
             return False
         start = self._start.agreed

@@ -100,7 +100,7 @@ class AlterPartitionManager:
                     del self._resignations[replica]
 
     def _live_changes(self) -> list[tuple[ReplicaShell, IsrProposal]]:
-        """Return the next changes to send. Only as many are looked at: there may be one for each partition."""
+        """Return the next changes to send, without scanning the rest: there may be one for each partition."""
         live: list[tuple[ReplicaShell, IsrProposal]] = []
         for replica, proposal in list(self._changes.items()):
             if len(live) == CHANGES_PER_REQUEST:

@@ -91,7 +91,7 @@ class ReplicaCore:
     def on_acted(self, leader_epoch: int, log: LogBounds | None, now_ms: int) -> Outputs:
         """The ActIn of `leader_epoch` and all earlier writes are durable; `log` was read again.
 
-        None: the ActIn failed.
+        `log` is None if the ActIn failed.
         """
         if log is not None:
             self.acted_epoch = max(self.acted_epoch, leader_epoch)
@@ -153,7 +153,7 @@ class ReplicaCore:
 
     @property
     def is_timed(self) -> bool:
-        """Whether `tick` may have more to do than a checkpoint. A follower only follows."""
+        """Whether `tick` may have more to do than a checkpoint. A follower has no timers."""
         return self.leader is not None or self._act_again
 
     @property

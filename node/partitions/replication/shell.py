@@ -148,7 +148,7 @@ class ReplicaDependencies(Protocol[ReplicaT_contra]):
     until_repaired: Callable[[DamagedBlockError], Awaitable[None]]
     """Waits a moment for the repair of damaged batches. Raises PenstockError if they cannot be read by then."""
     on_damage: Callable[[DamagedBlockError], None]
-    """Has damaged batches repaired, without waiting for that."""
+    """Starts the repair of damaged batches, without waiting for it."""
 
     def submit(self, write: Write) -> None:
         """Queue a write. Its outcome is reported to `on_appends` or `on_outcome`."""
@@ -296,9 +296,9 @@ class ReplicaShell:
         self._seed: tuple[ReplicaSeed, ReplicaSessionKey, int] | None = None
         """The seed that the core is being asked about, its session, and the number of its portions."""
         self._portions = 0
-        """Of a seed, in the present session."""
+        """The number of seed portions received in the current session."""
         self._staging: list[FetchSender] = []
-        """For each portion that is being written: who gets its credit back."""
+        """For each portion that is being written, the stream that gets its credit back."""
         self._passed = 0
         """The offset that every replica has passed, as last reported to the followers."""
         self._logged_failure: type[StorageError] | None = None
@@ -445,7 +445,7 @@ class ReplicaShell:
             slot.wake()
 
     def append_batches(self, batches: tuple[LogBatch, ...]) -> None:
-        """Do the same for batches whose offsets the core has assigned at once. They are one write."""
+        """Like `append_batch`, for batches whose offsets the core has assigned together. They are one write."""
         if self.is_quiescent:
             self._wake()
         for batch in batches:
@@ -578,7 +578,7 @@ class ReplicaShell:
         self.run(lambda core: [] if core.leader is None else core.leader.on_unreachable(follower))
 
     def stable_offset(self) -> int | None:
-        """Return the last stable offset for the followers. None: this leader does not know it yet (rules 12, 86)."""
+        """Return the last stable offset for followers, or None if this leader does not know it yet (rules 12, 86)."""
         leader = self.leading().leader
         return self._owner.last_stable_offset if leader is not None and leader.end_is_known else None
 

@@ -47,23 +47,24 @@ from penstock.storage.types import LOWEST_PRODUCER_ID
 
 LOG = logging.getLogger("penstock.node.partitions.replication.source")
 PORTION_PRODUCERS = 1_024
-"""So many are read, encoded, decoded and stored at a time."""
+"""The number of a seed's producers that are read, encoded, decoded and stored at a time."""
 MESSAGE_BYTES = 1024 * 1024
 """Once a message has this size, no further batch is added. Whatever comes next waits until it is sent."""
 LITTLE_BYTES = 64 * 1024
-"""A partition that has no more than this to send does not wait for credit, or one with much would hold it up."""
+"""A partition with at most this much to send does not wait for credit, or a busy partition would hold it up."""
 DEBT_SHARE = 8
-"""Little partitions may exceed the credit by this part of the window."""
+"""Partitions with small backlogs may exceed the credit by one part in this many of the window."""
 COLD_READ_BYTES = 1024 * 1024
 """Size of one read from the store."""
 READ_PAUSE_MS = 1_000
 """Pause before a read of the store that failed is repeated."""
 REPAIR_PAUSE_MS = 250
-"""The same, if it met a damaged block."""
+"""The pause before repeating a read that met a damaged block."""
 PROGRESS_DELAY_MS = 20
-"""How long a new high watermark waits for batches to travel with. Consumers at followers get records so much later. A
-follower that becomes leader derives the high watermark from what its own followers hold."""
-_PASSED, _STABLE = 3, 5  # their places in Reported
+"""How long a new high watermark waits for batches to travel with. Consumers at followers get records this much later. A
+follower that becomes leader derives the high watermark from what its own followers hold.
+"""
+_PASSED, _STABLE = 3, 5  # their indexes in Reported
 Context = Any  # grpc.aio.ServicerContext; its published types lack EOF and bytes
 
 
@@ -82,7 +83,7 @@ class ReassignmentThrottle:
         """Set, and replaced, when the limit changes."""
 
     def override(self, bytes_per_second: int | None) -> None:
-        """Use this limit, or with None the configured one. If that is a change, those who wait take new turns."""
+        """Use this limit, or with None the configured one. After a change, waiting readers are scheduled again."""
         limit = self._configured if bytes_per_second is None else bytes_per_second
         if limit != self._bytes_per_second:
             self._bytes_per_second, self._free_ms = limit, 0.0
@@ -142,14 +143,14 @@ class LogStartStateSender:
     """
 
     def __init__(self, stream: FollowerStreamWriter, reader: LogStartStateReader, credit: int) -> None:
-        """`credit`: of the follower's first message; 0: it takes no portions."""
+        """`credit` is from the follower's first message. With 0, the follower accepts no portions."""
         self._stream = stream
         self._reader = reader
         self._takes_portions = credit > 0
         self._credit = asyncio.Semaphore(min(credit, SEED_CREDIT) or 1)
 
     def grant(self, credit: int) -> None:
-        """The follower has processed so many portions."""
+        """Add credit for the portions that the follower has processed."""
         for _ in range(min(credit, 2 * SEED_CREDIT)):  # those of its former stream may be among them
             self._credit.release()
 
@@ -304,7 +305,7 @@ class FollowerStream:
         self._closing = asyncio.Event()
         self._reads: dict[asyncio.Task[None], None] = {}
         self._seeding: LogStartStateSender | None = None
-        """From the hello on."""
+        """The sender of seeds, which exists once the hello has arrived."""
 
     # ---- lifecycle
 
@@ -459,7 +460,7 @@ class FollowerStream:
                 await self._context.write(message)
 
     def _message(self) -> bytes:
-        """Build one message with everything that may be sent now. b"": nothing."""
+        """Build one message with everything that may be sent now. Return b"" if there is nothing."""
         appends = self._appends() if self.ready else []
         outbox, self._outbox = self._outbox, None
         is_due = self.advanced and (self._progress_is_due or appends or outbox is not None)
@@ -495,7 +496,7 @@ class FollowerStream:
                 leader.on_pushed(follower, session, start)
             if start < log_end and not slot.reading:
                 (served if batches else waiting)[slot] = None
-        # First those that got nothing, or one with much to send would take all credit for ever.
+        # Slots that got nothing go first, or one with much to send would take all credit for ever.
         self.ready = waiting | served
         if self.ready and room <= 0:
             self.changed.set()
@@ -531,7 +532,7 @@ class FollowerStream:
         return [], True
 
     def _little(self, tail: LogTailCache, start: int, end: int) -> list[LogBatch]:
-        """Return all that a partition has to send, if it is little, although there is no credit."""
+        """Return all that a partition has to send, if that is small, although there is no credit."""
         if self._credit[False] <= -self._debt_bytes:
             return []
         batches = list(tail.read(start, end, LITTLE_BYTES) or ())

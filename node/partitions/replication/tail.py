@@ -14,7 +14,7 @@ from penstock.storage import LogBatch
 BATCH_OVERHEAD_BYTES = 400
 """Memory that a batch takes in addition to its payload."""
 PLACE_BYTES = 100
-"""The part of it for the batch's place in the order of eviction, which stays until its turn if the batch goes first."""
+"""The share of that overhead for the entry in the eviction queue, which may outlive its batch."""
 COMPACT_AT = 256
 """Number of evicted entries at the head of a tail's list after which the list may be shortened."""
 _EVICTED = cast("LogBatch", None)
@@ -68,7 +68,7 @@ class LogTailCache:
         self._budget.added(self, batch.base_offset, len(batch.payload) + BATCH_OVERHEAD_BYTES)
 
     def evict(self, base_offset: int) -> bool:
-        """Drop the oldest batch if it starts at `base_offset`. False: it is not durable yet and must stay."""
+        """Drop the oldest batch if it starts at `base_offset`. Return False if it is not durable yet and must stay."""
         batches, head = self._batches, self._head
         if head == len(batches) or (oldest := batches[head]).base_offset != base_offset:
             return True  # already removed
@@ -105,7 +105,7 @@ class LogTailCache:
     def read(self, start: int, end: int, max_bytes: int) -> Sequence[LogBatch] | None:
         """Return at least one batch, from the one that contains `start` on, below `end`.
 
-        None: `start` is not cached.
+        Return None if `start` is not cached.
         """
         if start >= end or start >= self.end_offset or self._head == len(self._batches):
             return None

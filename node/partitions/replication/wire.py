@@ -1,6 +1,6 @@
 """Encoding and decoding of the replication messages, which internal/v1/replication.proto defines.
 
-What they have for each batch is read and written as tuples (see protocol.messages). The generated classes do the rest.
+Their per-batch fields are read and written as tuples (see protocol.messages). The generated classes do the rest.
 """
 
 from collections.abc import Iterable, Sequence
@@ -25,7 +25,7 @@ SERVICE = "penstock.internal.v1.ReplicationService"
 SLOTS_PER_STREAM = 1_000_000
 """Number of sessions that one stream may open during its life. Then the follower opens a new stream."""
 SEED_CREDIT = 2
-"""Portions of seeds that may be on their way in one stream. It limits what a commit of the follower has of them."""
+"""The number of seed portions that may be in flight on one stream. It bounds their share of a follower's commit."""
 REFUSALS = {
     ReplicaSessionRefusal.NOT_LEADER: pb.REFUSAL_REASON_NOT_LEADER,
     ReplicaSessionRefusal.NOT_REPLICA: pb.REFUSAL_REASON_NOT_REPLICA,
@@ -40,7 +40,7 @@ Appended = tuple[int, bool, Sequence[Stored]]
 Reported = tuple[int, int, int, int, int, int | None]
 """The slot, high watermark, log start, passed offset, announced start and last stable offset."""
 SeedProducers = tuple[tuple[int, ProducerState], ...]
-"""By producer id."""
+"""Pairs of producer id and state."""
 
 
 class ReplicateResponseFields(NamedTuple):
@@ -55,7 +55,7 @@ class ReplicateRequestFields(NamedTuple):
 
     node_epoch: int
     fetches: list[tuple[int, FollowerPosition]]
-    """By slot."""
+    """Pairs of slot and position."""
     hot_credit_bytes: int
     cold_credit_bytes: int
 

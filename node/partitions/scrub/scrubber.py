@@ -1,4 +1,4 @@
-"""Reads this node's store again and again, and on request. The repairer gets what it meets. Loop thread only."""
+"""Scrubs this node's store continuously, and on request. Damage goes to the repairer. Loop thread only."""
 
 import asyncio
 import re
@@ -15,11 +15,11 @@ from penstock.storage.check import portions
 from penstock.v1.cluster_service_pb2 import CheckStoreResponse, DamagedRange
 
 REST = 14
-"""After each portion, all checks rest so many times as long as it took. It takes longer on a busy node."""
+"""After each portion, all checks pause for this many times as long as it took. It takes longer on a busy node."""
 QUIET_S, QUIET_REST = 10.0, 0.5
-"""When nothing was appended for so long, they rest only so many times as long."""
+"""After QUIET_S without an append, the pause factor drops to QUIET_REST."""
 STEP_S, PAUSE_S, SAVE_S, POLL_S = 1.0, 60.0, 300.0, 0.05
-"""A step's length, the longest pause between two, how often a mere position is saved, and repairs are looked at."""
+"""A step's length, the longest pause between steps, and the intervals for saving progress and polling repairs."""
 MAX_RANGES = 10_000
 _POSITION = re.compile(r"|~|[0-9a-f]{32}/[0-9]+( [0-9]{1,19}){2}")  # "~" comes after all logs
 
@@ -106,7 +106,7 @@ class Scrubber:
         return REST if loop_s() < self._appended[1] + QUIET_S else QUIET_REST
 
     async def _end(self, answer: CheckStoreResponse, until_s: float, topic_id: bytes) -> CheckStoreResponse:
-        """Wait for the repairer. With much that it cannot repair it never rests, but then the result is known."""
+        """Wait for the repairer. With much unrepairable damage it is never idle, but then the result is known."""
         while (is_busy := self.repairer.is_busy or bool(self._earlier)) and loop_s() < until_s:  # noqa: ASYNC110  it has no event
             await asyncio.sleep(POLL_S)
         self.checked_ms = answer.checked_ms = self.checked_ms if topic_id else wall_ms()

@@ -1,4 +1,4 @@
-"""AccessService: users, their tokens, and ACLs. Who may call what is decided before, by `node.guard.access`."""
+"""AccessService: users, their tokens, and ACLs. `node.guard.access` has authorized each call beforehand."""
 
 import secrets
 from functools import partial
@@ -47,7 +47,7 @@ class AccessService(services.AccessServiceServicer):
 
     @property
     def _version(self) -> int:
-        """Of the metadata that this node has. It shows the changes that were made here."""
+        """Return the version of this node's metadata, which includes the changes that were made here."""
         return self._reader.view.image.version
 
     async def GetIdentity(self, request: pb.GetIdentityRequest, context: Context) -> pb.GetIdentityResponse:  # noqa: N802
@@ -171,7 +171,7 @@ class AccessService(services.AccessServiceServicer):
         return [token_id for _, token_id in expired[: excess(len(user.tokens) + 1, MAX_USER_TOKENS)]]
 
     async def RevokeToken(self, request: pb.RevokeTokenRequest, context: Context) -> pb.RevokeTokenResponse:  # noqa: N802
-        """Revoke a token. Whoever uses it may do nothing from then on."""
+        """Revoke a token. Clients that use it are refused from then on."""
         user = self._user(request.user or _caller(own_token=request.token_id))
         if request.token_id not in user.tokens:
             text = f"user {user.name!r} has no token {request.token_id!r}"
@@ -240,9 +240,9 @@ class AccessService(services.AccessServiceServicer):
 
 
 def _caller(own_token: str = "") -> str:
-    """Return the caller's name, for what it changes of itself.
+    """Return the caller's name, for changes to its own user.
 
-    Who shows a token may revoke that one, but not make others: they could outlive it.
+    A caller with a token may revoke that token, but not create others: they could outlive it.
     """
     permissions = PERMISSIONS.get()
     identity = permissions.identity

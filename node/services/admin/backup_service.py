@@ -51,7 +51,7 @@ class BackupService:
         self._activity = activity
 
     async def read_metadata(self, request: pb.ReadMetadataRequest, context: Context) -> pb.ReadMetadataResponse:
-        """Return the commands that make it again."""
+        """Return the commands that recreate the metadata."""
         image = await self._reader.at_least(request.min_metadata_version, context)
         answer = pb.ReadMetadataResponse(entries=map(encode, commands_of(image)))
         if answer.ByteSize() >= MAX_MESSAGE_BYTES:
@@ -143,5 +143,5 @@ async def _append(partition: Partition, batches: Sequence[LogBatch], timeout_s: 
 
 
 def _timeout(context: Context) -> float:
-    """Leave time for the answer."""
+    """Return the call's timeout, less some time for sending the answer."""
     return min(DEFAULT_TIMEOUT_S, 0.8 * (context.time_remaining() or DEFAULT_TIMEOUT_S))

@@ -43,7 +43,7 @@ from penstock.v1 import cluster_service_pb2_grpc as services
 from penstock.v1.access_service_pb2 import OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC
 
 UNDRAIN_WAIT_S = 20.0
-"""For the new registration."""
+"""How long UndrainBroker waits for the new registration."""
 SERVING_POLL_S = 0.01
 
 
@@ -51,7 +51,7 @@ SERVING_POLL_S = 0.01
 class UndrainBrokerHandler:
     """The handler of UndrainBroker: ends the drain of this node while it keeps running.
 
-    A drain belongs to one registration. So the node registers again, as the same process: it keeps its places (rule
+    A drain belongs to one registration. So the node registers again, as the same process: it stays in its ISRs (rule
     27).
     """
 
@@ -63,7 +63,7 @@ class UndrainBrokerHandler:
     is_serving: Callable[[], bool]
 
     async def undrain(self, request: pb.UndrainBrokerRequest, context: Context) -> pb.UndrainBrokerResponse:
-        """May be repeated. Raises INVALID_ARGUMENT, NOT_SERVING, METADATA_BEHIND and OUTCOME_UNKNOWN."""
+        """End the drain. Idempotent. Raises INVALID_ARGUMENT, NOT_SERVING, METADATA_BEHIND and OUTCOME_UNKNOWN."""
         if request.node_id != self.node_id:
             text = f"this is node {self.node_id}: ask node {request.node_id} itself"
             raise PenstockError(Reason.INVALID_ARGUMENT, text)
@@ -252,11 +252,11 @@ class ClusterService(services.ClusterServiceServicer):
         self._quotas = quotas
         self._store_usage = store_usage
         self.health: Callable[[], Awaitable[pb.GetHealthResponse]]
-        """Set by whoever creates the service."""
+        """Returns the cluster's health. The creator of the service sets it."""
         self.undraining: UndrainBrokerHandler
-        """The same."""
+        """The handler of UndrainBroker. The creator of the service sets it."""
         self.faults: Callable[[], KnownFaults | None] = KnownFaults
-        """The same. None: this node does not serve, so what it knows may be old."""
+        """Returns the known faults, or None if this node does not serve and they may be stale. The creator sets it."""
         self.restarts: RestartReservations
         self.scrubber: Scrubber
         self.locator: PartitionLocator
@@ -296,7 +296,7 @@ class ClusterService(services.ClusterServiceServicer):
                 changed.clear()
                 controller = self._controller()
                 yield pb.WatchMetadataResponse(metadata=show(view.image, selection))
-                show = self._metadata  # what is missing later was seen to go
+                show = self._metadata  # a topic that is missing later was really deleted
                 await _first(changed, self._closing)
         finally:
             unsubscribe()

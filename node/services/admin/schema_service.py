@@ -134,7 +134,7 @@ class SchemaService(services.SchemaServiceServicer):
         return await self._importer.run(request, _timeout(context))
 
     async def ReleaseSchemas(self, request: pb.ReleaseSchemasRequest, context: Context) -> pb.ReleaseSchemasResponse:  # noqa: N802
-        """Give out ids again."""
+        """Let the registry assign ids again."""
         del request
         return pb.ReleaseSchemasResponse(was_locked=await self._importer.release(_timeout(context)))
 
@@ -155,7 +155,7 @@ def _asked(
 def _first_place(
     registry: SchemaRegistryImage, schema: SchemaInfo, permissions: CallerPermissions
 ) -> tuple[str, SubjectVersionInfo]:
-    """Return the first version with a schema that the caller may read, one that is not deleted before others."""
+    """Return the first version with this schema that the caller may read, preferring one that is not deleted."""
     first = None
     for subject, number in readable_places(permissions, schema):
         version = registry.subjects[subject].version(number)

@@ -75,7 +75,7 @@ class TopicService(services.TopicServiceServicer):
     async def _check_new_topic(self, request: pb.DeleteTopicRequest) -> None:
         """Check the right to a topic that is named by id, and was not known to this node when the call began.
 
-        The controller knows it, perhaps, but not who calls.
+        The controller may know the topic, but it does not know the caller.
         """
         permissions, topic_id = PERMISSIONS.get(), request.topic_id
         if permissions.is_open or not topic_id or topic_id in self._locator.image.topics:
@@ -161,7 +161,7 @@ class TopicService(services.TopicServiceServicer):
         """Describe one topic, by name or by id."""
         image = await self._reader.at_least(request.min_metadata_version, context)
         topic, permissions = self._find(request), PERMISSIONS.get()
-        if not permissions.is_open:  # again: by its id it may have been unknown before
+        if not permissions.is_open:  # check again: its id may have been unknown before
             permissions.check(OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC, topic.name, request.topic_id.hex())
         return pb.DescribeTopicResponse(topic=topic_message(topic), metadata_version=image.version)
 
@@ -179,7 +179,7 @@ def _status(error: PenstockError | None) -> status_pb2.Status | None:
 
 
 async def _trim_position(partition: Partition, asked: pb.PartitionTrim, epoch: int | None) -> int | None:
-    """The offset that a trim names; None: all that is committed."""
+    """Return the offset that a trim names, or None for all that is committed."""
     position = asked.WhichOneof("position")
     if position == "before_offset":
         return asked.before_offset

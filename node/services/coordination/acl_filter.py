@@ -1,4 +1,4 @@
-"""Leaves out of answers about groups and transactions the topics and groups that the caller may not describe, as Kafka.
+"""Removes from answers about groups and transactions what the caller may not describe, as Kafka does.
 
 The coordinator answers for all callers alike, also on another node. So this is done by the node that was called.
 """
@@ -13,17 +13,17 @@ from penstock.v1 import transaction_service_pb2 as transaction
 from penstock.v1.access_service_pb2 import OPERATION_DESCRIBE, RESOURCE_TYPE_GROUP, RESOURCE_TYPE_TOPIC
 
 _NAMED = re.compile(r"\btopic ([\w.-]+)")
-"""In the cause of a rebalance."""
+"""Matches a topic's name in the cause of a rebalance."""
 
 
 def show_offsets(answer: group.FetchOffsetsResponse, permissions: CallerPermissions) -> group.FetchOffsetsResponse:
-    """Leave out offsets."""
+    """Remove the offsets that the caller may not see."""
     _keep(answer.offsets, lambda offset: _topic(permissions, offset.topic))
     return answer
 
 
 def show_group(answer: group.DescribeGroupResponse, permissions: CallerPermissions) -> group.DescribeGroupResponse:
-    """Leave out partitions and subscriptions."""
+    """Remove the partitions and subscriptions that the caller may not see."""
     if not permissions.is_enforced:
         return answer
     _keep(answer.partitions, lambda partition: _topic(permissions, partition.topic))
@@ -37,7 +37,7 @@ def show_group(answer: group.DescribeGroupResponse, permissions: CallerPermissio
 def show_history(
     answer: group.ListGroupHistoryResponse, permissions: CallerPermissions
 ) -> group.ListGroupHistoryResponse:
-    """Leave out commits."""
+    """Remove the commits that the caller may not see."""
     if not permissions.is_enforced:
         return answer
     _keep(answer.events, lambda event: not event.HasField("committed") or _topic(permissions, event.committed.topic))
@@ -48,7 +48,7 @@ def show_history(
 
 
 def show_participants(participants: Any, permissions: CallerPermissions) -> None:
-    """Leave out partitions and groups of a transaction."""
+    """Remove a transaction's partitions and groups that the caller may not see."""
 
     def is_visible(one: transaction.TransactionParticipant) -> bool:
         if one.group_id:

@@ -53,7 +53,7 @@ def _query(behind: _LaggingPartition) -> consumer.OffsetQuery:
 
 
 def _stable_end(behind: _LaggingPartition, answer: OffsetOrError) -> int | None:
-    """Return from where on nothing is decided, if that is where the group waits. None: there is a better answer."""
+    """Return the last stable offset if the group waits there, or None if there is a better answer."""
     if isinstance(answer, PenstockError):
         return behind.position if answer.reason is Reason.OFFSET_ABOVE_END else None
     return None if answer.HasField("timestamp_ms") or answer.offset >= behind.row.log_end_offset else answer.offset

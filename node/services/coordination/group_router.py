@@ -20,11 +20,10 @@ from penstock.v1.group_service_pb2 import GroupSummary
 from penstock.v1.group_service_pb2_grpc import GroupServiceStub
 
 # ---- Shows groups whose members assign the work themselves, such as those of Kafka Streams and Connect.
-#
-# The metadata does not have their members, so only their coordinators can tell that they are not empty.
+# The metadata lacks the members of client-assigned groups, so only their coordinators know that they are not empty.
 
 TIMEOUT_S = 2.0
-"""The groups of a node that does not answer are shown as the metadata has them."""
+"""The timeout for asking a node. The groups of a node that does not answer are shown as the metadata has them."""
 
 
 def client_assigned_summary(
@@ -57,7 +56,7 @@ def _duration(time_ms: int) -> Duration:
 
 
 def coordinated(coordinators: LocalGroupCoordinators, image: MetadataImage) -> list[pb.GroupSummary]:
-    """Return those with members that this node coordinates."""
+    """Return the client-assigned groups with members that this node coordinates."""
     return [
         client_assigned_summary(image.groups[group_id], core, image)
         for group_id, core in coordinators.client_assigned_groups().items()
@@ -66,7 +65,7 @@ def coordinated(coordinators: LocalGroupCoordinators, image: MetadataImage) -> l
 
 
 async def elsewhere(node_id: int, image: MetadataImage, forwarder: Forwarder) -> list[pb.GroupSummary]:
-    """Return those with members that other nodes coordinate."""
+    """Return the client-assigned groups with members that other nodes coordinate."""
     topic = image.topics.get(image.topic_ids.get(OFFSETS_TOPIC, b""))
     if topic is None or all(group.members for group in image.groups.values()):
         return []
@@ -80,7 +79,7 @@ async def _ask(node_id: int, forwarder: Forwarder) -> Iterable[pb.GroupSummary]:
 
     try:
         answer = await forwarder.call(Owner(node_id, "a coordinator"), send, loop_s() + TIMEOUT_S, Effect.NONE)
-    except PenstockError:  # also a version that does not know this
+    except PenstockError:  # also from a version that lacks this call
         return ()
     return answer.groups
 

@@ -218,9 +218,9 @@ async def _commit(
 # ---- ListGroupHistory: reads the group's records from its partition of __offsets, backwards in windows of offsets.
 
 WINDOW = 20_000
-"""Offsets in one window."""
+"""The number of offsets in one window of the history."""
 WINDOWS = 25
-"""Windows read for one page. The page may then be short; the next one continues."""
+"""The maximum number of windows read for one page. The page may then be short; the next one continues."""
 READ_BYTES = 1024 * 1024
 
 
@@ -613,7 +613,7 @@ async def _requests(
 
 
 def _check_member(permissions: CallerPermissions, group_id: str, subscription: pb.Subscription) -> None:
-    """Check what a member must be allowed."""
+    """Check the permissions that a member needs."""
     if permissions.is_open:
         return
     permissions.check(OPERATION_READ, RESOURCE_TYPE_GROUP, group_id)

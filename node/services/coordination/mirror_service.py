@@ -33,7 +33,7 @@ SERVICE = "penstock.v1.MirrorService"
 WAIT_SHARE = 0.8
 """Share of a call's time for waiting. The rest is for the answer."""
 PAGE_PARTITIONS = 2_000
-"""A page with partitions ends before it has more, but not before its first topic."""
+"""The maximum number of partitions in a page. A page always has at least one topic."""
 _COPY_OFFSETS = CoordinatorRpcSpec("CopyOffsets", Effect.UNREPEATABLE, creates=True)
 _UPDATE = CoordinatorRpcSpec("UpdateMirrorState", Effect.IDEMPOTENT, creates=True)
 _LIST = CoordinatorRpcSpec("ListMirrors", Effect.NONE)

@@ -34,9 +34,9 @@ from penstock.v1 import queue_service_pb2 as pb
 from penstock.v1.access_service_pb2 import OPERATION_DESCRIBE, OPERATION_READ, RESOURCE_TYPE_GROUP, RESOURCE_TYPE_TOPIC
 
 DEFAULT_TIMEOUT_S = 30.0
-"""For calls without a deadline, and the most for any, besides the wait of Take."""
+"""The timeout of calls without a deadline, and the maximum for any call, not counting the wait of Take."""
 ANSWER_S = 1.0
-"""A Take stops waiting so long before its deadline, or at half of it, so that its jobs still arrive."""
+"""A Take stops waiting this long before its deadline, or halfway to it, so that its jobs still arrive."""
 SUMMARY_S = 3.0
 
 
@@ -46,7 +46,7 @@ def _timeout_s(context: Context, more_s: float = 0.0) -> float:
 
 
 def _keep_visible(items: MutableSequence[Any]) -> None:
-    """Leave out what is of topics that the caller may not describe."""
+    """Leave out the items of topics that the caller may not describe."""
     permissions = PERMISSIONS.get()
     for at in reversed(range(len(items) if permissions.is_enforced else 0)):
         name = items[at] if isinstance(items[at], str) else items[at].topic
@@ -198,7 +198,7 @@ class QueueService:
         return response
 
     async def AlterQueue(self, request: pb.AlterQueueRequest, context: Context) -> pb.AlterQueueResponse:  # noqa: N802
-        """Change settings. Who names the dead-letter topic again lends it their rights from now on."""
+        """Change settings. If the request names the dead-letter topic, dead letters now use this caller's ACLs."""
 
         def change(settings: QueueSettings) -> QueueSettings:
             is_named = request.settings.HasField("dead_letter_topic")

@@ -23,7 +23,7 @@ from penstock.node.services.rpc.status import Context
 from penstock.protocol.errors import from_status, to_status
 
 DEFAULT_TIMEOUT_S = 30.0
-"""For calls without a deadline."""
+"""The timeout of calls without a deadline."""
 NEWS_S = 0.5
 """How long to wait to learn that another node has created the internal topic. Without it, no id is known."""
 
@@ -38,7 +38,7 @@ class CoordinatorRpcSpec(NamedTuple):
     name: str
     effect: Effect
     creates: bool = False
-    """It may be the first one of the cluster, which creates the internal topic."""
+    """Whether the call may be the cluster's first one, which creates the internal topic."""
 
 
 class LocalCoordinatorLookup(Protocol[Found_co]):

@@ -31,13 +31,13 @@ from penstock.v1.transaction_service_pb2_grpc import TransactionServiceStub
 
 LIST_TIMEOUT_S = 5.0
 LIST_SHARE = 0.8
-"""Share of a call's time for the other nodes, so that the answers of the rest are not lost with one that is silent."""
+"""The share of a call's time for asking other nodes, so that one silent node does not cost the others' answers."""
 SERVICE = "penstock.v1.TransactionService"
 STUCK_MS = 10_000
 """A transaction is stuck if some partition or group does not show its end after this time."""
 STUCK_TIMEOUT_S = 2.0
 MAX_STUCK_SHOWN = 100
-"""Transactions that are looked at."""
+"""The maximum number of transactions that are checked for being stuck."""
 
 _STATES = {
     pb.TRANSACTION_STATE_EMPTY,
@@ -82,8 +82,8 @@ class TransactionLister:
         is_visible: Callable[[str], bool],
         time_remaining_s: Callable[[], float | None],
     ) -> pb.ListTransactionsResponse:
-        """Do the same with the ids that the caller may see. Its page token names none of the others."""
-        _selection(request)  # checks it
+        """Like `answer`, with only the ids that the caller may see. The page token names none of the others."""
+        _selection(request)  # validates the request
         asked, found = pb.ListTransactionsRequest(), pb.ListTransactionsResponse()
         asked.CopyFrom(request)
         asked.page_size, size = MAX_PAGE, request.page_size or DEFAULT_PAGE
@@ -132,7 +132,7 @@ def _selection(request: pb.ListTransactionsRequest) -> TransactionListFilter:
     """Return what is asked for: one id more than a page, which shows that there are more. Raises INVALID_ARGUMENT."""
     if set(request.states) - _STATES:
         raise PenstockError(Reason.INVALID_ARGUMENT, "a state is not one of EMPTY, OPEN, COMMITTING, ABORTING")
-    page((), request.page_size, request.page_token)  # checks both
+    page((), request.page_size, request.page_token)  # validates the page size and token
     after, duration_ms = decode_token(request.page_token), request.min_duration.ToMilliseconds()
     return TransactionListFilter(frozenset(request.states), duration_ms, after, (request.page_size or DEFAULT_PAGE) + 1)
 
@@ -149,10 +149,11 @@ def _merged(answers: Sequence[pb.ListTransactionsResponse], size: int) -> pb.Lis
     )
 
 
-_INIT = CoordinatorRpcSpec("InitTransactions", Effect.IDEMPOTENT, creates=True)  # by its instance_id
+_INIT = CoordinatorRpcSpec("InitTransactions", Effect.IDEMPOTENT, creates=True)  # idempotent by instance_id
 _END = CoordinatorRpcSpec("EndTransaction", Effect.IDEMPOTENT, creates=True)
 """The first decision stands. `creates`: a node that has not heard of the internal topic yet must not say that the id is
-unknown, because the program would take its transaction for aborted."""
+unknown, because the client would assume that its transaction was aborted.
+"""
 _DESCRIBE = CoordinatorRpcSpec("DescribeTransaction", Effect.NONE)
 _ABORT = CoordinatorRpcSpec("AbortTransaction", Effect.UNREPEATABLE)  # a repetition could abort the next one
 
@@ -182,7 +183,7 @@ class TransactionService:
     async def InitTransactions(  # noqa: N802
         self, request: pb.InitTransactionsRequest, context: Context
     ) -> pb.InitTransactionsResponse:
-        """Return the identity for the program's next transaction."""
+        """Return the producer id and epoch for the client's next transaction."""
         return await self._calls.answer(_INIT, request, context, lambda at, _: at.init(request))
 
     async def EndTransaction(  # noqa: N802

@@ -23,7 +23,7 @@ from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import cluster_service_pb2 as pb
 
 CONDITIONS_TIMEOUT_S = 4.0
-"""Longer than a busy node may be silent without being fenced."""
+"""The timeout for asking a node. It is longer than a busy node may be silent without being fenced."""
 RECENT_MS = 10 * 60 * 1000
 LOOK_MS = 1_000
 """How often the metadata is looked at for problems that have begun."""
@@ -51,7 +51,7 @@ class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
         self._counters = counters or NodeCounters()
         self._channel_to = channel_to
         self.restores = RestoreActivityTracker(monotonic_ms())
-        """Is told of the requests of restores."""
+        """Tracks the requests of restores."""
 
     async def ListConditions(  # noqa: N802
         self, request: conditions_pb2.ListConditionsRequest, context: Context
@@ -113,7 +113,7 @@ def silent(node_id: int, asked_by: int) -> pb.HealthProblem:
 
 
 def failed_coordinators(node_id: int, counters: NodeCounters, now_ms: int) -> Iterator[pb.HealthProblem]:
-    """Yield a warning for each coordinator that a bug has ended of late. Each time another one takes over."""
+    """Yield a warning for each coordinator that a bug has ended recently. Another one takes over each time."""
     for (topic, partition), times_ms in sorted(counters.faults.items()):
         if count := sum(at_ms > now_ms - RECENT_MS for at_ms in times_ms):
             message = (

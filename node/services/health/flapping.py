@@ -11,17 +11,17 @@ from penstock.raft.metadata.image import EMPTY_IMAGE, MetadataImage, TopicInfo
 from penstock.v1.cluster_service_pb2 import HealthProblem
 
 CHANGES = 8
-"""So many changes in a row are flapping: more than the stop or the return of all replicas needs."""
+"""This many changes in a row count as flapping. That is more than stopping or restarting all replicas causes."""
 CALM_MS = 20_000
-"""A row of changes ends with a pause of this length."""
+"""A series of changes ends after a pause of this length."""
 FOLLOWED = 5_000
-"""So many changing partitions are followed at a time. The failure of a node changes all, and must not take longer."""
+"""The limit on partitions tracked at a time. A node's failure changes all of them, and must not be slowed down."""
 STARTS, STARTS_MS = 4, 5 * 60_000
-"""A node that starts so often in this time is in a crash loop."""
+"""A node that starts this many times within this time is in a crash loop."""
 
 
 class _Changes(NamedTuple):
-    """A row of changes of a partition, and the nodes that were seen to leave its ISR."""
+    """A series of changes of a partition, and the nodes that were seen to leave its ISR."""
 
     since_ms: int
     last_ms: int
@@ -32,7 +32,7 @@ class _Changes(NamedTuple):
 
 
 class FlappingDetector:
-    """A detector of repeated changes in the metadata. It is shown that about once a second."""
+    """Detects repeated changes in the metadata, which it is shown about once a second."""
 
     def __init__(self) -> None:
         self._image = EMPTY_IMAGE

@@ -1,6 +1,6 @@
 """Measures how far the consumer groups that this node coordinates are behind.
 
-The leaders of their partitions must be asked for that, so the work has a limit: one round a time, each for a limited
+The leaders of their partitions must be asked for that, so the work has a limit: one round at a time, each for a limited
 number of partitions, and rarely unless somebody reads the metrics. The groups whose figures are oldest come first.
 """
 
@@ -23,17 +23,17 @@ from penstock.v1 import group_service_pb2 as pb
 _log = logging.getLogger("penstock.node.listeners.metrics.group_lags")
 
 ROUND_S = 10.0
-"""Shortest time from the begin of one round to the next."""
+"""The minimum time from the start of one round to the next."""
 WATCH_S = 30.0
-"""The same while nobody reads the metrics."""
+"""The minimum time between rounds while nobody reads the metrics."""
 UNCOMMITTED_S = 55.0
-"""A group stands still in a partition if its lag has grown for so long without a commit."""
+"""A group counts as stuck in a partition if its lag has grown for this long without a commit."""
 ROUND_PARTITIONS = 1_000
-"""No further group is measured in a round after so many partitions."""
+"""A round measures no further group after this many partitions."""
 MAX_GROUPS = 1_000
-"""Groups whose members and lag are shown: the first ones by name."""
+"""The maximum number of groups whose members and lag are shown: the first ones by name."""
 GROUP_ITEMS = 20
-"""Work for a group, and for each of its partitions: see Pace."""
+"""The work that a group, and each of its partitions, costs in the units of LoopWorkBudget."""
 TIMEOUT_S = 3.0
 WAIT_S = 3.0
 """How long a reader waits for a round. After that it gets what was measured so far."""
@@ -44,7 +44,7 @@ class TopicLag(NamedTuple):
 
     topic: str
     records: int
-    """In all partitions together."""
+    """The lag in records, summed over all partitions."""
     seconds: float
     """Age of the oldest record that the group has not read."""
 
@@ -82,14 +82,14 @@ class GroupLagMonitor:
             self._round = asyncio.get_running_loop().create_task(self._measure())
 
     def uncommitted(self, group_id: str) -> tuple[str, int] | None:
-        """Return a partition in which the group stands still, in words, and for how many ms it has."""
+        """Describe a partition in which the group is stuck, and return for how many ms it has been."""
         for (topic, index, _), (since_s, _, has_grown) in self._behind.get(group_id, {}).items():
             if has_grown and (age_s := self._measured[group_id][0] - since_s) >= UNCOMMITTED_S:
                 return f"partition {index} of {topic!r}", round(1000 * age_s)
         return None
 
     async def refresh(self) -> None:
-        """Measure again if it is time. Nobody read the last figures for minutes, perhaps, and they are as old."""
+        """Measure again if it is time. The last figures may be minutes old if nobody has read them."""
         self.begin(is_read=True)
         if self._round is not None and not self._round.done():
             await asyncio.wait([self._round], timeout=WAIT_S)
@@ -125,7 +125,7 @@ class GroupLagMonitor:
             self._note_behind(group_id, rows)
 
     def _note_behind(self, group_id: str, rows: list[pb.GroupPartition]) -> None:
-        """Kafka's classic groups have no owners in the metadata. In others, only partitions with an owner count."""
+        """Track where a group lags. Only owned partitions count, except in classic groups, which record no owners."""
         former, self._behind[group_id] = self._behind.get(group_id, {}), {}
         has_owners = any(row.member_id for row in rows)
         for row in rows:

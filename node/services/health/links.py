@@ -1,4 +1,4 @@
-"""Puts the link table in words: who cannot connect to whom, and who cannot work. Pure."""
+"""Puts the link table in words: which nodes cannot connect to each other, and which cannot work. Pure."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -26,7 +26,7 @@ def link_problems(table: LinkTable, image: MetadataImage, now_ms: int) -> Iterat
 
 
 def with_links(of_metadata: Iterable[HealthProblem], of_links: list[HealthProblem]) -> Iterator[HealthProblem]:
-    """Yield both. A fenced node that has a problem in the table is known to run, and is not to be started."""
+    """Merge both kinds of problems. A fenced node with a link problem is known to run, so it needs no start."""
     running = {node_id for problem in of_links for node_id in problem.metadata.values()}
     yield from of_links
     for one in of_metadata:

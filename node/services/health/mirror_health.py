@@ -15,7 +15,7 @@ from penstock.raft.metadata.mirrors import mirrored_topics
 from penstock.v1 import mirror_service_pb2 as pb
 
 ROUND_MS = 2_000
-"""Shortest time from the begin of one round to the next."""
+"""The minimum time from the start of one round to the next."""
 PATIENCE_MS = {
     pb.MIRROR_STATUS_STOPPED: 0,
     pb.MIRROR_STATUS_NOT_RUNNING: 20_000,
@@ -26,7 +26,7 @@ PATIENCE_MS = {
 coordinator moves, and a promotion waits until the source is quiet."""
 NAMED_TOPICS = 3
 TOPIC_ITEMS = 5
-"""Work for a topic besides its partitions, as in LoopWorkBudget."""
+"""The work that a topic costs besides its partitions, in the units of LoopWorkBudget."""
 
 Describe: TypeAlias = Callable[[TopicInfo], pb.MirroredTopic]
 
@@ -41,11 +41,11 @@ class MirrorHealthMonitor:
         self._image = image
         self._describer = describer
         self._since_ms: dict[tuple[bytes, int], int] = {}
-        """By topic id and status."""
+        """When each status began, by topic id and status."""
         self._rounds = RoundRunner(self._look, ROUND_MS)
         self.tick = self._rounds.tick
         self.topics: Sequence[pb.MirroredTopic] = ()
-        """By name. It is replaced and never changed, so a thread may read it."""
+        """The mirrored topics, sorted by name. It is replaced, never changed, so a thread may read it."""
         self.conditions: Sequence[HealthCondition] = ()
 
     def _look(self) -> Iterator[int]:
@@ -60,7 +60,7 @@ class MirrorHealthMonitor:
         self.topics, self.conditions = found, list(self._conditions(found, now_ms))
 
     def _conditions(self, topics: Sequence[pb.MirroredTopic], now_ms: int) -> Iterator[HealthCondition]:
-        """One for each status: one process mirrors many topics."""
+        """Make one condition for each status, since one process mirrors many topics."""
         for status, patience_ms in PATIENCE_MS.items():
             alike = (one for one in topics if one.status == status)
             if lasting := [one for one in alike if now_ms - self._since_ms[one.topic_id, status] >= patience_ms]:

@@ -11,7 +11,7 @@ _log = logging.getLogger("penstock.node.services.health.problem_log")
 
 LASTING_MS = 60_000
 PAUSE_MS = 15_000
-"""A problem that is gone for so long has ended. Once it is logged, it must be gone for LASTING_MS."""
+"""A problem has ended once it is absent for this long. After it is logged, it must be absent for LASTING_MS."""
 _SUBJECTS = {"node_id": "broker", "group": "group", "transactional_id": "transactional id"}
 
 

@@ -46,7 +46,7 @@ def _voters(image: MetadataImage) -> list[int]:
 
 
 def _two_voters(image: MetadataImage) -> Iterator[pb.HealthProblem]:
-    """One voter would be better: then only the failure of that one stops the cluster."""
+    """Warn of two voters. One would be better: then only the failure of that one stops the cluster."""
     voters = _voters(image)
     if image.voter_change is None and len(voters) == 2:
         message = f"there are two voters, {voters}: the whole cluster stops if one of them does"
@@ -54,7 +54,7 @@ def _two_voters(image: MetadataImage) -> Iterator[pb.HealthProblem]:
 
 
 def _even_voters(image: MetadataImage) -> Iterator[pb.HealthProblem]:
-    """Four voters survive one failure, as three do."""
+    """Warn of an even number of voters. Four survive one failure, just as three do."""
     voters = _voters(image)
     if image.voter_change is None and len(voters) % 2 == 0 and len(voters) > 2:
         message = f"there are {len(voters)} voters, {voters}, which are no safer than {len(voters) - 1} voters"
@@ -74,7 +74,7 @@ def _open_listeners(image: MetadataImage) -> list[pb.HealthProblem]:
 
 
 def _missing_listeners(image: MetadataImage) -> Iterator[pb.HealthProblem]:
-    """This is only a warning: a rolling restart that adds a listener waits for a healthy cluster after each node."""
+    """Warn of missing listeners. Only a warning: a rolling restart that adds one waits for health after each node."""
     live = [node for _, node in sorted(image.nodes.items()) if not node.fenced]
     for name in sorted({one.name for node in live for one in node.listeners}):
         for protocol in ("client", "kafka"):
@@ -85,7 +85,7 @@ def _missing_listeners(image: MetadataImage) -> Iterator[pb.HealthProblem]:
 
 
 def _versions(image: MetadataImage) -> Iterator[pb.HealthProblem]:
-    """Nodes that are down count too: new features wait for them."""
+    """Warn of nodes with older versions. Nodes that are down count too, since new features wait for them."""
     versions: dict[str, list[int]] = {}
     for node_id, node in sorted(image.nodes.items()):
         versions.setdefault(NodeVersion.of(node.version).version or "an unknown one", []).append(node_id)
@@ -117,7 +117,7 @@ def _node_problems(image: MetadataImage, controller: int | None) -> Iterator[pb.
 
 
 def _kafka_problem(image: MetadataImage) -> Iterator[pb.HealthProblem]:
-    """Kafka's clients cannot use the partitions that a node without an address for them leads."""
+    """Report nodes without a Kafka address: Kafka clients cannot use the partitions that they lead."""
     live = [node for _, node in sorted(image.nodes.items()) if not node.fenced]
     without = [node.node_id for node in live if node.kafka_address is None]
     if without and len(without) < len(live):
@@ -189,7 +189,7 @@ def _why(nodes: Mapping[int, NodeInfo], missing: Sequence[int]) -> str:
 # ---- Work that was begun and may wait for somebody: restores, drains, moves and votes for nodes that are down.
 
 NAMED = 3
-"""So many topics are named."""
+"""The maximum number of topics that a message names."""
 
 
 def unfinished(image: MetadataImage) -> list[pb.HealthProblem]:

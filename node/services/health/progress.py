@@ -1,4 +1,4 @@
-"""Finds what stands still on this node, for any reason: partitions, coordinators, groups, transactions, subscribers.
+"""Finds what makes no progress on this node: partitions, coordinators, groups, transactions, subscribers.
 
 What the cluster is to blame for is a problem. What an application is to blame for is a warning that names it. Nothing
 is counted for a batch: a round compares what it sees with what the last one saw. No IO and no clock.
@@ -19,12 +19,12 @@ from penstock.raft.metadata.image import ConsumerGroupMetadata, MetadataImage
 from penstock.storage import PartitionKey
 
 STALL_MS = 10_000
-"""The cluster's own work stands still after this time. With the default timeouts, a change of leaders takes less."""
+"""The cluster's own work counts as stalled after this time. By default, a change of leaders takes less."""
 WAIT_MS = 25_000
-"""The same for a wait that an application causes."""
+"""A wait that an application causes is reported after this time."""
 ROUND_MS = 2_000
 NAMED = 10
-"""So many problems of one reason are reported by a node."""
+"""The maximum number of problems per reason that a node reports."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class ProgressSources:
     uncommitted: Callable[[str], tuple[str, int] | None]
     """Returns a partition in which a group's lag grows without a commit, and for how many ms it has."""
     subscribers: Callable[[], Iterable[tuple[str, int]]]
-    """The group of each that has not acknowledged everything, and when its oldest response was sent."""
+    """Returns the group of each subscriber with unacknowledged records, and when its oldest response was sent."""
 
 
 class ProgressMonitor:
@@ -54,10 +54,10 @@ class ProgressMonitor:
         self._next = self._found = ListConditionsResponse()
         self._served_ms: int | None = None
         self.has_members = False
-        """Whether somebody is in a group of this node."""
+        """Whether any group of this node has members."""
 
     def tick(self, now_ms: int) -> None:
-        """Look at the next things."""
+        """Continue the current round of checks."""
         if self._served_ms is None or self._node.is_serving():
             self._served_ms = now_ms
         self._rounds.tick(now_ms)
@@ -94,7 +94,7 @@ class ProgressMonitor:
     # ---- partitions
 
     def _of_partitions(self) -> Iterator[int]:
-        """The metadata says what to look at, so a leadership that never begins is seen too."""
+        """Check the partitions that the metadata lists, so that a leadership that never begins is noticed too."""
         node_id, stalled = self._node.node_id, dict[tuple[int, ...], list[tuple[int, str, int]]]()
         for topic in self._node.image().topics.values():
             for index in [info.partition for info in topic.partitions if info.leader == node_id]:

@@ -21,13 +21,13 @@ PATIENCE_MS = 20_000
 """How long a condition must last, besides the time in which a silent node is fenced. It covers an election, and the
 read that follows a failed one and waits for records."""
 ROUND_MS = 1_000
-"""Shortest time from the begin of one round to the next."""
+"""The minimum time from the start of one round to the next."""
 VANISHED_MS = 10 * 60_000
-"""Vanished jobs are reported for so long after the last of them."""
+"""Vanished jobs are reported for this long after the last of them."""
 NAMED_QUEUES = 10
-"""Conditions of one reason that a node reports singly. One more stands for the rest."""
+"""The number of conditions per reason that a node reports individually. One more summarizes the rest."""
 QUEUE_ITEMS = 3
-"""Work for a queue besides its partitions, as in LoopWorkBudget."""
+"""The work that a queue costs besides its partitions, in the units of LoopWorkBudget."""
 _OF_THE_REST = {
     "QUEUE_FULL": "full queues",
     "QUEUE_CANNOT_WRITE": "coordinators of queues that cannot write their state",
@@ -51,7 +51,7 @@ class _Vanished(NamedTuple):
 
     total: int
     recent: int = 0
-    """Its rise since it last stood still for VANISHED_MS."""
+    """How much the total has risen since it was last unchanged for VANISHED_MS."""
     risen_ms: int = 0
 
 
@@ -96,12 +96,12 @@ class QueueHealthMonitor:
         self._former, self.conditions = self._present, list(self._limited(found))
 
     def _has_lasted(self, key: Hashable) -> bool:
-        """Note that something holds now, and return whether it has done so for long."""
+        """Note that a condition holds now, and return whether it has lasted long enough to report."""
         since_ms = self._present.since_ms[key] = self._former.since_ms.get(key, self._rounds.now_ms)
         return self._rounds.now_ms - since_ms >= self._patience_ms
 
     def _of_room(self, queue: Queue) -> Iterator[HealthCondition]:
-        """A node that is full makes all its queues so, which is reported once, as a count at its limit."""
+        """Check whether a queue is full. A full node fills all its queues, and is reported once, as a reached limit."""
         context, most = queue.context, queue.info.settings.max_open
         if context.dying >= MAX_DYING:
             why = f"{context.dying} dead letters are not written yet, and the limit is {MAX_DYING}"
@@ -119,7 +119,7 @@ class QueueHealthMonitor:
             yield _about(queue, "DEAD_LETTERS_REFUSED", text)
 
     def _of_reads(self, queue: Queue) -> Iterator[HealthCondition]:
-        """Each partition has its own time: in a rolling restart, one fails after the other."""
+        """Check for failing reads. Each partition is timed separately: in a rolling restart, they fail one by one."""
         topics = queue.context.coordinator.image.topics
         failed = [
             (topic.name, partition.index, partition.error.message)
@@ -135,7 +135,7 @@ class QueueHealthMonitor:
             yield _about(queue, "QUEUE_CANNOT_READ", text)._replace(is_problem=True)
 
     def _of_vanished(self, queue: Queue, *, is_loaded: bool) -> Iterator[HealthCondition]:
-        """`is_loaded`: its coordinator is new, so the total may be of long ago."""
+        """Check for vanished jobs. With `is_loaded`, the coordinator is new, so the total may be old."""
         total = sum(one.totals[Total.VANISHED] for partitions in queue.partitions.values() for one in partitions)
         if not total:
             return
@@ -166,7 +166,7 @@ def _about(queue: Queue, reason: str, text: str) -> HealthCondition:
 
 
 def _cannot_write(queues: Sequence[Queue], error: PenstockError) -> HealthCondition:
-    """All queues of a coordinator share its log."""
+    """Report a write error for all queues of a coordinator, since they share its log."""
     first = min(queues, key=lambda queue: queue.info.name)
     text = f"and {len(queues) - 1} more of its coordinator stand" if len(queues) > 1 else "stands"
     return _about(first, "QUEUE_CANNOT_WRITE", f"{text} still: {error.message}")._replace(is_problem=True)

@@ -10,7 +10,7 @@ from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import cluster_service_pb2 as v1
 
 QUIET_MS = 60_000
-"""A restore that has sent nothing for this long is taken for interrupted."""
+"""A restore that has sent nothing for this long counts as interrupted."""
 
 
 class RestoreActivityTracker:
@@ -28,7 +28,7 @@ class RestoreActivityTracker:
         self._latest[backup] = (topic_id, now_ms)
 
     def sights(self, image: MetadataImage, now_ms: int) -> list[pb.RestoreSight]:
-        """Return one for each restore that is not complete."""
+        """Return this node's latest sighting of each restore that is not complete."""
         found = []
         for backup in _backups(image):
             topic_id, at_ms = self._latest.get(backup, (b"", self._began_ms))
@@ -39,7 +39,7 @@ class RestoreActivityTracker:
 
 
 def activity(warning: v1.HealthProblem, sights: Sequence[pb.RestoreSight], nodes: int) -> str:
-    """Say whether the restore of a warning runs. `sights`: of all that answered. `nodes`: so many were asked."""
+    """Say whether a warning's restore runs. `sights` are from the nodes that answered, of `nodes` that were asked."""
     own = [sight for sight in sights if sight.backup == warning.metadata["backup"]]
     sent_ms = min((sight.quiet_ms for sight in own if sight.has_sent), default=QUIET_MS)
     if sent_ms < QUIET_MS:

@@ -14,7 +14,7 @@ from penstock.storage import PartitionKey
 
 ROUND_MS = 1_000
 UNREADABLE_MS = 10_000
-"""A failure is reported when it has lasted so long. The leader has then tried again at least once."""
+"""A failure is reported when it has lasted this long. The leader has then retried at least once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,11 +24,11 @@ class TierHealthSources:
     node_id: int
     has_location: bool
     unsaved_ms: int
-    """Records may wait so long for a backup."""
+    """How long records may wait for a backup before that is reported."""
     image: Callable[[], MetadataImage]
     partitions: Callable[[], Iterable[Partition]]
     room_bytes: Callable[[], int]
-    """How much more the store takes."""
+    """Returns how many more bytes the store accepts."""
 
 
 class TierHealthMonitor:
@@ -42,7 +42,7 @@ class TierHealthMonitor:
         self._rounds = RoundRunner(self._look, ROUND_MS)
         self.tick = self._rounds.tick
         self.unsaved_bytes: Mapping[str, int] = {}
-        """An estimate for each tiered topic, of this node's replicas."""
+        """The estimated unsaved bytes of each tiered topic, in this node's replicas."""
         self.longest_wait_ms = 0
         self.conditions: Sequence[HealthCondition] = ()
 

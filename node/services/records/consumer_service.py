@@ -104,7 +104,7 @@ SMALL_RESPONSE_BYTES = 64 * 1024
 MAX_REFUSED_PARTS = 1_000
 """A stream is not read while more parts of refusals wait for its client."""
 MAX_READ_BYTES = 1024 * 1024
-"""Read from one partition at a time.
+"""The maximum number of bytes read from one partition at a time.
 
 While the store is being read, other work of the node may wait for the same thread.
 """

@@ -16,7 +16,7 @@ from penstock.node.requests.locator import PartitionLocator
 from penstock.v1 import common_pb2
 
 MAX_READ_BYTES = 1024 * 1024
-"""Read at a time, unless a single batch is larger."""
+"""The maximum number of bytes read at a time, unless a single batch is larger."""
 
 
 class ForwardingPartitionReader:
@@ -31,7 +31,7 @@ class ForwardingPartitionReader:
         self._forwarder = forwarder
 
     async def read(self, request: forward_pb2.ForwardReadRequest, timeout_s: float) -> Sequence[data_pb2.StoredBatch]:
-        """Return batches, from the one that has the offset on. Empty: there are none yet.
+        """Return batches, from the one that has the offset on, or none if there are none yet.
 
         Another leader is asked as soon as there is one, until the timeout.
         """

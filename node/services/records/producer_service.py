@@ -50,7 +50,7 @@ from penstock.v1.access_service_pb2 import OPERATION_WRITE, RESOURCE_TYPE_TOPIC
 # ---- The messages of a Produce stream as tuples (see protocol.messages).
 
 Result = tuple[int, AppendResult | PenstockError]
-"""By batch number."""
+"""A batch's number and its result."""
 
 
 class ProduceRequestBatch(NamedTuple):
@@ -154,7 +154,7 @@ class ProducerService:
         self._quotas = quotas
 
     async def init_producer(self, request: pb.InitProducerRequest, context: Context) -> pb.InitProducerResponse:
-        """Allocate an unused producer id, for who may write to some topic (KIP-679)."""
+        """Allocate an unused producer id, for a caller that may write to some topic (KIP-679)."""
         del request
         PERMISSIONS.get().check_some(OPERATION_WRITE, RESOURCE_TYPE_TOPIC)
         return pb.InitProducerResponse(producer_id=await self._producer_ids.next(context.time_remaining()))
@@ -206,17 +206,17 @@ class ProduceStreamHandler:
         self._of_node = unanswered
         self._unanswered_bytes = 0
         self._has_room = Wakeup()
-        """Set when they fall from above the stream's limit, and when results are sent."""
-        self._refusals = 0  # among the results
+        """Set when the unanswered bytes fall below the stream's limit, and when results are sent."""
+        self._refusals = 0  # the number of errors among the results
         self._reserved = 0
-        """Counted for the node: of the present request's batches, those that are not begun."""
+        """The bytes reserved at the node for the current request's batches that have not begun."""
         self._is_small = False
-        """How the present request is counted for the node."""
-        self._queue_ms = 0  # which the client has yet to be told
+        """Whether the current request counts as small in the node's limit."""
+        self._queue_ms = 0  # not yet reported to the client
         self._limits = limits
         self._meter = meter
-        self._pause_ms = 0  # which the client has yet to be told
-        self._quota = ""  # the limit that has caused it
+        self._pause_ms = 0  # not yet reported to the client
+        self._quota = ""  # the quota that caused the pause
         self._results: list[Result] = []
         self._changed = Wakeup()
         self._in_flight = 0  # batches
@@ -290,7 +290,7 @@ class ProduceStreamHandler:
         try:
             shared = self._check(request)
         except PenstockError as error:
-            shared = error.with_traceback(None)  # which would be a cycle with this frame, and keep the request
+            shared = error.with_traceback(None)  # a traceback would form a cycle and keep the request
         for item in request.batches:
             if self._refusals > MAX_REFUSALS:
                 await self._wait_for_client()
@@ -310,7 +310,7 @@ class ProduceStreamHandler:
                 done(self._locator.explain(error, item.topic_id, item.partition))
 
     async def _wait_for_client(self) -> None:
-        """Wait until the client takes its refusals. Meanwhile others have the room of the batches that are left."""
+        """Wait until the client reads its errors. Meanwhile, release the memory reserved for the remaining batches."""
         reserved, self._reserved = self._reserved, 0
         self._of_node.release(reserved, is_small=self._is_small)
         while self._refusals > MAX_REFUSALS:
@@ -321,7 +321,7 @@ class ProduceStreamHandler:
     async def _append_later(
         self, append: Callable[[], None], header: BatchHeader, item: ProduceRequestBatch, done: Done
     ) -> None:
-        """Find out first whose the batch's producer id is: once for each producer. Later batches must wait for it."""
+        """Look up the owner of the batch's producer id first, once per producer. Later batches must wait for that."""
         try:
             await self._locator.owners.learn(header.producer_id, transactional=header.transactional)
             append()

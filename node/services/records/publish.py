@@ -38,11 +38,11 @@ MAX_REQUEST_ID = 256
 _WORST_FIRST = (Outcome.UNKNOWN, Outcome.DEFINITE, Outcome.RETRIABLE)
 _Text = Literal["key_text", "value_text", "time"]
 _TEXTS: dict[_Text, str] = {"key_text": "key", "value_text": "value", "time": "timestamp_ms"}
-"""Fields of a record, and those for which they stand."""
+"""The text fields of a record, each with the field that it stands for."""
 
 
 def records_of(request: pb.PublishRequest) -> Records:
-    """Return a request's records, without texts. Raises an error if it is wrong, whatever its topic is like."""
+    """Return a request's records with text fields converted. Raises errors that do not depend on the topic."""
     _validate(request, len(container := request.records))
     records = container[:]  # each walk through protobuf's own container costs a microsecond more
     for index, record in enumerate(records):
@@ -66,7 +66,7 @@ def _validate(request: pb.PublishRequest, count: int) -> None:
 
 
 def _take_text(record: Any, text: _Text, index: int) -> None:
-    """Put what is given as text where everything else reads it."""
+    """Move the value of a text field into the field that it stands for."""
     name, given = _TEXTS[text], getattr(record, text)
     if record.HasField(name):
         raise PenstockError(Reason.INVALID_ARGUMENT, f"record {index} has {name} and {text}: set one of them")
@@ -161,9 +161,9 @@ class PublishHandler:
         self._stub_of = lru_cache(STUBS_KEPT)(forward_pb2_grpc.ForwardServiceStub)
         self.limit_s = limits.produce_timeout_max_ms / 1000
         self.unanswered = InFlightLimit(limits.produce_node_bytes)
-        """What all clients of this node wait for."""
+        """Limits the unanswered bytes of all clients of this node."""
         self.passed_on = InFlightLimit(limits.produce_node_bytes)
-        """What other nodes have passed on. If it had to share the room, two full nodes would wait for each other."""
+        """Limits what other nodes have forwarded. With one shared limit, two full nodes would wait for each other."""
         self._forwarded = PublishBatchAccumulator(self._to_leader)
         """Calls on their way to other nodes."""
         self._led = PublishBatchAccumulator(self._append)
@@ -206,7 +206,7 @@ class PublishHandler:
         return response_of(own, await self._share(own), pb.PublishResponse())
 
     def _passes(self, topic: TopicInfo, records: Records) -> bool:
-        """Check the records. False: a schema is unknown, which may only be late."""
+        """Check the records. Return False if a schema is unknown, which may just not have arrived yet."""
         try:
             check_records(topic, records, wall_ms, self._locator.schemas)
         except PenstockError as error:
@@ -255,7 +255,7 @@ class PublishHandler:
         return self._turn % count
 
     def _share(self, own: PublishBatch) -> Awaitable[Published]:
-        """Append the records, which are for one partition, in a batch with those of other calls where that may be."""
+        """Append the records, which are for one partition, sharing a batch with other calls if that is allowed."""
         if own.topic.partitions[own.partition].leader == self._node_id:
             return self._to_leader(own)
         return self._forwarded.publish(own)
@@ -366,7 +366,7 @@ class LeaderForwardService(forward_pb2_grpc.ForwardServiceServicer):
 
 
 def _deadline(time_remaining_s: float | None) -> float:
-    """Return until when a caller waits, on the clock of the loop."""
+    """Return the caller's deadline, on the loop's clock."""
     return math.inf if time_remaining_s is None else loop_s() + time_remaining_s
 
 

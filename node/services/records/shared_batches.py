@@ -21,7 +21,7 @@ from penstock.v1 import producer_service_pb2 as pb
 MAX_CALL_BYTES = 64 * 1024
 """Larger calls are sent at once: they gain little by sharing."""
 MAX_SHARED_BYTES = 1024 * 1024
-"""Of the calls that share a batch. What is left over makes another one."""
+"""The total size limit of the calls that share a batch. The rest goes into another batch."""
 NEAR_S = 0.125
 """Calls whose deadlines lie in the same span of this length share a timer, until that span begins."""
 
@@ -30,7 +30,7 @@ _Key = tuple[bytes, int]
 
 
 class Published(NamedTuple):
-    """The place in the log of the records of a call or batch. They follow each other."""
+    """The position in the log of the records of a call or batch. They are consecutive."""
 
     base_offset: int
     duplicate: bool
@@ -49,12 +49,12 @@ class PublishBatch:
         """Names the partition, and has the request_id and the expected offset."""
         self.partition = request.partition
         self.records = records
-        """Those of the request. Who sends them must get them from `take`."""
+        """The request's records. The sender must get them from `take`."""
         self.size = size
         """Bytes of the request."""
         self.topic = topic
         self.deadline = deadline
-        """On the clock of the loop."""
+        """The deadline, on the loop's clock."""
         self.refusal: tuple[Reason, str] | None = None
         """Why the last attempt had no effect."""
 
@@ -84,7 +84,7 @@ class _PendingPublishCall(asyncio.Future[Published]):
         self.batch: _SharedPublishBatch | None = None
         self.deadlines = deadlines
         self.alarm_s: float
-        """When `deadlines` will look at it."""
+        """When `deadlines` will check this call."""
         queue.waiting[self] = None
         deadlines.watch(self, own.deadline - own.deadline % NEAR_S)
 
@@ -105,7 +105,7 @@ class _CallDeadlines:
 
     def __init__(self) -> None:
         self._alarms: dict[float, tuple[asyncio.TimerHandle, dict[_PendingPublishCall, None]]] = {}
-        """By their time. Each has at least one call."""
+        """The timers by their time. Each has at least one call."""
 
     def watch(self, call: _PendingPublishCall, alarm_s: float) -> None:
         """Look at a call at this time, which is not after its deadline."""
@@ -171,7 +171,7 @@ class _PartitionPublishQueue:
     def __init__(self, leader_epoch: int) -> None:
         self.leader_epoch = leader_epoch
         self.under_way: list[PublishBatch] = []
-        """More than one only if what waited was too much for one, or was refused together."""
+        """The batches in flight. There are several only if the waiting calls exceeded one, or were refused together."""
         self.waiting: dict[_PendingPublishCall, None] = {}
 
 
@@ -275,10 +275,10 @@ class PublishBatchAccumulator:
 
 
 def may_share(own: PublishBatch) -> bool:
-    """Whether a call may share its batch. A request_id is the batch's, and so is an expected offset.
+    """Whether a call may share its batch. A request_id or an expected offset applies to a whole batch.
 
-    So is a negative timestamp: -1 means that retention counts from the append, but only if no record of the batch has a
-    time. And only timestamps that are not negative are always near enough to each other for one batch.
+    So does a negative timestamp: -1 means that retention counts from the append, but only if no record of the batch has
+    a time. And only timestamps that are not negative are always near enough to each other for one batch.
     """
     if own.size > MAX_CALL_BYTES or own.request.request_id or own.request.HasField("expected_offset"):
         return False

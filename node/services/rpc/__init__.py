@@ -1,1 +1,1 @@
-"""What all gRPC services stand on: servers, interceptors, statuses, paging, and reads of the metadata."""
+"""The infrastructure of all gRPC services: servers, interceptors, statuses, paging, and reads of the metadata."""

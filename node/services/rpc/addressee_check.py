@@ -39,11 +39,11 @@ _peer_log = logging.getLogger("penstock.node.services.addressee_check")
 _client_log = logging.getLogger("penstock.node.services.client_addressee_check")
 _SERVICES = "/penstock.v1."
 PEER_SILENT_S = 60.0
-"""Between two lines about calls for another node: all nodes probe a wrong address for as long as it is wrong."""
+"""The pause between two log lines about calls for another node, since all nodes keep probing a wrong address."""
 
 
 class PeerAddresseeInterceptor(grpc.aio.ServerInterceptor):
-    """The peer listener's interceptor: compares whom a call names with what `own` returns."""
+    """The peer listener's interceptor: refuses calls that name another node or cluster than `own` returns."""
 
     def __init__(self, own: Callable[[], NodeAddressee]) -> None:
         self._own = own
@@ -97,11 +97,11 @@ def at_both_paths(server: grpc.aio.Server) -> grpc.aio.Server:
 
 
 def client_refusal(own: NodeAddressee, named: Mapping[str, Any]) -> PenstockError | None:
-    """Return why the node `own` must refuse a call with this metadata. None: it is for this node, or for any."""
+    """Return why the node `own` must refuse a call with this metadata, or None if it is for this node or any."""
     own_id = own.cluster_id.encode()
     cluster_id, cluster_uuid = named.get(CLUSTER_ID_KEY, own_id), named.get(CLUSTER_UUID_KEY, ASKING)
     cluster_uuid = UNKNOWN if cluster_uuid == ASKING else cluster_uuid
-    # A node that knows less than the caller may be behind, or of a namesake. It cannot tell, so it does not serve.
+    # A node that knows less than the caller may lag, or be in another cluster of that name. So it does not serve.
     if cluster_id != own_id or (own.cluster_uuid != UNKNOWN and not _is_named(own.cluster_uuid, cluster_uuid)):
         text = other_cluster(cluster_id.decode(errors="replace"), cluster_uuid)
         told = {SUCCESSOR: own.cluster_uuid} if succeeds(own.cluster_uuid, cluster_uuid) else {}
@@ -120,10 +120,10 @@ def _is_named(own_uuid: str, named_uuid: str) -> bool:
 
 
 class ClientAddresseeInterceptor(grpc.aio.ServerInterceptor):
-    """The client listener's interceptor: compares whom a call names with what `own` returns, once at its start.
+    """The client listener's interceptor: refuses a new call that names another node or cluster than `own` returns.
 
-    Calls that name nobody are served. It stands before access control: another cluster does not know the caller, and
-    UNAUTHENTICATED would make that give up.
+    Calls that name no target are served. This runs before access control: another cluster does not know the caller, and
+    UNAUTHENTICATED would make the caller give up.
     """
 
     def __init__(self, own: Callable[[], NodeAddressee]) -> None:
@@ -142,7 +142,7 @@ class ClientAddresseeInterceptor(grpc.aio.ServerInterceptor):
         return guarded(handler, partial(self._check, method, tells=tells))
 
     async def _check(self, method: str, context: Context, *, tells: bool) -> None:
-        """`tells`: the answer names the cluster if the caller asks. An error has other trailing metadata."""
+        """Check a call's target. With `tells`, the answer names the cluster on request; errors have other trailers."""
         own, named = self._own(), dict(iter(context.invocation_metadata() or ()))
         if forwarded_to(method, named) is not None:
             del named[NODE_ID_KEY]

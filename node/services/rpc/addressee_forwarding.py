@@ -45,9 +45,9 @@ FORWARDED = {
 FORWARDED_LEVEL = 16
 """Nodes that support this feature level serve these methods at their peer listener."""
 FORWARD_S = 120.0
-"""For calls without a deadline."""
+"""The timeout of calls without a deadline."""
 CONNECT_S = 3.0
-"""A node is tried for so long. The channel to it may be idle, and slow to connect."""
+"""How long to try to reach a node. The channel to it may be idle, and slow to connect."""
 
 
 def forwarded_to(method: str, named: Mapping[str, Any]) -> str | None:

@@ -28,7 +28,7 @@ class CachingInterceptorChain(grpc.aio.ServerInterceptor):
     def __init__(self, interceptors: Sequence[grpc.aio.ServerInterceptor]) -> None:
         self._interceptors = interceptors
         self._handlers: dict[str, Handler] = {}
-        """By method. Unknown methods are not kept, so clients cannot fill it."""
+        """The handlers by method. Unknown methods are not cached, so clients cannot fill the cache."""
 
     async def intercept_service(
         self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails

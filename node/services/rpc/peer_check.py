@@ -61,7 +61,7 @@ def is_node(settings: PeerTlsSettings | None, caller: Caller) -> bool:
 
 
 def _other_names(shown: Any, allowed: Sequence[str]) -> list[str] | None:
-    """Return the names in a caller's certificate if none of them is allowed. None: the caller passes."""
+    """Return the names in a caller's certificate if none of them is allowed, or None if the caller passes."""
     if "ssl" not in _texts(shown.get("transport_security_type", ())):
         return None
     names = _texts(shown.get("x509_subject_alternative_name", ()))

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     Handler = grpc.RpcMethodHandler[Any, Any]
 
 LISTENER: ContextVar[str] = ContextVar("listener", default="")
-"""While a handler runs: the name of its call's listener. Empty: the main one."""
+"""The name of the listener of the call that is being handled. Empty for the main listener."""
 
 
 def _address(image: MetadataImage, node_id: int, listener: str, protocol: str = "client") -> Address | None:
@@ -95,7 +95,7 @@ class ReaddressingInterceptor(grpc.aio.ServerInterceptor):
     """
 
     def __init__(self, listeners: Mapping[int, str], image: Callable[[], MetadataImage]) -> None:
-        """`listeners`: their names, by port."""
+        """`listeners` has the listeners' names by port."""
         self._listeners, self._image = listeners, image
 
     async def intercept_service(

@@ -11,7 +11,7 @@ OFFSET, _TIME, _HEADERS = b"\x18", b"\x22", b"\x4a"
 KEY, VALUE, KEY_TEXT, VALUE_TEXT = b"\x2a", b"\x32", b"\x3a", b"\x42"
 SMALL_OFFSETS = [b"", *(OFFSET + bytes([offset]) for offset in range(1, 128))]
 LOW_OFFSETS = [OFFSET + bytes([offset | 0x80]) for offset in range(128)]
-"""The field `offset` of small numbers, and its beginning for others: their last 7 bits."""
+"""The first byte of the field `offset`, with its tag, for offsets above 127: indexed by their low 7 bits."""
 VARINTS = [varint(number) for number in range(TABLE_SIZE)]
 _FIRST_MS, _LAST_MS = -62_135_596_800_000, 253_402_300_799_999
 """The years 1 to 9999, which google.protobuf.Timestamp has."""

@@ -31,7 +31,7 @@ WITH_LONG_LISTS = frozenset(
     {"CommitOffsets", "StageOffsets", "CopyOffsets", "Join", "Take", "Settle", "UpdateMirrorState"}
     | {"RestoreMetadata", "RestoreQueueState", "CopyQueueState", "ImportSchemas", "AddAcls", "RemoveAcls"}
 )
-"""The limits of their items allow more than MAX_PLAIN_REQUEST_BYTES."""
+"""The methods whose limits on items allow requests larger than MAX_PLAIN_REQUEST_BYTES."""
 
 
 def max_request_bytes(method: str) -> int:
@@ -49,7 +49,7 @@ class LimitedParser:
         self.max_bytes, self.is_stream = max_request_bytes(method), is_stream
         self._parse = parse
         self._most_objects = FEW_OBJECTS if self.max_bytes == MAX_OPEN_REQUEST_BYTES else most_objects
-        """So a stranger's request never takes a reservation of the users."""
+        """The object limit. It is low for open methods, so an unauthenticated request never takes users' memory."""
         described = Default().FindMethodByName(method[1:].replace("/", "."))
         request = described.input_type
         if described.name in WITH_RECORDS:  # batches stay bytes
@@ -83,7 +83,7 @@ class LimitedParser:
             raise self._error(error.reason, error.message) from None
 
     def _error(self, reason: Reason, text: str) -> PenstockError:
-        """On a stream, earlier requests may have had their effects."""
+        """Make the error for a bad request. On a stream, earlier requests may have had their effects."""
         return PenstockError(reason, text, {"stream": "ended"} if self.is_stream else None)
 
 
@@ -104,10 +104,10 @@ class UnreadRequests(grpc.aio.ServerInterceptor):
 
 
 class RequestReader(grpc.aio.ServerInterceptor):
-    """The interceptor that reads the request of a call with only one. Those before it must not look at the request."""
+    """The interceptor that reads the request of a unary call. Interceptors before it must not look at the request."""
 
     def __init__(self, most_objects: int | None = None) -> None:
-        """`most_objects`: in a request of a public method. None: the requests are of other nodes, without limits."""
+        """`most_objects` limits a public method's request. It is None for other nodes' requests: they have no limit."""
         self._most_objects = most_objects
 
     async def intercept_service(

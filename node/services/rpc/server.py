@@ -45,9 +45,9 @@ KEEPALIVE_TIMEOUT_MS = 5_000
 """A client whose machine acknowledges or takes nothing of what is sent to it is dropped after this time."""
 MAX_STREAMS_PER_CONNECTION = 1_000
 MAX_CALLS = 10_000
-"""Of all clients together, without subscribers."""
+"""The limit on concurrent calls of all clients together, not counting subscribers."""
 MAX_CONNECTIONS = 10_000
-"""Of one port. Further ones are closed at once."""
+"""The limit on connections to one port. Further ones are closed at once."""
 HANDSHAKE_TIMEOUT_MS = 20_000
 """Longest time until a connection has begun with TLS, if there is any, and HTTP/2."""
 LOOPBACK = "127.0.0.1"
@@ -92,7 +92,7 @@ class ListenError(Exception):
 
 
 def options_for_clients(limits: NodeLimits) -> ChannelOptions:
-    """Return in what the server for clients differs: one connection may carry all subscribers, and a call for each."""
+    """Return the client server's own options: one connection may carry all subscribers, and a call for each."""
     streams = max(MAX_STREAMS_PER_CONNECTION, 2 * limits.subscribers)
     return (
         ("grpc.max_concurrent_streams", streams),
@@ -113,7 +113,7 @@ def new_server(
 ) -> grpc.aio.Server:
     """Return a server with the node's limits, which maps errors to statuses, also those of further interceptors.
 
-    `on_loop`: not by grpcio.
+    With `on_loop`, it is our own gRPC server on the event loop instead of grpcio's.
     """
     options = overridden(SERVER_OPTIONS, overrides)
     chain = (CachingInterceptorChain(outermost_and(interceptors)),)
@@ -229,7 +229,7 @@ class GrpcListener:
             acceptor.start()
 
     async def stop(self, grace_s: float | None) -> None:
-        """Close the ports. Calls have this time to end; None: they end at once."""
+        """Close the ports. Calls have `grace_s` to end; with None, they end at once."""
         for acceptor in self._acceptors:
             acceptor.close()
         await self._server.stop(grace_s)

@@ -22,15 +22,15 @@ from penstock.protocol.reasons import Reason
 from penstock.v1.group_service_pb2 import JoinResponse
 
 PREFETCH_BYTES = 1024 * 1024
-"""Of each subscriber. One batch of each leader may exceed it."""
+"""The prefetch limit of each subscriber. One batch from each leader may exceed it."""
 POLL_MARGIN_MS = 60_000
 """The stream ends before its member counts as dead for not asking for records."""
 REFRESH_INTERVAL_MS = 60_000
-"""Of metadata, beside the watch and the refresh after each error. A client's 10 s would be a third of the idle work."""
+"""The metadata refresh interval, besides the watch. A client's 10 s would be a third of the idle work."""
 SESSION_MS = (10_000, 30_000)
 """The shortest and the longest session timeout of a subscriber."""
 SESSION_STEP_MS = 30
-"""For each subscriber of the node. Heartbeats are nearly all that idle ones cost, so a crowd sends them less often."""
+"""Added to the session timeout per subscriber. Idle ones cost mostly heartbeats, so many send them less often."""
 JOIN = "/penstock.v1.GroupService/Join"
 NODE_PREFIX = "node-"
 
@@ -101,7 +101,7 @@ def join_response(data: bytes) -> JoinResponse:
 
 
 def session_timeout_ms(subscribers: int, limits: NodeLimits) -> int:
-    """Return the session timeout of a new member at a node with so many subscribers."""
+    """Return the session timeout of a new member at a node with this many subscribers."""
     wanted_ms = max(SESSION_MS[0], min(SESSION_STEP_MS * subscribers, SESSION_MS[1]))
     return max(limits.group_session_timeout_min_ms, min(wanted_ms, limits.group_session_timeout_max_ms))
 
@@ -115,11 +115,11 @@ class EmbeddedConsumerBootstrap:
     """The node and the channels by which a consumer in this node reaches the cluster."""
 
     node_id: int
-    """Of this node."""
+    """The id of this node."""
     channel_to: Callable[[int], grpc.aio.Channel | None]
     """Returns the present channel to the peer listener of the node with this id."""
     rack: str = ""
-    """Of this node. Its subscribers get their records from replicas in it."""
+    """The rack of this node. Its subscribers get their records from replicas in it."""
 
 
 def reading_for(
@@ -129,7 +129,7 @@ def reading_for(
     cluster: EmbeddedConsumerBootstrap,
     session_ms: int,
 ) -> ConsumerRuntime:
-    """Make what a subscriber reads with. `topics`: without a group, also those that the pattern selects."""
+    """Make a subscriber's consumer. Without a group, `topics` includes those that the pattern selects."""
     config = ConsumerConfig(
         start=_start(options),
         isolation="read_committed" if options.read_committed else "read_uncommitted",
@@ -182,7 +182,7 @@ def _group(options: SubscribeOptions, client_id: str, session_ms: int) -> GroupC
 
 
 def _address_of(node_id: int, *_advertised: object) -> str:
-    """Return what the consumer calls a node. An advertised address may be that of all nodes."""
+    """Return the consumer's name for a node. Advertised addresses will not do: all nodes may share one."""
     return f"{NODE_PREFIX}{node_id}:1"
 
 
@@ -192,7 +192,7 @@ def _node_at(address: str) -> int:
 
 def _dependencies(cluster: EmbeddedConsumerBootstrap) -> ClientDependencies:
     async def without_tls(address: str) -> bool:
-        """Between nodes this is a matter of the channels."""
+        """Say that no address needs TLS. Between nodes, the channels take care of that."""
         del address
         return False
 

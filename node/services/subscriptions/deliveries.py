@@ -13,16 +13,16 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
 Partition: TypeAlias = tuple[str, int]
-"""Topic and number."""
+"""A topic's name and a partition's number."""
 
 
 class ResponseEndOffset(NamedTuple):
     """Where the records of a response end in a partition."""
 
     offset: int
-    """Of the next record."""
+    """The offset of the next record."""
     leader_epoch: int
-    """Of the last record."""
+    """The leader epoch of the last record."""
 
 
 @dataclass(slots=True)
@@ -41,14 +41,14 @@ class UnacknowledgedDeliveryTracker:
 
     def __init__(self) -> None:
         self.records = 0
-        """How many are not acknowledged."""
+        """The number of unacknowledged records."""
         self._last = 0
         self._sent: dict[int, _UnacknowledgedResponse] = {}
-        """By number. The oldest first."""
+        """The unacknowledged responses by number, oldest first."""
         self._waiting: dict[Partition, deque[tuple[int, ResponseEndOffset]]] = {}
         """The responses with records of a partition whose end may not be committed yet. The oldest first."""
         self._done: dict[Partition, ResponseEndOffset] = {}
-        """What may be committed and is not."""
+        """The offsets that may be committed and are not yet."""
 
     def send(self, ends: Mapping[Partition, ResponseEndOffset], records: int, now_ms: int) -> int:
         """Note that a response is sent. Return its number."""
@@ -85,7 +85,7 @@ class UnacknowledgedDeliveryTracker:
             del self._waiting[partition]
 
     def due(self) -> dict[Partition, ResponseEndOffset]:
-        """Return what may be committed and is not."""
+        """Return the offsets that may be committed and are not yet."""
         return dict(self._done)
 
     def committed(self, ends: Mapping[Partition, ResponseEndOffset]) -> None:
@@ -113,25 +113,24 @@ class UnacknowledgedDeliveryTracker:
 
     @property
     def oldest_ms(self) -> int | None:
-        """When the oldest response was sent that is not acknowledged. None: all are."""
+        """When the oldest unacknowledged response was sent, or None if all are acknowledged."""
         return next((sent.sent_ms for sent in self._sent.values()), None)
 
 
 # ---- Whether records gather before the next response of a group's member.
-#
 # Many clients handle one response, acknowledge it, and read the next. If each record came in a response of its own,
-# they would wait for a commit after each, and fall behind. So while a response is not acknowledged, the next one
-# waits a little for more records. The more responses a client has not acknowledged, the longer its way through one
-# takes, and the longer the next one waits.
+# they would wait for a commit after each, and fall behind. So while a response is not acknowledged, the next one waits
+# a little for more records. The more responses a client has not acknowledged, the longer it takes to get to a new one,
+# and the longer the next one waits.
 
 STEP_S = 0.05
-"""For each response that is not acknowledged."""
+"""The wait for each unacknowledged response."""
 MOST_S = 0.25
 
 
 def gathering_s(unacknowledged: int, fetched: int, room: int) -> float:
     """Return how long to wait, unless all responses are acknowledged before.
 
-    `unacknowledged`: responses. `fetched`: records that could be sent now. `room`: how many one response may have.
+    `unacknowledged` counts responses, `fetched` the records that are ready, `room` those that fit in a response.
     """
     return 0.0 if fetched >= room or room == 1 else min(unacknowledged * STEP_S, MOST_S)

@@ -17,7 +17,7 @@ Write = Callable[[bytes], Awaitable[None]]
 
 @contextlib.asynccontextmanager
 async def kept_alive(write: Write, interval_ms: int) -> AsyncIterator[Write]:
-    """Yield what writes responses, and write an empty one whenever there was none for the interval. 0: never."""
+    """Yield a write function, and send an empty response after each idle interval. An interval of 0 disables that."""
     if not interval_ms:
         yield write
         return

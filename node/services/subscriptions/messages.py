@@ -32,12 +32,12 @@ from penstock.v1 import consumer_service_pb2 as pb
 RESPONSE_BYTES = 1024 * 1024
 """A response with several records is about this large at most."""
 OVERHEAD_BYTES = 30
-"""Of each record, and of each header."""
+"""The overhead counted for each record, and for each header."""
 _RECORDS, _POSITION = b"\x0a", b"\x12"  # the fields of SubscribeResponse
 
 
 def divided(records: Sequence[Any], most_bytes: int = RESPONSE_BYTES) -> Iterator[Sequence[Any]]:
-    """Divide records among responses. `records`: of the client. Raises RECORD_TOO_LARGE."""
+    """Divide the client's records among responses. Raises RECORD_TOO_LARGE."""
     first, room = 0, most_bytes
     for index, (_, _, _, _, key, value, headers, _) in enumerate(records):
         size = OVERHEAD_BYTES + (len(value) if value else 0) + (len(key) if key else 0)

@@ -12,11 +12,11 @@ from penstock.v1 import common_pb2
 from penstock.v1 import consumer_service_pb2 as pb
 
 DEFAULT_RECORDS, MAX_RECORDS = 500, 10_000
-"""Of one response."""
+"""The default and the maximum number of records in one response."""
 DEFAULT_UNACKNOWLEDGED, MAX_UNACKNOWLEDGED = 10_000, 1_000_000
 DEFAULT_ACKNOWLEDGE_MS, MIN_ACKNOWLEDGE_MS, MAX_ACKNOWLEDGE_MS = 300_000, 1_000, 43_200_000
 MAX_STARTS = 10_000
-"""Partitions whose offset a request may name."""
+"""The maximum number of partitions whose start offset a request may name."""
 _ONLY_IN_GROUPS = ("max_unacknowledged", "acknowledge_timeout", "auto_acknowledge")
 _PARTS = 4
 MAX_DIGITS = 19
@@ -31,7 +31,7 @@ class SubscribeOptions(NamedTuple):
     latest: bool
     since_ms: int | None
     offsets: Mapping[tuple[str, int], int]
-    """By topic and partition."""
+    """The start offsets, by topic and partition."""
     until_end: bool
     read_committed: bool
     as_text: bool
@@ -40,7 +40,7 @@ class SubscribeOptions(NamedTuple):
     acknowledge_timeout_ms: int
     auto_acknowledge: bool
     keepalive_interval_ms: int = 0
-    """0: no empty responses."""
+    """The interval of empty keep-alive responses, or 0 for none."""
 
 
 def options_of(request: pb.SubscribeRequest) -> SubscribeOptions:
@@ -131,15 +131,15 @@ def _invalid(text: str) -> PenstockError:
 
 
 class SubscribeAckToken(NamedTuple):
-    """The name of one response of a stream, as Acknowledge takes it. Any node can tell from it whom to ask."""
+    """Identifies one response of a stream for Acknowledge. Any node can tell from it which node to ask."""
 
     group: str
     node_id: int
-    """Of the node that serves the stream."""
+    """The node that serves the stream."""
     subscription: str
     """Identifies the stream. Cannot be guessed."""
     number: int
-    """Of the response in its stream, from 1 on."""
+    """The response's number in its stream, starting at 1."""
 
     def __str__(self) -> str:
         return ":".join(map(str, self))
@@ -159,6 +159,6 @@ class SubscribeAckToken(NamedTuple):
 
 
 def over() -> PenstockError:
-    """Make the error of who acknowledges too late."""
+    """Make the error for an acknowledgement that comes too late."""
     text = "the stream of this position has ended; what was not acknowledged is sent again to other members"
     return PenstockError(Reason.SUBSCRIPTION_ENDED, text)

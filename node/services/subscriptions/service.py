@@ -1,4 +1,4 @@
-"""Subscribe and Acknowledge, on any node: who may read, how many streams there are, and which node has which.
+"""Subscribe and Acknowledge, on any node: access checks, the limit on streams, and finding a stream's node.
 
 Invariant: whatever ends a stream, its consumer is closed, and counts until then.
 
@@ -45,24 +45,24 @@ from penstock.v1.access_service_pb2 import OPERATION_READ, RESOURCE_TYPE_GROUP
 
 SERVICE = "penstock.v1.ConsumerService"
 PATIENCE_S = 10.0
-"""A stream goes on for so long while its node has no contact with the controller."""
+"""How long a stream goes on while its node has no contact with the controller."""
 FORWARD_S = 30.0
-"""For calls without a deadline."""
+"""The timeout of calls without a deadline."""
 CONNECT_S = 2.0
 CLOSE_S = 5.0
 CHECK_S = 1.0
 """How often all streams are checked for whether they may go on."""
 AT_A_TIME = 64
-"""So many consumers start at a time, and so many close. More than the node gets through would time out and begin again.
+"""The number of consumers that start, or close, at a time. More than the node can handle would time out and retry.
 
-With few, a large group would have a new generation for each few, and all its members hear of each generation.
+With too few, a large group would get a new generation for each handful, and all its members hear of each generation.
 """
 STARTING_S = 5.0
 """A consumer that takes longer to start makes room for the next one: its group may be full, or lack a coordinator."""
 CLOSING_S = 1.0
-"""The same for one that closes."""
+"""A consumer that takes longer to close makes room for the next one."""
 TURN_RESPONSES = 32
-"""So many responses are sent in a turn of the event loop."""
+"""The number of responses sent in one turn of the event loop."""
 _log = logging.getLogger("penstock.node.services.subscriptions.service")
 
 
@@ -169,7 +169,7 @@ class SubscriptionService:
     async def _serve(
         self, name: str, stream: _SubscribeStreamSlot, options: SubscribeOptions, context: Context, meter: QuotaMeter
     ) -> None:
-        await context.send_initial_metadata(())  # a proxy waits only so long for them, and the first record may be late
+        await context.send_initial_metadata(())  # a proxy times out on headers, and the first record may be late
         async with kept_alive(context.write, options.keepalive_interval_ms) as write:
             async with _place(self._starts, STARTING_S):
                 stream.subscription = self._new_subscription(name, options, context, write, meter)
@@ -231,7 +231,7 @@ class SubscriptionService:
         return tuple(names)
 
     def _checker(self, permissions: CallerPermissions, options: SubscribeOptions) -> Callable[[], None]:
-        """Return what raises when a stream may not go on."""
+        """Return a function that raises when a stream may not go on."""
         served_s = loop_s()
 
         def check() -> None:
@@ -305,7 +305,7 @@ class SubscriptionService:
 
 @contextlib.asynccontextmanager
 async def _place(places: asyncio.Semaphore, most_s: float) -> AsyncIterator[None]:
-    """Wait, in order, for a place. It is free again after the block, or after this time."""
+    """Wait, in order, for a slot. It is released after the block, or after `most_s`."""
     await places.acquire()
     with contextlib.ExitStack() as held:  # it releases only once
         held.callback(places.release)

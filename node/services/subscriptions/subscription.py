@@ -33,7 +33,7 @@ LOOK_S = 1.0
 POLL_S = 0.5
 """How long to wait for records before a stream with `until_end` checks again whether it is at the end."""
 IDLE_POLL_S = 60.0
-"""The same for other streams, which `look` wakes if they must end. Thousands of short polls would fill a node."""
+"""The poll timeout of other streams, which `look` wakes if they must end. Many short polls would overload a node."""
 
 
 class SubscriberAckHandler:
@@ -111,7 +111,7 @@ class SubscriberAckHandler:
 
     @property
     def oldest_ms(self) -> int | None:
-        """When the oldest response was sent that is not acknowledged. None: all are."""
+        """When the oldest unacknowledged response was sent, or None if all are acknowledged."""
         return self._deliveries.oldest_ms
 
     async def wait_until_complete(self, timeout_s: float) -> None:
@@ -228,7 +228,7 @@ class SubscribeStreamHandler:
                 fetcher.wake()
 
     async def _gather(self, acknowledgements: SubscriberAckHandler, room: int) -> None:
-        """Let records come together while the client is busy with others. They are not its own before they are sent."""
+        """Let records accumulate while the client is busy. They do not count as delivered until they are sent."""
         fetched = sum(cursor.fetch_offset - cursor.position for cursor in self._reading.fetcher.ready)
         wait_s = gathering_s(acknowledgements.responses, fetched, room)
         if wait_s:
@@ -295,7 +295,7 @@ class SubscribeStreamHandler:
         return all(self._reading.position(partition) >= self._ends[partition] for partition in partitions)
 
     def _has_its_share(self) -> bool:
-        """Whether the group has given this member all that it is to have."""
+        """Whether the group has given this member its whole target assignment."""
         group, reader = self._client.group(), self._reading.group
         member = None if group is None or reader is None else group.members.get(reader.membership.member_id)
         if group is None or member is None or group_state(group) != GROUP_STATE_STABLE:

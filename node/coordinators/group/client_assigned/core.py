@@ -12,8 +12,8 @@ The members agree on a protocol, and one of them, the leader, assigns the work. 
 Invariants:
 
 - No member is told an assignment before it is stored, so that a new coordinator continues with it.
-- A process that takes the place of a static member is told so only when that is stored. So who holds an instance_id is
-  in the log, and any coordinator can tell a process that was replaced from its successor.
+- A process that takes the place of a static member is told so only when that is stored. So the log has the holder of
+  each instance_id, and any coordinator can tell a process that was replaced from its successor.
 """
 
 from collections import Counter
@@ -25,11 +25,11 @@ from typing import NamedTuple
 FIRST_JOIN_MS = 1_000
 """How long an empty group waits for more members, since processes are often started together."""
 MAX_BYTES = 4 * 1024 * 1024
-"""What the members of a group may say about themselves, and what may be assigned to them, in all."""
+"""The limit on the total size of a group's member metadata, and of its assignments."""
 
 
 class AssignmentProtocol(NamedTuple):
-    """A way to assign that a member knows, and what it says about itself in it."""
+    """An assignment protocol that a member supports, with the member's metadata for it."""
 
     name: str
     metadata: bytes
@@ -47,9 +47,9 @@ class ClassicJoinRequest(NamedTuple):
     protocol_type: str
     protocols: tuple[AssignmentProtocol, ...]
     is_member: bool = False
-    """It says that it has joined before: `member_id` is not a new one."""
+    """Whether the process claims to have joined before, so that `member_id` is not a new one."""
     connection_id: int = 0
-    """Later connections have higher numbers. 0: none that can be told from others."""
+    """The connection's number; later ones are higher. 0 if the connection cannot be identified."""
 
 
 class SavedClassicMember(NamedTuple):
@@ -147,11 +147,11 @@ class _ClientAssignedMember:
     request: ClassicJoinRequest
     heard_ms: int
     waits: bool = False
-    """It waits for the answer to a join or sync, so it cannot send heartbeats."""
+    """Whether the member waits for the answer to a join or sync, and so cannot send heartbeats."""
     has_synced: bool = False
     assignment: bytes = b""
     connection_id: int | None = None
-    """Its newest one; 0: that is closed. None: this coordinator has not heard it."""
+    """The member's newest connection: 0 if that is closed, None if this coordinator has not heard from it."""
 
 
 class ClientAssignedGroupCore:
@@ -168,19 +168,19 @@ class ClientAssignedGroupCore:
         self._stored = saved
         """What the log has, or will have after the latest SaveGroupAction."""
         self._takeover: SavedClassicGroup | None = None
-        """It is being stored that a process has taken the place of another one."""
+        """The group while the replacement of a static member by a new process is being stored."""
         self._must_store_takeover = False
         self._open_ms = 0
         """The group waits for more members until then."""
         self._deadline_ms = 0
-        """Who has not joined, or not synced, by then is removed."""
+        """Members that have not joined, or not synced, by this time are removed."""
         self._is_saving = False
 
     # ---- questions
 
     @property
     def members(self) -> list[SavedClassicMember]:
-        """The members, with what they say in the chosen protocol."""
+        """The members, with their metadata for the chosen protocol."""
         return [_saved(member, self.protocol) for member in self._members.values()]
 
     @property
@@ -203,7 +203,7 @@ class ClientAssignedGroupCore:
         return next((one.member_id for one in requests if one.instance_id == instance_id), "")
 
     def is_late(self, member_id: str, connection_id: int) -> bool:
-        """Return whether a member has joined by a newer connection: then what comes by this one is void."""
+        """Return whether a member has joined on a newer connection, which voids requests on this one."""
         member = self._members.get(member_id)
         return member is not None and connection_id < member.request.connection_id
 
@@ -226,7 +226,7 @@ class ClientAssignedGroupCore:
         present = self._members.get(request.member_id)
         must_assign = (
             self.phase is ClassicGroupPhase.STABLE and request.member_id == self.leader
-        )  # it has seen a reason to
+        )  # the leader rejoins to ask for a rebalance
         is_same = present is not None and present.request.protocols == request.protocols
         if (
             present is not None
@@ -267,7 +267,7 @@ class ClientAssignedGroupCore:
         return self._members[self._holder(request.instance_id)].connection_id not in {0, request.connection_id}
 
     def _replace_instance(self, request: ClassicJoinRequest) -> Outputs:
-        """A new process with a known instance_id takes the place of the old one. That may be left in the log alone."""
+        """Let a new process with a known instance_id replace the old one, which may exist only in the log."""
         if not request.instance_id:
             return []
         holder = self._holder(request.instance_id)
@@ -280,7 +280,7 @@ class ClientAssignedGroupCore:
         return outputs
 
     def _store_takeover(self) -> Outputs:
-        """The log gets the new holder in the former generation. The next one is stored as usual."""
+        """Store the new holder in the previous generation. The next generation is stored as usual."""
         self._must_store_takeover, self._takeover = False, self._stored
         return [] if self._stored is None else [SaveGroupAction(self._stored)]
 
@@ -357,7 +357,7 @@ class ClientAssignedGroupCore:
             member.waits, member.heard_ms = False, now_ms
 
     def on_pause(self, pause_ms: int, now_ms: int) -> None:
-        """The coordinator has not listened for so long. That time does not count against the members."""
+        """The coordinator was paused for `pause_ms`. That time does not count against the members."""
         self._deadline_ms += pause_ms
         for member in self._members.values():
             member.heard_ms = min(now_ms, member.heard_ms + pause_ms)
@@ -389,7 +389,7 @@ class ClientAssignedGroupCore:
         return [JoinOrSyncRefusal(member_id, verdict)] if self._members.pop(member_id).waits else []
 
     def _go_on(self, now_ms: int) -> Outputs:
-        """Members have gone: the others join again."""
+        """Start a rebalance among the remaining members, after some have gone."""
         if self._members:
             return self._begin_joining(now_ms) + self._complete_join(now_ms)
         self.phase, self.leader, self._is_saving = ClassicGroupPhase.EMPTY, "", False

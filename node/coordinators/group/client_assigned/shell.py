@@ -30,7 +30,7 @@ _REASONS = {
     ClassicMemberStatus.FENCED: Reason.INSTANCE_FENCED,
 }
 PAUSE_MS = 1_000
-"""With more time than this between two ticks, the process has stood still."""
+"""A longer gap between two ticks means that the process was stalled."""
 Answer = JoinGroupResult | SyncGroupResult | JoinOrSyncRefusal
 SaveGroup = Callable[[str, SavedClassicGroup, Callable[[bool], None]], None]
 
@@ -52,7 +52,7 @@ class ClientAssignedGroupManager:
         self._error: PenstockError | None = None
 
     def check_commit(self, group_id: str, member_id: str, generation: int) -> None:
-        """Raise why a member's commit is refused: UNKNOWN_MEMBER, STALE_GENERATION, INSTANCE_FENCED."""
+        """Check a member's commit. Raises UNKNOWN_MEMBER, STALE_GENERATION or INSTANCE_FENCED."""
         core = self._cores.get(group_id)
         reason = None if core is None else _REASONS.get(core.may_commit(member_id, generation))
         if reason is not None:
@@ -67,20 +67,20 @@ class ClientAssignedGroupManager:
             raise PenstockError(Reason.INSTANCE_FENCED, text)
 
     def find(self, group_id: str) -> ClientAssignedGroupCore | None:
-        """Return a group, for questions."""
+        """Return a group for inspection."""
         return self._cores.get(group_id)
 
     def count(self, group_id: str) -> int:
-        """Return how many members of this kind have the group for themselves."""
+        """Return the number of client-assigned members of a group."""
         core = self._cores.get(group_id)
         return 0 if core is None else core.member_count
 
     def member_counts(self) -> list[tuple[int, str]]:
-        """Return that number for each group, with its id."""
+        """Return the number of client-assigned members of each group, with its id."""
         return [(core.member_count, group_id) for group_id, core in self._cores.items()]
 
     def has_members(self, group_id: str) -> bool:
-        """Return whether members of this kind have the group for themselves."""
+        """Return whether the group has client-assigned members, which exclude members of other kinds."""
         return self.count(group_id) > 0
 
     def forget(self, group_id: str) -> None:

@@ -63,7 +63,7 @@ RETRY_MS = 100
 REASON_CHARACTERS = 100
 """Maximum length of the reason that a member gives when it leaves."""
 MEMBER_ITEMS = 8
-"""In a decision, the group itself and each member take as long as so many partitions."""
+"""In a decision, the group itself and each member cost as much as this many partitions."""
 
 
 _AWAITED = frozenset({pb.REFUSAL_UNSPECIFIED, pb.REFUSAL_STALE})
@@ -243,7 +243,7 @@ class ConsumerGroupCore:
         return bool(self._committing)
 
     def is_in_flight(self, partitions: Iterable[GroupPartition] | None) -> bool:
-        """Return whether a commit for one of these partitions is in flight. None: for any."""
+        """Return whether a commit for one of these partitions is in flight. None means any partition."""
         return self.is_committing if partitions is None else any(one in self._committing for one in partitions)
 
     def removals(self) -> dict[str, str]:
@@ -258,7 +258,7 @@ class ConsumerGroupCore:
 
     @property
     def decision_items(self) -> int:
-        """About how much work `decide` is: see Pace."""
+        """Estimate the work of `decide`, in the units of LoopWorkBudget."""
         members = self.group.members.values()
         patterns = len({member.pattern for member in members if member.pattern})
         shares = sum(MEMBER_ITEMS + len(member.target) for member in members)
@@ -488,7 +488,7 @@ class ConsumerGroupCore:
     def on_catalog(self, catalog: SubscribableTopics, changed: Set[str] | None = None) -> None:
         """Topics were created or deleted, or got more partitions. `changed`: their names, if the caller has them.
 
-        That alone is a reason to decide only if a member may have to do with one of them.
+        That alone is a reason to decide only if a member may be affected by one of them.
         """
         if changed is None:
             changed = catalog.changed_since(self._catalog)
@@ -627,7 +627,7 @@ class ConsumerGroupCore:
         return bool(newcomer.instance_id) and newcomer.instance_id in instances
 
     def _refuse_heirs(self, member: GroupMemberInfo) -> Outputs:
-        """A static member has come to this coordinator: who waits for its place does not get it."""
+        """Refuse the processes that wait to replace a static member, now that it has reached this coordinator."""
         heirs = [
             member_id
             for member_id, join in self._joins.items()

@@ -22,9 +22,9 @@ class RebalanceInputs:
     """The facts from which the next change of a group is derived."""
 
     group: ConsumerGroupMetadata
-    """From the metadata; group_epoch 0: it does not exist."""
+    """The group as the metadata has it. A group_epoch of 0 means that it does not exist."""
     sessions: Mapping[str, MemberSession]
-    """One for each member."""
+    """The session of each member."""
     joins: Mapping[str, MembershipRequest]
     """Requests of processes that want to join."""
     updates: Mapping[str, MembershipRequest]
@@ -33,7 +33,7 @@ class RebalanceInputs:
     """The partitions with commits in flight (rule 31)."""
     catalog: SubscribableTopics
     former_names: Mapping[bytes, str]
-    """Of the catalog before this one, for topics that were deleted."""
+    """The topic names of the previous catalog, used for topics that were deleted."""
     topics_changed: bool
     """Topics may have changed since the targets were computed."""
     now_ms: int
@@ -57,7 +57,7 @@ class RebalanceDecision:
     """Partitions that could not be taken or granted because of commits in flight."""
 
     def change(self, coordinator: int, leader_epoch: int) -> pb.GroupChange | None:
-        """Return the decision as part of a command; None: nothing changes."""
+        """Return the decision as part of a command, or None if nothing changes."""
         group = self.facts.group
         put = [member for member_id, member in self.members.items() if group.members.get(member_id) != member]
         if not put and not self.removed and self.generation == group.generation:

@@ -23,7 +23,7 @@ class GroupMetadataDelta(NamedTuple):
     """The ids of the groups that differ between two metadata images."""
 
     changed: tuple[str, ...] = ()
-    """Also the new ones."""
+    """The groups that changed, including new ones."""
     deleted: tuple[str, ...] = ()
 
 
@@ -94,7 +94,7 @@ class MembershipDependencies:
     catalog_cache: SubscribableTopicsCache = field(default_factory=SubscribableTopicsCache)
     """Shared by all coordinators of the node."""
     pauses: ProcessPauseLogger = field(default_factory=ProcessPauseLogger)
-    """Shared as well, like the following."""
+    """Shared by all coordinators of the node, as are the following fields."""
     differences: GroupMetadataDeltaCache = field(default_factory=GroupMetadataDeltaCache)
     pace: LoopWorkBudget = field(default_factory=LoopWorkBudget)
 

@@ -8,7 +8,7 @@ import heapq
 
 
 class GroupDeadlineHeap:
-    """A heap of the times at which groups are checked next. Of each group, only the earliest entry counts."""
+    """A heap of the times at which groups are checked next. Only the earliest entry of each group counts."""
 
     def __init__(self) -> None:
         self._heap: list[tuple[int, str]] = []

@@ -24,7 +24,7 @@ class PendingMemberRemoval:
     """The cause and time of a member's coming removal from its group."""
 
     cause: str
-    """Follows the member's name in a text: "was silent for 10 s"."""
+    """The words that follow the member's name in a message, such as "was silent for 10 s"."""
     removable_ms: int
     """The member may be removed from then on."""
     reason: Reason = Reason.UNKNOWN_MEMBER
@@ -45,7 +45,7 @@ class MemberSession:
     stream: int = NO_STREAM
     """The current Join stream."""
     is_awaited: bool = False
-    """It joined at a former coordinator and has not come here yet. It may be alive."""
+    """Whether the member joined at a former coordinator and has not reached this one yet. It may be alive."""
     returning: bool = False
     """The member has announced a restart, and reads nothing now."""
     removal: PendingMemberRemoval | None = None
@@ -116,22 +116,22 @@ class MemberSession:
 
 
 def duration(time_ms: int) -> str:
-    """Return a time for people."""
+    """Format a duration for messages."""
     return f"{time_ms / 1000:g} s"
 
 
 # ---- Texts that say why a generation began. Their length is limited.
 
 CAUSES_TOLD = 5
-"""Causes in one text; the rest is only counted."""
+"""The number of causes that one text lists. The rest are only counted."""
 CAUSE_CHARACTERS = 150
-"""Length of one cause. CAUSES_TOLD of them, and the count of the rest, fit into the metadata's limit."""
+"""The maximum length of one cause. CAUSES_TOLD of them, and the count of the rest, fit into the metadata's limit."""
 REMEMBERED_MEMBERS = 200
-"""Removed members of a group whose cause is remembered, so that they get the reason if they come back."""
+"""The number of removed members per group whose cause is kept, to tell them why if they come back."""
 
 
 def describe_member(member: GroupMemberInfo) -> str:
-    """Return a member's client id and member id, for people."""
+    """Format a member's client id and member id for messages."""
     if not member.client_id:
         return f"member {_short(member.member_id)}"
     return f"member {_short(member.client_id)} ({_short(member.member_id)})"
@@ -168,7 +168,7 @@ def _short(text: str) -> str:
 # ---- The errors that members get when their stream or call is refused.
 
 SHOWN_CHARACTERS = 100
-"""Characters of a client's id that an error shows."""
+"""The number of characters of a client's id that an error shows."""
 REJOIN = "; join again with a new member_id"
 
 
@@ -200,7 +200,7 @@ def instance_in_use(member: GroupMemberInfo) -> PenstockError:
 
 
 def instance_fenced(group_id: str, member_id: str, holder: GroupMemberInfo) -> PenstockError:
-    """Return the error for a static member whose place another one has taken."""
+    """Return the error for a static member that another process has replaced."""
     text = f"{member_id[:SHOWN_CHARACTERS]!r} is not a member of group {group_id!r} any more"
     return PenstockError(Reason.INSTANCE_FENCED, f"{text}: {describe_member(holder)} has taken its place")
 

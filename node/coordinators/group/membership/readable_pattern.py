@@ -1,4 +1,4 @@
-"""What a pattern selects for a member whose user may not read all topics that match: only those that it may read.
+"""Restricts a member's pattern subscription to the matching topics that its user may read.
 
 The group's metadata then has their names instead of the pattern, because it does not know the users of members.
 """
@@ -37,7 +37,7 @@ class AuthorizedPatternResolver:
     def _matches(
         self, pattern: str, permissions: CallerPermissions, catalog: SubscribableTopics
     ) -> tuple[str, ...] | None:
-        """Return the topics that match and may be read. None: all may be read, also future ones."""
+        """Return the topics that match and may be read, or None if all may be read, including future ones."""
         asked = self._asked
         if asked is None or asked[0] != pattern or asked[1] is not catalog or asked[2] is not permissions.basis:
             self._names = _readable(TopicPatternMatcher(pattern), permissions, catalog)

@@ -43,10 +43,11 @@ BYTES_PER_REQUEST = 1024 * 1024
 TICK_MS = 500
 """Longest time between two timer checks."""
 TICKED_GROUPS = 50
-"""Groups whose timers are checked at a time. After a takeover, all are due at once."""
+"""The number of groups whose timers are checked at a time. After a takeover, all are due at once."""
 TURN_ASSIGNMENTS = 64
-"""So many members of larger groups are told their assignments in a turn of the event loop. Each generation is for all
-members. One that has waited gets only the latest."""
+"""The number of members of large groups that are sent their assignments in one turn of the event loop. Each generation
+concerns all members. A member that has waited gets only the latest.
+"""
 PAUSE_MS = 500
 """If the event loop was blocked for longer than this, all sessions are extended."""
 CALL_TIMEOUT_S = 10.0
@@ -78,10 +79,10 @@ class GroupChangeSender:
         self._scheduled: dict[str, None] = {}
         self._due = asyncio.Event()
         self._at_limit: dict[str, str] = {}
-        """Groups whose last change was refused because of a limit, and what was said."""
+        """The groups whose last change was refused because of a limit, each with the message that was logged."""
 
     def _tell(self, group_id: str, result: Result) -> None:
-        """Log a refusal. A group that is at a limit stays as it is and tries again, so that is said once."""
+        """Log a refusal. A group at a limit stays unchanged and retries, so its refusal is logged only once."""
         if result.refusal != metadata_pb2.REFUSAL_LIMIT:
             self._at_limit.pop(group_id, None)
             if result.refusal:
@@ -163,15 +164,15 @@ class GroupMembershipManager:
         self._limits = limits
         self._error: PenstockError | None = None
         self.streams = MemberStreamRegistry()
-        """Those of members that speak another protocol are opened and closed by its package."""
+        """The members' streams. Those of another protocol are opened and closed by that protocol's package."""
         self._cores: dict[str, ConsumerGroupCore] = {}
-        """Each group with members has one. Others get it when something happens to them."""
+        """The cores by group id. Each group with members has one; other groups get one on their next event."""
         self._due = GroupDeadlineHeap()
         self._wake = asyncio.Event()
         self._assignment_turns = asyncio.Semaphore(TURN_ASSIGNMENTS)
         self._ticked_ms = dependencies.now_ms()
         self._deaf_ms = 0
-        """For so long this node has not served, and has refused heartbeats. No session runs out meanwhile."""
+        """How long this node has not served, and so has refused heartbeats. No session expires meanwhile."""
         self._waiting: dict[asyncio.Event, None] = {}
         """One event for each call that waits for a change."""
         self._change_sender = GroupChangeSender(dependencies, self._cores, self.perform)
@@ -229,7 +230,7 @@ class GroupMembershipManager:
     async def join(self, requests: AsyncIterator[pb.JoinRequest], send: Send, host: str = "") -> None:
         """Serve a member's stream from its JoinStart to its end. Raises the PenstockError that ends it.
 
-        `send` takes serialized JoinResponses. `host`: the member's address, for people.
+        `send` takes serialized JoinResponses. `host` is the member's address, for display.
         """
         first = await anext(requests, None)
         if first is None:
@@ -484,7 +485,7 @@ class GroupMembershipManager:
             raise PenstockError(Reason.INVALID_GROUP_ID, name_of_queue(group_id))
 
     def _core_for_query(self, group_id: str) -> ConsumerGroupCore:
-        """Return the core of a group for a question. A core that did not exist is not kept."""
+        """Return the core of a group for a read-only query. A core that did not exist is not kept."""
         if self._error is not None:
             raise self._error
         return self._cores.get(group_id) or self._new_core(self._group(group_id))

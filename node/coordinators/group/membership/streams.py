@@ -1,6 +1,6 @@
 """The streams between a coordinator and its members: their registry, and both sides of a Join stream.
 
-A member's stream is a Join stream of gRPC, or what stands for it where members speak another protocol. Nothing is
+A member's stream is a Join stream of gRPC, or its equivalent for members of another protocol. Nothing is
 decided here: requests go to the group's core, and its outputs come back. Loop thread only.
 """
 
@@ -21,7 +21,7 @@ from penstock.raft.metadata.image import GroupMemberInfo, GroupPartition
 from penstock.v1 import group_service_pb2 as pb
 
 MAX_COMMITS = 256
-"""Unanswered commits of one stream."""
+"""The maximum number of unanswered commits on one stream."""
 
 
 class GroupMemberStream(Protocol):
@@ -77,7 +77,7 @@ class MemberStreamRegistry:
         return self._streams.get(number)
 
     def close(self, stream: GroupMemberStream) -> None:
-        """Tell this stream nothing more."""
+        """Close a stream, so that it gets no further outputs."""
         self._streams.pop(stream.number, None)
 
     def tell(self, outputs: Outputs) -> None:
@@ -116,7 +116,7 @@ class JoinStreamWriter:
         self.number = number
         self.group_id = group_id
         self.member = member
-        """With the subscription from the member's latest request."""
+        """The member, with the subscription from its latest request."""
         self.member_id = member.member_id
         self.has_left = False
         self._joined: SendJoinResponse | None = None

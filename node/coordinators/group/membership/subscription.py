@@ -22,22 +22,23 @@ PATTERN_BYTES = 128 << 10
 """Memory limit of a compiled pattern. It limits time too: compiling can take the square of the size."""
 WIDE_PATTERN_BYTES = 512 << 10
 MAX_WIDE_COPIES = 10_000
-"""A pattern may be that wide if the product of its counts of repetition is at most this.
+"""A pattern may use WIDE_PATTERN_BYTES if the product of its repetition counts is at most this.
 
 It is then large because of its Unicode classes, which compile fast. Long runs of repetitions take the time.
 """
 STORED_PATTERN_BYTES = 2 << 20
 """The limit for a pattern in the metadata. Earlier versions accepted 1 MiB, and RE2's tables of Unicode grow."""
 MAX_UNICODE_CLASSES = 16
-"""Each takes several KiB, which RE2 does not count where it leaves the class out of the program."""
+"""The limit on Unicode classes in a pattern. Each takes several KiB, which RE2 ignores if it compiles it away."""
 COMPILED_PATTERNS = 256
 MATCHED_PATTERNS = 256
-"""For so many patterns, a catalog remembers what they select."""
+"""The number of patterns whose matches a catalog caches."""
 _COUNTS = re.compile(r"(\d+),?\}", re.ASCII)
-"""The highest count of each repetition, and whatever else looks like one."""
+"""Matches the upper bound of each repetition, and anything else that looks like one."""
 _LITERALS = re.compile(r"(?:[\w-]|\\[^\w\s])(?![*?{]|(?:\+\??)?(?:\(\?[\w-]*\)|\\Q))|", re.ASCII)
-"""A character that stands for itself and is there at least once, or else an empty text. A `*` behind flags or an
-empty quotation repeats what is before them."""
+"""Matches a literal character that must occur at least once, or else an empty text. A `*` after flags or an
+empty quotation repeats what is before them.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,10 +46,10 @@ class SubscribableTopics:
     """The topics that groups may read: all except the internal ones."""
 
     ids: Mapping[str, bytes] = field(default_factory=dict)
-    """By name."""
+    """The topic ids by name."""
     names: Mapping[bytes, str] = field(default_factory=dict)
     counts: Mapping[bytes, int] = field(default_factory=dict)
-    """Number of partitions."""
+    """The number of partitions of each topic."""
     _matched: dict[str, frozenset[bytes]] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     @classmethod
@@ -117,7 +118,7 @@ class TopicPatternMatcher(NamedTuple):
 
     @property
     def beginning(self) -> str:
-        """Text with which all of them begin, perhaps not all that they share."""
+        """A prefix that all selected names share, though perhaps not the longest."""
         found = ""
         if "|" in self.pattern:
             return found
@@ -128,7 +129,7 @@ class TopicPatternMatcher(NamedTuple):
         return found
 
     def has(self, name: str) -> bool:
-        """Whether the name is one of them. Raises INVALID_SUBSCRIPTION."""
+        """Return whether the pattern selects this name. Raises INVALID_SUBSCRIPTION."""
         return compiled(self.pattern).fullmatch(name) is not None
 
 
@@ -157,7 +158,7 @@ def too_many_partitions(
 
     The controller would refuse its assignment, and the new member would wait as if the group were full.
     """
-    if sum(catalog.counts.values()) <= MAX_GROUP_PARTITIONS:  # spares the patterns
+    if sum(catalog.counts.values()) <= MAX_GROUP_PARTITIONS:  # avoids matching the patterns
         return None
     own = wanted.selected(catalog)
     total = sum(catalog.counts[topic_id] for topic_id in own.union(*(one.selected(catalog) for one in others)))
@@ -181,7 +182,7 @@ def missing_topic(
 
 @lru_cache(COMPILED_PATTERNS)
 def compiled(pattern: str) -> Any:
-    """Return a client's pattern of RE2, in bounded time and memory. Raises INVALID_SUBSCRIPTION."""
+    """Compile a client's RE2 pattern, in bounded time and memory. Raises INVALID_SUBSCRIPTION."""
     if len(pattern) > MAX_PATTERN:
         raise _invalid(f"the pattern has {len(pattern)} characters, the limit is {MAX_PATTERN}")
     classes = pattern.lower().count(r"\p")

@@ -1,7 +1,7 @@
 """Offsets that a mirror copies into a group (rules 65, 66).
 
-They go the way of commits without a member. What they may replace is decided when their batch is built, so in the order
-of the log. Loop thread only.
+They are handled like commits without a member. What they may replace is decided when their batch is built, so in the
+order of the log. Loop thread only.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -20,7 +20,7 @@ from penstock.v1 import group_service_pb2 as group_pb
 from penstock.v1 import mirror_service_pb2 as pb
 
 CLIENT_ID = "penstock-mirror"
-"""Who has committed a copied offset, as the group's history shows it."""
+"""The client id under which the group's history shows a copied offset."""
 
 
 def may_replace(present: OffsetCommitValue | None, copied: OffsetCommitValue) -> bool:
@@ -51,7 +51,7 @@ def as_commit(request: pb.CopyOffsetsRequest) -> group_pb.CommitOffsetsRequest:
 
 
 class PendingOffsetCopy(PendingOffsetCommit):
-    """One CopyOffsets request. Offsets whose token does not hold are refused from the start."""
+    """One CopyOffsets request. Offsets with an invalid token are refused from the start."""
 
     needs_end = True
 
@@ -68,7 +68,7 @@ class PendingOffsetCopy(PendingOffsetCommit):
         self.refuse(self.token_errors(self.unsettled()), in_flight=False)
 
     def token_errors(self, indexes: Sequence[int]) -> dict[int, PenstockError]:
-        """Return the errors of those of the offsets whose token does not hold now."""
+        """Return errors for those of these offsets whose token is no longer valid."""
         topics = self._image().topics
         return {index: error for index in indexes if (error := token_error(self._offsets[index], topics)) is not None}
 

@@ -27,9 +27,9 @@ from penstock.raft.metadata.mirrors import check_token, is_mirrored
 from penstock.v1 import mirror_service_pb2 as pb
 
 MIRRORS_KEY = "mirrors"
-"""The states are where a group of this name would be. Stored data depends on it, so this must never change."""
+"""Mirror states are kept at the coordinator of this group name. Stored data depends on it: never change it."""
 PART_PARTITIONS = 200
-"""Updates or deletions of one write."""
+"""The maximum number of updates or deletions in one write."""
 _PROOF = MirrorStateRecord(GroupPartition(b"", 0), None)
 """A record without effect: no topic has this id."""
 
@@ -116,7 +116,7 @@ class _MirrorStateDeletion:
 
 
 class MirrorStateManager:
-    """The manager of the states in one partition of __offsets. `states`: of the table. `now_ms`: wall time."""
+    """Manages the mirror states in one partition of __offsets. `states` is the table's; `now_ms` is wall time."""
 
     def __init__(
         self, states: States, log: OffsetsLogWriter, image: Callable[[], MetadataImage], now_ms: Callable[[], int]

@@ -12,9 +12,9 @@ from penstock.v1 import mirror_service_pb2 as pb
 
 OVERDUE_MS = 15_000
 OVERDUE_INTERVALS = 3
-"""A report is overdue when it is older than both."""
+"""A report is overdue when it is older than both OVERDUE_MS and this many report intervals."""
 INCOMPLETE_MS = 60_000
-"""A copy is incomplete when it is further behind than this, and than OVERDUE_INTERVALS of its reports."""
+"""A copy is incomplete when its lag exceeds both this and OVERDUE_INTERVALS report intervals."""
 _LARGEST = 2**63 - 1
 
 
@@ -57,7 +57,7 @@ def _status(topic: TopicInfo, reports: Sequence[MirrorReport], now_ms: int) -> "
 
 
 def _is_incomplete(report: MirrorReport) -> bool:
-    """A first copy takes its time, and counts only while it has a problem."""
+    """Return whether a copy lags too far. The initial copy takes time, so it counts only while it has a problem."""
     is_late = max(report.behind_ms, report.offsets_behind_ms or 0) > max(
         INCOMPLETE_MS, OVERDUE_INTERVALS * report.interval_ms
     )
@@ -75,5 +75,5 @@ def behind_records(report: MirrorReport) -> int:
 
 
 def behind_ms(report: MirrorReport, now_ms: int) -> int:
-    """Return what was reported, and the time since: nothing is known to have been copied in it."""
+    """Return the reported lag plus the age of the report, since nothing is known to be copied after it."""
     return report.behind_ms + report.age_ms(now_ms)

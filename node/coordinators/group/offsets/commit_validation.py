@@ -123,7 +123,7 @@ def refusal_without_member(
 
 
 def taken_by_client_assigned(group_id: str, members: int) -> PenstockError:
-    """Return the error for whoever needs the group while members that assign the work themselves have it."""
+    """Return the error for a request that conflicts with the group's client-assigned members."""
     count = "a member, which assigns" if members == 1 else f"{members} members, which assign"
     text = f"group {group_id!r} has {count} the work without the server: stop them first"
     return PenstockError(Reason.GROUP_NOT_EMPTY, text, {"members": str(members)})

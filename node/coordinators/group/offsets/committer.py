@@ -31,13 +31,13 @@ from penstock.v1 import group_service_pb2 as pb
 PART_OFFSETS = 500
 PART_METADATA_BYTES = 512 * 1024
 WAITING_CALLS = 10_000
-"""Commit requests without an answer; further requests are refused."""
+"""The maximum number of unanswered commit requests. Further requests are refused."""
 ASK_TIMEOUT_S = 1.0
 """If a leader does not answer within this time, the commit is accepted without the check."""
 SILENT_MS = 5_000
 """A partition whose leader did not answer is not asked about again for this long."""
 REMEMBERED_LOG_ENDS = 100_000
-"""Partitions whose log end is remembered."""
+"""The maximum number of partitions whose log end is cached."""
 _ORIGINS = {COMMIT_ORIGIN_COPIED: pb.OFFSET_ORIGIN_COPIED, COMMIT_ORIGIN_FINAL: pb.OFFSET_ORIGIN_FINAL}
 
 
@@ -54,7 +54,7 @@ class PendingOffsetCommit:
     """
 
     late = "the replicas of __offsets did not acknowledge the commit in time; it may still take effect"
-    """What the caller is told when its time is over."""
+    """The message that the caller gets on a timeout."""
     needs_end = False
     """Whether an offset is refused if the leader does not tell the high watermark."""
 
@@ -266,7 +266,7 @@ class OffsetCommitHandler:
     def begin(
         self, request: OffsetsRequest, new_call: Callable[[], PendingOffsetCommit], *, beside_members: bool = False
     ) -> "asyncio.Future[list[pb.OffsetCommitResult]]":
-        """Do the same for a request of any kind. `new_call` is called if the request is not refused as a whole.
+        """Like `commit`, for a request of any kind. `new_call` is called unless the request is refused as a whole.
 
         `beside_members`: a request without a member is accepted also while the group has members (rule 20).
         """
@@ -330,7 +330,7 @@ class OffsetCommitHandler:
     async def _check_ends_in_order(self, group_id: str) -> None:
         """Ask the leaders for the missing log ends, then submit the group's requests in order.
 
-        All requests that wait at that time share one question, so a leader that does not answer delays the group only
+        All requests that wait at that time share one lookup, so a leader that does not answer delays the group only
         once.
         """
         held = self._waiting_for_ends[group_id]

@@ -23,7 +23,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage
 
 TOMBSTONES = 200
-"""Offsets of deleted topics that one batch deletes. All coordinators of a node may encode theirs in one turn."""
+"""The number of deleted topics' offsets that one batch deletes. All coordinators may encode theirs in one turn."""
 _NOTHING: Mapping[GroupPartition, OffsetCommitValue] = MappingProxyType({})
 
 

@@ -51,7 +51,7 @@ class MirrorStateRecord(NamedTuple):
 
 
 def merged(stored: MirrorState, update: MirrorState) -> MirrorState:
-    """Return the state after an update. Only the report can go back, so a late or repeated update does no harm."""
+    """Return the state after an update. Only the report can regress, so a late or repeated update does no harm."""
     epochs = [epoch for epoch in (stored.source_epoch, update.source_epoch) if epoch is not None]
     return MirrorState(
         max(epochs, default=None),

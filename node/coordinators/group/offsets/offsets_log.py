@@ -110,7 +110,7 @@ class LeadershipProofWrite:
         return [StagedOffsetsRecord(self._group_id, NO_PRODUCER, None)]
 
     def on_result(self, error: PenstockError | None) -> bool:
-        """Report the outcome. The proof is not repeated; who needs it asks again."""
+        """Report the outcome. The write is not retried; a caller that needs the proof asks again."""
         if not self.outcome.done():
             self.outcome.set_result(error)
         return False

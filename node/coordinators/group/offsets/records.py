@@ -85,7 +85,7 @@ class OffsetCommitValue(NamedTuple):
     sequence: int = 0
     """The member's sequence number of the commit; 0: not checked."""
     origin: "pb.CommitOrigin.ValueType" = pb.COMMIT_ORIGIN_UNSPECIFIED
-    """Whether a mirror has copied it."""
+    """Whether a mirror has copied the offset."""
 
 
 class MemberPartitionCount(NamedTuple):
@@ -262,7 +262,7 @@ class _StagedOffsetsKey(NamedTuple):
 def _read_key(key: bytes) -> tuple[str, GroupPartition | _StagedOffsetsKey | int | None] | None:
     """Return the group and what the record is about.
 
-    The partition of a commit, the producer of staged offsets, a rebalance's generation, or None for a
+    The latter is the partition of a commit, the producer of staged offsets, a rebalance's generation, or None for a
     client-assigned group.
     """
     message = pb.OffsetsKey.FromString(key)

@@ -1,4 +1,4 @@
-"""The part that one coordinator's groups take in transactions: it stages offsets, settles them, and asks about them.
+"""Handles transactional offset commits at one coordinator: stages offsets, settles them, and polls transactions.
 
 Decisions are in `staging_rules`. Invariants:
 
@@ -100,7 +100,7 @@ class PendingTxnOffsetCommit(PendingOffsetCommit):
             yield StagedOffsetsWrite(self, indexes)
 
     def on_submitted(self) -> None:
-        """Ask about the transaction while the offsets are being written."""
+        """Ask the transaction's coordinator about it while the offsets are being written."""
         if self.unsettled():
             self.owner.submitted(self.place, is_named=self.is_named)
 
@@ -196,7 +196,7 @@ class TransactionEndWrite:
         return self._part.records
 
     def on_result(self, error: PenstockError | None) -> bool:
-        """Go on with the next part, or report the result. Whoever decided the transaction repeats a failed end."""
+        """Go on with the next part, or report the result. The transaction's coordinator retries a failed end."""
         error = self._refusal or error
         if error is None and self._part.settled is not None:
             self._submit(self)
@@ -247,7 +247,7 @@ class TransactionalOffsetManager:
         self._take_over()
 
     def _take_over(self) -> None:
-        """Go on with what former coordinators left open."""
+        """Resume the transactions that former coordinators left open."""
         groups = self._image().groups
         for place, staged in self._table.open_transactions():
             if place.group_id in groups:  # the offsets of deleted groups are about to be deleted
@@ -278,7 +278,7 @@ class TransactionalOffsetManager:
         )
 
     def submitted(self, place: OpenGroupTransaction, *, is_named: bool) -> None:
-        """See StagingWriteListener. The question goes at the same time as the append."""
+        """See StagingWriteListener. The transaction's coordinator is asked in parallel with the append."""
         self._inquire(place, is_named=is_named)
 
     def staged(self, call: PendingTxnOffsetCommit, indexes: Sequence[int], added: Sequence[GroupPartition]) -> None:
@@ -324,7 +324,7 @@ class TransactionalOffsetManager:
             self._settle(place, committed=standing is TransactionRegistrationStatus.COMMITTED)
 
     def tick(self, now_ms: int) -> None:
-        """Ask again where it is time, and give up the transactions of removed members (rule 42)."""
+        """Poll the transactions that are due, and abort those of removed members (rule 42)."""
         self._open.forget_all_but(lambda place: place in self._waiting or self._is_open(place))
         for place in self._open.due(now_ms):
             self._ask(place)
@@ -336,7 +336,7 @@ class TransactionalOffsetManager:
         return entry is not None and entry.producer_epoch == place.transaction.producer_epoch
 
     def has_staged(self, group_id: str, partitions: Set[GroupPartition] | None = None) -> bool:
-        """Return whether an open transaction has staged offsets of the group. `partitions`: for one of these."""
+        """Return whether an open transaction has staged offsets in the group, for one of `partitions` if given."""
         staged = self._table.open_in(group_id).values()
         return any(partitions is None or not partitions.isdisjoint(one.partitions) for one in staged)
 

@@ -28,9 +28,9 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import GroupPartition
 
 STAGED_BYTES = 4 * 1024 * 1024
-"""What one transaction may stage in a group. It is written again as a whole with each request, and when it commits."""
+"""The size limit of what a transaction stages in a group. All of it is rewritten on each request and on commit."""
 OFFSET_BYTES = 100
-"""Size of a staged offset without its texts, at most."""
+"""The maximum size of a staged offset, without its strings."""
 END_OFFSETS = 500
 """How many staged offsets become plain commits in one batch, so that the event loop is not busy for long."""
 
@@ -123,7 +123,7 @@ class TransactionEndRecords(NamedTuple):
     """What one batch does to end a transaction in a group."""
 
     records: Sequence[OffsetsRecord]
-    """With the fence as the last one if this is all. []: the log shows that the transaction is over."""
+    """The records to write. The last batch ends with the fence. Empty if the log already shows the end."""
     settled: int | None = None
     """How many of the staged offsets are settled now, if others are left for the next batch."""
 
@@ -181,7 +181,7 @@ def fence(place: OpenGroupTransaction, now_ms: int) -> StagedOffsetsRecord:
 ASK_NAMED_MS = 1_000
 """How long a transaction whose producer names its groups is open before its coordinator is asked about it."""
 ASK_AGAIN_MS = 60_000
-"""Time between two questions about a transaction that stays open."""
+"""The time between two polls of a transaction that stays open."""
 CAUSE_CHARACTERS = 200
 
 
@@ -212,7 +212,7 @@ class GroupTransactionTracker:
     def began(self, place: OpenGroupTransaction, now_ms: int, *, is_named: bool = False) -> bool:
         """Offsets were found staged, or are being staged. Return whether to ask now: the transaction was not known.
 
-        `is_named`: the producer names the group when it ends the transaction. Then the question can wait.
+        `is_named`: the producer names the group when it ends the transaction. Then the poll can wait.
         """
         known = self._inquiries.get(place)
         if known is not None:
@@ -277,7 +277,7 @@ class GroupTransactionTracker:
             removed = known[place.group_id]
             inquiry = self._inquiries.get(place)
             if not removed or inquiry is None or not inquiry.is_known or inquiry.is_aborting:
-                continue  # offsets that were not acknowledged hold nobody up for long
+                continue  # unacknowledged offsets block nobody for long
             lost = next((commit.member_id for _, commit in entry.offsets if commit.member_id in removed), None)
             if lost is not None:
                 inquiry.is_aborting = True

@@ -85,7 +85,7 @@ class StagedOffsetTable:
         return len(self.open_in(group_id)) + len(self._fences.get(group_id, _NOTHING_STAGED))
 
     def producer_counts(self) -> list[tuple[int, str]]:
-        """Return that number for each group that has entries, with its id."""
+        """Return the number of producers of each group that has entries, with the group's id."""
         return [(self.producer_count(group_id), group_id) for group_id in self._open.keys() | self._fences.keys()]
 
     def open_in(self, group_id: str) -> Mapping[int, StagedTransactionOffsets]:
@@ -147,7 +147,7 @@ class CommittedOffsetTable:
         """The states of mirrored partitions, by topic id and index."""
         self._groups: dict[str, _GroupOffsetsAndHistory] = {}
         self._groups_by_topic: dict[bytes, Counter[str]] = {}
-        """By topic: the groups with committed offsets, and how many each has."""
+        """For each topic, the groups with committed offsets, and how many each has."""
 
     def apply(self, record: OffsetsRecord) -> None:
         """Apply the next record of the log."""
