@@ -4,6 +4,7 @@ import inspect
 import re
 import sys
 from importlib import import_module
+from pathlib import Path
 from typing import Any
 
 from sphinx.application import Sphinx
@@ -34,6 +35,7 @@ html_theme = "furo"
 html_title = f"Penstock {release}"
 html_static_path = ["static"]
 html_css_files = ["manual.css"]
+html_search_scorer = str(Path(__file__).with_name("scorer.js"))
 html_copy_source = False
 html_use_index = False
 html_show_copyright = False

@@ -42,6 +42,7 @@ def test_the_manual_builds_whole(tmp_path: Path) -> None:
     methods = [f"Admin.{name}" for name in dir(penstock.client.Admin) if not name.startswith("_")]
     assert not [name for name in [*penstock.client.__all__, *methods] if f"penstock.client.{name}" not in documented]
     assert "diagrams.js" in pages[tmp_path / "docs/concepts.html"]
+    assert "Scorer.score = " in (tmp_path / "_static/language_data.js").read_text()
 
 
 def test_broken_anchors_and_pages_in_no_navigation_fail_the_build(tmp_path: Path) -> None:
