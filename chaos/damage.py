@@ -40,7 +40,7 @@ class Damaged:
     path: Path
     detail: str
     count: int
-    """Number of flipped bits or removed bytes; 0: nothing was damaged."""
+    """The number of flipped bits or removed bytes. It is 0 if nothing was damaged."""
 
 
 def damage(path: Path, how: Damage, rng: random.Random) -> Damaged:

@@ -69,7 +69,7 @@ class Disks:
         size_bytes: int = DEFAULT_BYTES,
         preloads: Preloads = NOTHING,
     ) -> None:
-        """`preloads`: libraries for the nodes that can make fsync fail and change their clocks."""
+        """`preloads` are libraries for the nodes that can make fsync fail and change their clocks."""
         self.kind = kind
         self.size_bytes = size_bytes
         self._folder = folder.absolute()

@@ -10,7 +10,7 @@ from pathlib import Path
 FILLING = "filling"
 """Name of the file."""
 ATTEMPTS = 200
-"""Several attempts, since others write and delete at the same time."""
+"""The number of attempts. One may not do, since others write and delete at the same time."""
 
 
 def fill(root: Path, leave_bytes: int) -> int:

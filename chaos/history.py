@@ -157,7 +157,7 @@ class Recorder:
         return self._op
 
     def complete(self, op: int, process: str, kind: str, f: str, **fields: Any) -> None:
-        """Record the end of a write. `kind`: ok, fail, info."""
+        """Record the end of a write. `kind` is ok, fail or info."""
         self._write({"process": process, "type": kind, "f": f, "op": op, **fields})
 
     def read(self, process: str, f: str, began: float, **fields: Any) -> None:

@@ -54,7 +54,7 @@ class _Wish:
 
 
 class Links:
-    """See the module. Use it from one event loop. An awaited change is in effect and has been verified."""
+    """The proxied links of a cluster. Use it from one event loop. An awaited change is in effect and verified."""
 
     def __init__(self, server: ToxiproxyServer, proxies: Mapping[Link, Proxy]) -> None:
         self._server = server

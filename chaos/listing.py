@@ -13,7 +13,7 @@ from penstock.chaos.local import LocalOptions
 
 
 def listed_faults(folder: Path, cluster_file: Path | None) -> list[dict[str, Any]]:
-    """Return group, name, summary and `missing` (None: possible) of each fault. Raises ClusterError."""
+    """Return group, name, summary and `missing` (None if it is possible) of each fault. Raises ClusterError."""
     return asyncio.run(_listed(folder, cluster_file))
 
 

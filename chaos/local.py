@@ -53,7 +53,7 @@ class LocalOptions:
     machines: bool = False
     """Whether each node has a machine of its own."""
     racks: tuple[str, ...] = ()
-    """The nodes take these in turn, and followers serve the consumers in theirs."""
+    """The racks, which the nodes take in turn. Followers serve the consumers in their rack."""
     tier_location: str = ""
 
 
@@ -70,7 +70,7 @@ class LinkPlan:
 
 
 class LocalCluster:
-    """See the module. Implements `chaos.cluster.Cluster`."""
+    """A cluster of local processes with proxies and disks of its own. Implements `chaos.cluster.Cluster`."""
 
     def __init__(self, cluster: DevCluster, options: LocalOptions) -> None:
         self._cluster = cluster
@@ -162,7 +162,7 @@ class LocalCluster:
 
     @property
     def kafka(self) -> str:
-        """The addresses that nodes advertise to Kafka's clients, comma separated. Empty: there are none."""
+        """The addresses that nodes advertise to Kafka's clients, comma separated, or "" if there are none."""
         return ",".join(node.kafka_advertise for node in self._plans.values() if node.kafka_advertise)
 
     def client_address(self, node_id: int) -> str:

@@ -20,9 +20,9 @@ COMMAND_TIMEOUT_S = 30.0
 _PROGRAMS = {"ip": "iproute2", "unshare": "util-linux", "nsenter": "util-linux", "mount": "mount"}
 _BRIDGE, _BRIDGE_ADDRESS = "bridge0", "10.87.255.254/16"
 _ADDRESSES = 250
-"""So many each machine has, before it gets its first one again."""
+"""How many addresses each machine goes through before it gets its first one again."""
 _HOSTS_LINE = 63
-"""Lines of one length let the file of names be changed in place: readers never see it empty."""
+"""The length of each line of the hosts file. Equal lines let it be changed in place, so readers never see it empty."""
 
 
 @functools.cache

@@ -19,4 +19,4 @@ class MirrorOptions:
     quiet_s: float = 4.0
     """How long a promotion makes sure that nobody writes at the source."""
     program: tuple[str, ...] = PENSTOCK
-    """Tests use one with a deliberate bug."""
+    """The command that runs the mirror. Tests use one with a deliberate bug."""

@@ -42,7 +42,7 @@ class MirrorProcess:
 
     @property
     def code(self) -> int | None:
-        """Its exit code. None: it runs, or is frozen."""
+        """The exit code, or None while the process runs or is frozen."""
         return self._guard.poll()
 
     @property
@@ -56,7 +56,7 @@ class MirrorProcess:
         return self.log.read_text(encoding="utf-8", errors="replace")
 
     def signal(self, number: signal.Signals) -> bool:
-        """Send a signal. False: it has ended."""
+        """Send a signal. Return False if the process has ended."""
         if self.code is not None:
             return False
         with contextlib.suppress(ProcessLookupError):
@@ -64,7 +64,7 @@ class MirrorProcess:
         return True
 
     def kill(self) -> bool:
-        """Kill it with SIGKILL, and release what belongs to it. False: it had ended."""
+        """Kill the process with SIGKILL, and release its resources. Return False if it had ended already."""
         was_there = self.signal(signal.SIGKILL)
         self.was_killed |= was_there
         self._guard.communicate()
@@ -113,7 +113,7 @@ class MirrorService:
 
     def __init__(self, processes: MirrorProcesses, arguments: Sequence[str]) -> None:
         self.is_held_down = False
-        """While this is set, none is started."""
+        """While this is set, no process is started."""
         self._processes = processes
         self._arguments = arguments
         self._instances: list[MirrorProcess] = []

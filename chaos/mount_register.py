@@ -20,7 +20,7 @@ class MountRegister:
     """The mounts of this program."""
 
     def __init__(self, folder: Path | None = None) -> None:
-        """`folder`: has the files of all programs. Raises MountError if it does not belong to this user alone."""
+        """`folder` has the files of all programs. Raises MountError if it does not belong to this user alone."""
         name = f"{os.getpid()}-{secrets.token_hex(4)}"
         self._path = _checked(folder) / (name + ENDING)
         unlocked = self._path.with_suffix(".new")

@@ -27,7 +27,7 @@ LENGTHS_S: Mapping[str, Range] = {
     "pause-queue-node": (3.0, 15.0),
     "leader-transfer": (14.0, 20.0),  # longer than preferred_leader_delay_ms, so that leaderships move
 }
-"""Lengths of faults that need a special one. A profile can override them."""
+"""The lengths of faults that need a specific one. A profile can override them."""
 STEPWISE = frozenset({"kill-repeatedly", "restart-node", "rolling-restart", "kill-in-turn"})
 """Faults that stop and start processes in steps. They never overlap with another fault of processes."""
 OF_PROCESSES = frozenset(
@@ -69,10 +69,10 @@ class Profile:
     """What a scenario requires of its plan."""
 
     weights: Mapping[str, float]
-    """How often each fault is drawn, by name, once all have come once. Empty: a plan without faults."""
+    """How often each fault is drawn, by name, once all have come once. Without weights, the plan has no faults."""
     length_s: Range = (5.0, 20.0)
     lengths_s: Mapping[str, Range] = field(default_factory=dict)
-    """Lengths that are special to this profile, by the fault's name."""
+    """Lengths that are specific to this profile, by the fault's name."""
     quiet_s: Range = (30.0, 40.0)
     """Time between two waves."""
     warm_up_s: float = 30.0

@@ -20,7 +20,7 @@ _CHANNEL = [("grpc.use_local_subchannel_pool", 1)]
 
 
 class Roles:
-    """Answers may be outdated at once. Faults that need an exact one check again."""
+    """Looks up the nodes' roles. Answers may be outdated at once, so faults that need an exact one check again."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

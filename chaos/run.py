@@ -85,7 +85,7 @@ class RunOptions:
     seed: int
     folder: Path
     duration_s: float | None = None
-    """Time until the last fault is healed. None: the scenario's."""
+    """The time until the last fault is healed. None means the scenario's own."""
     cluster_file: Path | None = None
     """The file of an existing cluster to use."""
     schedule: plans.Plan | None = None

@@ -66,7 +66,7 @@ class Scenario:
     machines: bool = False
     """Whether each node has a machine of its own, which can go silent. Then clients have no proxies either."""
     mirror: MirrorOptions | None = None
-    """Set: there are two clusters of `nodes` each, and a mirror between them."""
+    """If this is set, there are two clusters of `nodes` each, and a mirror between them."""
     lasting: bool = False
     """Whether clients must go on while each fault stays."""
 
@@ -82,7 +82,7 @@ class Scenario:
 
     @property
     def missing(self) -> str | None:
-        """Why the scenario is not possible here. None: it is."""
+        """Why the scenario is not possible here, or None if it is."""
         if self.machines and (reason := machines.missing()):
             return reason
         return next((reason for client in self.clients if (reason := prepare.missing(client))), None)
@@ -153,10 +153,10 @@ def dropping(options: WorkloadOptions) -> WorkloadOptions:
 
 DROPPING_LIMITS = {"compaction_interval_ms": 500, "internal_compaction_bytes": 1}
 BULKY = WorkloadOptions(senders=(Senders(count=3), Senders(count=1, rate=60.0, sizes=(3_000, 8_000))))
-"""Partitions soon have enough for a segment."""
+"""A load with which partitions soon have enough data for a segment."""
 SPARSE = WorkloadOptions((TopicPlan(ORDERS, 3),), (Senders(count=1, rate=15.0, sizes=(1_000, 3_000)),))
 SMALL_JOURNAL = {"store_journal_bytes": 3 * 1024 * 1024}
-"""It wraps every few seconds, and checkpoints are frequent."""
+"""Settings for a journal that wraps every few seconds, so that checkpoints are frequent."""
 POWER_LOSSES = ("power-loss-node", "power-loss-all")
 GROUPS = (
     Members(count=6, at_first=4, commits=("manual", "auto", "process"), static=2),
@@ -211,7 +211,7 @@ KAFKA_MEMBERS = Members(
         {"group.protocol": "consumer"},
     ),
 )
-"""A member that stands still for longer than its session may go on for a moment, as with Kafka. So none does."""
+"""Members with Kafka's clients. None is stalled beyond its session, as it might go on for a moment, with Kafka too."""
 KAFKA_MOVERS = replace(
     KAFKA_MEMBERS,
     count=3,
@@ -223,7 +223,7 @@ KAFKA_MOVERS = replace(
     most_records=(1_000, 400),
     kafka=KAFKA_MEMBERS.kafka[:2],
 )
-"""Their transactions may be large: with small ones they never catch up with what faults have left."""
+"""Kafka members that copy in large transactions. With small ones, they would never catch up after faults."""
 KAFKA = replace(
     WorkloadOptions(
         topics=(TopicPlan(ORDERS, 6), TopicPlan(MOVED, 4)),
@@ -254,11 +254,11 @@ CLIENTS = replace(
         (*(("java", settings) for settings in KAFKA_MEMBERS.kafka[1:]), ("franz-go", {}), ("aiokafka", {})),
     ),
 )
-"""The same with four of Kafka's clients in three languages, in the same groups."""
+"""Like KAFKA, with four of Kafka's clients in three languages, in the same groups."""
 GROUP_LIMITS = {"offsets_topic_partitions": 4}
 GROUP_FAULTS = [fault.name for fault in registry.GROUPS["group"]]
 CHANGES = [fault.name for fault in registry.GROUPS["change"]]
-"""They come one after the other, without other faults: nobody may notice them."""
+"""The changes by operators. They come one after the other, without other faults, and clients must not notice them."""
 _OF_MIRRORS = ("mirror", "mirror-link", "mirror-node")
 _APART = ("change", "address", "machine", "queue", "lasting", "damage", "tier", *_OF_MIRRORS)
 """Groups of faults that need scenarios of their own."""

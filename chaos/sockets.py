@@ -38,7 +38,7 @@ class Connection:
     local: tuple[str, int]
     remote: tuple[str, int]
     received: int
-    """Bytes."""
+    """The number of bytes received."""
     sent: int
     """Bytes that the other end has acknowledged."""
 

@@ -25,7 +25,7 @@ from penstock.chaos.workload import Access
 
 @dataclass(frozen=True, slots=True)
 class Testbed:
-    """See the module."""
+    """A cluster with its links and disks, and the way each client host connects to it."""
 
     site: Site
     access: Mapping[str, Access]

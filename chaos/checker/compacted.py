@@ -37,7 +37,7 @@ class CompactedLog:
             self.rows[key].append((place, row))
 
     def finish(self, seen: Sequence[int]) -> None:
-        """All writes are added. `seen`: whether each offset was read. Records without a write are never removed."""
+        """Call this after all writes. `seen` says which offsets were read. Records without a write always stay."""
         last = max((place for placed in self.rows.values() for place, _ in placed), default=UNKNOWN)
         self._gone_from = array("d", [NEVER if flags else _ANY_TIME for flags in seen])
         self._stays = bytearray(flags != 0 for flags in seen)

@@ -199,7 +199,7 @@ class GroupsReader:
         )
 
     def finish(self) -> None:
-        """The history is read. It is not known whether killed members polled again after their last records."""
+        """Call this at the history's end. Whether killed members polled again after their last records is unknown."""
         for member in self._members.values():
             if not member.has_left:
                 for spot, passed in member.unasked.items():

@@ -36,7 +36,7 @@ class _Moving:
 
 
 class _AddressFault(EndFault, ABC):
-    """Common parts."""
+    """The base of the faults that change nodes' addresses."""
 
     def missing(self, site: Site) -> str | None:
         """As Fault."""

@@ -45,19 +45,19 @@ class Site:
     cluster: Cluster
     roles: "Roles"
     links: "Links | None" = None
-    """None: there are no proxies."""
+    """None if there are no proxies."""
     disks: "Disks | None" = None
-    """None: this program does not control the nodes' disks."""
+    """None if this program does not control the nodes' disks."""
     folder: Path = Path()
     """A folder for files that faults need."""
     groups: tuple[Group, ...] = ()
-    """Empty: the workload has no consumer groups."""
+    """Empty if the workload has no consumer groups."""
     queues: tuple[str, ...] = ()
     """The names of the workload's queues."""
     mirror: "MirrorSite | None" = None
-    """None: the run has one cluster."""
+    """None if the run has one cluster."""
     tier: "Tier | None" = None
-    """None: the run has no tiered topics."""
+    """None if the run has no tiered topics."""
 
 
 @dataclass(slots=True)
@@ -65,12 +65,12 @@ class MirrorSite:
     """Two clusters, and the mirror between them."""
 
     clusters: Mapping[str, Site]
-    """By their names. The mirror alone uses the links that the nodes advertise."""
+    """The clusters by name. Only the mirror uses the links that the nodes advertise."""
     service: "MirrorService"
     lost: set[str] = field(default_factory=set)
     """Clusters whose nodes no fault may start again."""
     starting: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Held while a fault may start nodes, and while a cluster is lost."""
+    """A lock that is held while a fault may start nodes, and while a cluster is lost."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,17 +17,17 @@ from penstock.chaos.faults.targets import POLL_S, draw_order, goes_on, needs, ru
 from penstock.client import Admin, ClusterDescription, PenstockError, TopicPartition
 
 TIMEOUT_MS = 60_000
-"""For a call of an operator, while there may be no controller."""
+"""The timeout of an operator's call, which must cover a time without a controller."""
 
 
 @dataclass(frozen=True, slots=True)
 class Desk:
-    """What an operator has for one change."""
+    """The admin client and the view of the cluster with which an operator makes one change."""
 
     site: Site
     admin: Admin
     cluster: ClusterDescription
-    """As it was before the change."""
+    """The cluster as it was before the change."""
     others: Sequence[int]
     """Live voters other than the controller, in the drawn order."""
 

@@ -25,7 +25,7 @@ STROBE_MAX_S = 600.0
 
 
 class _ClockFault(ABC):
-    """Common parts of the clock faults."""
+    """The base of the clock faults."""
 
     name: ClassVar[str]
     summary: ClassVar[str]

@@ -26,7 +26,7 @@ DAMAGE_WORDS = ("damaged", "CORRUPTED", "holds no store", "the node must end")
 
 
 class _DiskLoss(ABC):
-    """Common parts: one node loses its data."""
+    """The base of the faults in which one node loses its data."""
 
     name: ClassVar[str]
     summary: ClassVar[str]

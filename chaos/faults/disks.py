@@ -27,7 +27,7 @@ DELAYS_MS = (20, 1000)
 
 
 class _Full(ABC):
-    """Common parts: disks are filled to the last block."""
+    """The base of the faults that fill disks to the last block."""
 
     name: ClassVar[str]
     summary: ClassVar[str]
@@ -106,7 +106,7 @@ class DiskFullAll(_Full):
 
 
 class _Syncs(ABC):
-    """Common parts: syncs of one node's disk fail or are slow."""
+    """The base of the faults in which syncs of one node's disk fail or are slow."""
 
     name: ClassVar[str]
     summary: ClassVar[str]

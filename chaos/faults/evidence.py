@@ -30,7 +30,7 @@ def of_cut(before: Snapshot, cut: Snapshot, at_end: Snapshot, healed: Snapshot) 
 
 
 def of_breaks(before: Snapshot, at_end: Snapshot, known_ended: int = 0) -> Hit:
-    """Judge a fault that keeps ending connections. `known_ended`: how many were seen to end."""
+    """Judge a fault that keeps ending connections. `known_ended` is how many were seen to end."""
     if not connections_known(before):
         ended = _counted(at_end) - _counted(before)
         return Hit(ended > 0, f"connections that had carried {max(ended, 0)} bytes ended under it")

@@ -11,7 +11,7 @@ class LogSince:
     """The log of a node from now on, even if a restart renames the file."""
 
     def __init__(self, path: Path | None) -> None:
-        """`path`: None if the log cannot be read."""
+        """`path` is None if the log cannot be read."""
         self.path = path
         self._from = self._size()
 

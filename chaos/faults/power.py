@@ -27,7 +27,7 @@ Files: TypeAlias = Mapping[Path, tuple[int, int, int]]
 
 
 class _PowerLoss(ABC):
-    """Common parts: some nodes lose power."""
+    """The base of the faults in which some nodes lose power."""
 
     name: ClassVar[str]
     summary: ClassVar[str]

@@ -77,7 +77,7 @@ def _is_answered(question: asyncio.Task[ClusterDescription | None]) -> bool:
 
 
 class ProcessFault(ABC):
-    """Common parts: an action on some nodes, and its reverse."""
+    """The base of the faults that do an action on some nodes, and then its reverse."""
 
     name: ClassVar[str]
     summary: ClassVar[str]
@@ -185,7 +185,7 @@ class KillFollower(EndFault):
 
 
 class KillNode(EndFault):
-    """Affects any node."""
+    """Kills any node."""
 
     name = "kill-node"
     summary = "kill -9 a node drawn by its id; start it again"
@@ -270,7 +270,7 @@ class PauseController(PauseFault):
 
 
 class PauseNode(PauseFault):
-    """Affects any node."""
+    """Freezes any node."""
 
     name = "pause-node"
     summary = "freeze (SIGSTOP) a node drawn by its id for longer than its session timeout"

@@ -14,7 +14,7 @@ from penstock.chaos.faults.targets import draw_order, needs
 from penstock.chaos.mounts import MountError
 
 ATTEMPTS = 5
-"""Several attempts, since another fault may start the node at the same time."""
+"""The number of attempts. One may not do, since another fault may start the node at the same time."""
 NOT_OURS = "the nodes' disks and processes are not this program's"
 CHOICES: Mapping[str, Callable[[Site, Params], Awaitable[Chosen]]] = {
     "leader": choosing.leader,

@@ -14,7 +14,7 @@ from penstock.chaos.faults.process import ProcessFault
 from penstock.chaos.faults.targets import do_all, named, needs, start_missing
 
 PROBE_S = 0.5
-"""An address that neither takes nor refuses a connection for so long is silent."""
+"""An address that neither accepts nor refuses a connection for this long is silent."""
 
 
 class _WithoutPower:

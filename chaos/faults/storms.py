@@ -26,7 +26,7 @@ _CHANNEL = [("grpc.use_local_subchannel_pool", 1), ("grpc.max_reconnect_backoff_
 
 
 class Storm:
-    """See the module."""
+    """A rebalance storm: short-lived members that keep joining and leaving one group."""
 
     def __init__(self, addresses: Mapping[int, str], group: Group, rng: random.Random) -> None:
         self._channels = {node: grpc.aio.insecure_channel(at, _CHANNEL) for node, at in addresses.items()}

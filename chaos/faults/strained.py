@@ -27,7 +27,7 @@ async def _scope(site: Site, params: Params) -> tuple[tuple[Link, ...], str, tup
 
 
 class _Scoped(StrainFault):
-    """Common parts: toxics on the links of a scope."""
+    """The base of the faults that put toxics on the links of a scope."""
 
     async def strain(self, site: Site, params: Params) -> Strain:
         """As StrainFault."""
@@ -45,7 +45,7 @@ class _Scoped(StrainFault):
         return {**draw_target(rng, shape), "scope": scope, **self.draw_strength(rng, everywhere=scope == "all")}
 
     def draw_strength(self, rng: random.Random, *, everywhere: bool) -> Params:
-        """Draw the strength. `everywhere`: weak enough for a cluster to work with it on all links."""
+        """Draw the strength. With `everywhere`, it is weak enough for a cluster to work with it on all links."""
         raise NotImplementedError
 
 

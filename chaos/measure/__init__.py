@@ -52,9 +52,9 @@ class Measures:
     """From the first send or append to the phase LOAD_ENDS, or without it to the last send or append."""
     phases: tuple[tuple[str, float], ...]
     records: Share
-    """Sends, appends and transactions."""
+    """The outcomes of sends, appends and transactions."""
     metadata: Share
-    """Changes of topics."""
+    """The outcomes of changes of topics."""
     hosts: dict[str, Share]
     """Sends, appends and transactions by client host."""
     by_f: dict[str, Share]
@@ -66,9 +66,9 @@ class Measures:
     aims: tuple[Aim, ...]
     series: Series
     latency: Latency
-    """Of sends."""
+    """The latency of sends."""
     queues: tuple[dict[str, Any], ...] = ()
-    """See `jobs`."""
+    """The measurements of each queue. See `jobs`."""
     health: dict[str, int] = field(default_factory=dict)
     """How many answers of nodes said `healthy`, and how many had each reason of a problem."""
 

@@ -26,7 +26,7 @@ class Aim:
     unit: str
     """`share` (0 to 1, should be at least `wanted`) or `s` (should be at most `wanted`)."""
     met: bool | None
-    """None: not measured."""
+    """None if the aim was not measured."""
     detail: str = ""
     """The fault concerned, or why nothing was measured."""
 
@@ -41,7 +41,7 @@ class Availability:
 
     judged: Share
     met: bool | None
-    """None: too few operations."""
+    """None if there were too few operations."""
     note: str = ""
 
     def to_json(self) -> dict[str, Any]:

@@ -15,7 +15,7 @@ RESULTS = ("ok", "gone", "lost", "unknown")
 class _Queue:
     settings: Entry
     workers: dict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
-    """Those that got a job, by client, without their incarnations."""
+    """The workers that got a job, by client, without their incarnations."""
     deliveries: Counter[str] = field(default_factory=Counter)
     settlements: dict[str, Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
     upsets: Counter[str] = field(default_factory=Counter)

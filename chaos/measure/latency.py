@@ -16,7 +16,7 @@ _SEND = WRITES.index("send")
 
 @dataclass(frozen=True, slots=True)
 class Waits:
-    """From sending a record to its acknowledgement, in ms. None: nothing was sent."""
+    """The times from sending a record to its acknowledgement, in ms. They are None if nothing was sent."""
 
     p50_ms: float | None
     p99_ms: float | None
@@ -24,12 +24,12 @@ class Waits:
 
 @dataclass(frozen=True, slots=True)
 class Latency:
-    """By the time at which the records were sent."""
+    """The latencies of sends, grouped by the time at which the records were sent."""
 
     before: Waits
     during: Waits
     recovered: Waits
-    """As `during`, without the first GRACE_S of each fault, in which clients may wait for new leaders."""
+    """Like `during`, without the first GRACE_S of each fault, in which clients may wait for new leaders."""
 
     def to_json(self) -> dict[str, Any]:
         """Return all."""

@@ -37,19 +37,19 @@ class Recovery:
     """The recovery from one episode."""
 
     seconds: float | None
-    """Time after healing; None: it did not recover."""
+    """The time from healing to recovery, or None if the throughput did not recover."""
     met: bool | None
-    """Whether it recovered within WANTED_S. None: not measured."""
+    """Whether the throughput recovered within WANTED_S, or None if that was not measured."""
     note: str = ""
     """Why it was not measured, or how long there was no recovery."""
     before: float | None = None
     """Median of acknowledgements a second before the fault."""
     after: float | None = None
-    """The same after the recovery, or without one after healing."""
+    """The same median after the recovery, or after healing if there was no recovery."""
 
 
 def recoveries(acks: Sequence[float], load: tuple[float, float], found: Sequence[Episode]) -> list[Recovery]:
-    """Measure each episode. `acks`: times of acknowledgement, ascending; `load`: from when to when clients wrote."""
+    """Measure each episode. `acks` has the ascending times of acknowledgements, and `load` the time of writing."""
     results: list[Recovery] = []
     free_from = load[0]
     for index, episode in enumerate(found):

@@ -38,7 +38,7 @@ class Fault:
     params: dict[str, Any] = field(default_factory=dict)
     nodes: tuple[int, ...] = ()
     no_majority_from: float | None = None
-    """Since when there was no majority with min_insync replicas; None: there always was one."""
+    """Since when there was no majority with min_insync replicas, or None if there always was one."""
     cut_hosts: tuple[str, ...] = ()
     hit: bool | None = None
     evidence: str = ""

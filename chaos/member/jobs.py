@@ -21,7 +21,7 @@ from penstock.chaos.member.plan import WorkersPlan
 from penstock.chaos.member.voice import MESSAGE_CHARS
 
 POISON_EVERY, HOPELESS_EVERY = 97, 89
-"""Values that these divide fail in each delivery, or are given up at once."""
+"""Jobs whose values are multiples of these fail in each delivery, or are given up at once."""
 SLOW, LATE, FORGOTTEN = 0.02, 0.01, 0.005
 """Shares of takes whose lease is extended, that are settled after their lease, and that are never settled."""
 FAILING, UNWANTED = 0.05, 0.02

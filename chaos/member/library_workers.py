@@ -15,7 +15,7 @@ from penstock.client import Consumer, DeadLetter, PenstockError, Retry
 from penstock.client.errors import is_retriable, is_unknown
 
 STEP_S = 0.05
-"""A handler sleeps in such steps. Only those that end count as its time, so a frozen process is not blamed."""
+"""A handler sleeps in steps of this length. Only completed steps count, so a frozen process is not blamed."""
 RETRY_S = 0.2
 REQUEST_TIMEOUT_MS = 5_000
 

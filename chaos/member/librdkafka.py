@@ -1,7 +1,7 @@
 """A member with confluent-kafka, as programs for Kafka have it. It reports the same as `program`, and obeys the same.
 
 It commits by calls, or copies its records in transactions. The client does not say in which generation it got a
-partition. Its clock takes the place of that: who gets a partition later has a later time.
+partition. The member's clock stands in for it: a later owner has a later time.
 """
 
 import faulthandler
@@ -36,7 +36,7 @@ Place = tuple[str, int]
 
 
 class TransactionEndedError(Exception):
-    """The member must end: only a new consumer begins at the right place."""
+    """The member must end, because only a new consumer begins at the right offset."""
 
 
 class Orders:
@@ -68,7 +68,7 @@ class Orders:
 
 
 class KafkaMember:
-    """See the module."""
+    """A group member that uses confluent-kafka."""
 
     def __init__(self, plan: MemberPlan, voice: Voice, orders: Orders) -> None:
         self._plan = plan
@@ -76,7 +76,7 @@ class KafkaMember:
         self._orders = orders
         self._name = f"chaos-{os.getpid()}"
         self._positions: dict[Place, int] = {}
-        """Behind the last returned record, of each partition that the member has."""
+        """The offset after the last returned record, for each partition that the member has."""
         self._committed: dict[Place, int] = {}
         self._began = voice.now()
         """When the present poll began."""

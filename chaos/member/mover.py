@@ -18,7 +18,7 @@ DELIVERY_TIMEOUT_MS = 15_000
 
 
 class Mover:
-    """See the module. `handle` takes as long as the application would."""
+    """Copies a member's records in transactions. `handle` takes as long as the application would."""
 
     def __init__(self, plan: MemberPlan, voice: Voice, witness: Witness, handle: Callable[[], Awaitable[None]]) -> None:
         self._plan = plan
@@ -30,7 +30,7 @@ class Mover:
         """Copy records until the member is told to leave, or must end.
 
         It must end if another instance has its transactional id, and if it does not know whether a commit succeeded:
-        then only a new consumer begins at the right place.
+        then only a new consumer begins at the right offset.
         """
         while not leaving.is_set():
             producer = self._producer()

@@ -37,16 +37,16 @@ class MemberPlan:
     moves_to: str = ""
     """Topic to which records are copied, with `transactions`."""
     transactional_id: str = ""
-    """With `transactions`."""
+    """The transactional id, with `transactions`."""
     kafka: Mapping[str, str] | None = None
-    """Settings of one of Kafka's clients. None: the member has Penstock's own client."""
+    """The settings of one of Kafka's clients, or None if the member has Penstock's own client."""
     client: str = "librdkafka"
-    """Which of Kafka's clients."""
+    """The name of the Kafka client."""
     program: tuple[str, ...] = ()
     """The command that runs the client's program; empty if the member's own process can do it."""
     job: str = "member"
     rack: str | None = None
-    """For Penstock's own client. The others have it in `kafka`."""
+    """The rack, for Penstock's own client. The other clients have it in `kafka`."""
 
     def to_line(self) -> bytes:
         """Return the plan as a line, which `from_line` reads."""

@@ -88,7 +88,7 @@ class _Watched(Consumer):
 
 
 class Member:
-    """See the module."""
+    """A group member with Penstock's own Consumer."""
 
     def __init__(self, plan: MemberPlan, voice: Voice) -> None:
         self._plan = plan

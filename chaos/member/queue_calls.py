@@ -18,12 +18,12 @@ Response = TypeVar("Response", pb.TakeResponse, pb.SettleResponse)
 
 
 class QueueCalls:
-    """See the module."""
+    """Makes a worker's calls of QueueService, and reports them with their answers."""
 
     def __init__(self, voice: WorkerVoice) -> None:
         self._voice = voice
         self._taken: dict[bytes, Taken] = {}
-        """By receipt."""
+        """The deliveries, by receipt."""
 
     def taken(self, receipt: bytes) -> Taken:
         """Return how the history names a delivery."""

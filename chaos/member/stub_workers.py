@@ -23,7 +23,7 @@ WAIT_S = 2.0
 CALL_TIMEOUT_S = 5.0
 RETRY_S = 0.4
 ATTEMPTS = 8
-"""Of a settlement. Together they outlast a change of the coordinator."""
+"""The number of attempts of a settlement. Together they outlast a change of the coordinator."""
 TOGETHER = 0.3
 """Share of settlements that go with the next Take."""
 CHANNEL = (("grpc.use_local_subchannel_pool", 1), ("grpc.max_reconnect_backoff_ms", 1_000))

@@ -19,7 +19,7 @@ _encode = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
 
 
 class Voice:
-    """See the module. Use from one thread."""
+    """Sends a member's messages to the runner. Use it from one thread."""
 
     def __init__(self, connection: socket.socket, clock_zero: float) -> None:
         self._connection = connection

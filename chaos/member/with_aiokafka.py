@@ -29,7 +29,7 @@ class Orders:
     def __init__(self, reader: Iterable[bytes], pace_s: float) -> None:
         self.leaving = asyncio.Event()
         self.records: asyncio.Queue[Mapping[str, Any] | None] = asyncio.Queue()
-        """What a sender is told to send. None: the end."""
+        """The records that a sender is told to send. None marks the end."""
         self._pace_s = pace_s
         self._stalls: list[float] = []
         loop = asyncio.get_running_loop()
@@ -59,7 +59,7 @@ class Orders:
 
 
 class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library has no types
-    """See the module."""
+    """A group member that uses aiokafka."""
 
     def __init__(self, plan: MemberPlan, voice: Voice, orders: Orders) -> None:
         self._plan = plan

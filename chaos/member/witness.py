@@ -14,7 +14,7 @@ from penstock.client.errors import CommitFailedError
 
 
 class Witness(RebalanceListener):
-    """See the module. Watches one consumer."""
+    """The rebalance listener that reports the partitions, polls and commits of one consumer."""
 
     def __init__(self, group: str, voice: Voice) -> None:
         self._group = group
@@ -28,7 +28,7 @@ class Witness(RebalanceListener):
         """Whether records were returned and the runner does not know yet that the member has polled again."""
 
     def watch(self, consumer: Consumer, *, commits: bool) -> None:
-        """Watch this consumer. `commits`: the member commits by calls, also before it releases partitions."""
+        """Watch this consumer. With `commits`, the member commits by calls, also before it releases partitions."""
         self._consumer = consumer
         self._commits = commits
 

@@ -13,7 +13,7 @@ from penstock.client import Admin, CommitPoint, Consumer, PenstockError, Produce
 RETRY_S = 0.25
 TIMEOUT_MS = 5_000
 LIFE_S = 8.0
-"""About so long a member stays in its group."""
+"""A member stays in its group for about this long."""
 ABSENCE_S = (0.0, 0.5, 6.0)
 """How long its group is empty afterwards. Only then can the mirror change the group's offsets at the target."""
 PROBE_TIMEOUT_MS = 1_500
@@ -60,7 +60,7 @@ class SoleMember(Process):
     """
 
     def __init__(self, common: Common, host: str, access: Access, options: Members, values: set[int]) -> None:
-        """`values`: those that the group has got, in either cluster. It adds to them."""
+        """`values` are those that the group has got, in either cluster. The member adds to them."""
         super().__init__(common, host, f"{options.group}-member", 1, access)
         self._options = options
         self._values = values

@@ -17,7 +17,7 @@ class MirrorCommands:
 
     source: str
     target: str
-    """Addresses, comma separated."""
+    """The target's addresses, comma separated."""
     options: MirrorOptions
 
     def run(self) -> list[str]:

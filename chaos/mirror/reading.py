@@ -68,7 +68,7 @@ class TargetWatcher(Process):
         return grpc.aio.insecure_channel(self._cluster.client_address(self.rng.choice(self._cluster.voters)), _CHANNEL)
 
     async def _mirrored(self, channel: grpc.aio.Channel) -> list[pb.MirroredTopic] | None:
-        """None: the node does not answer."""
+        """Return what a node reports of the mirrored topics, or None if it does not answer."""
         try:
             answer = await MirrorServiceStub(channel).ListMirrors(pb.ListMirrorsRequest(), timeout=ASK_TIMEOUT_S)
         except grpc.aio.AioRpcError:
@@ -86,7 +86,7 @@ class WholeLogReader(Process):
     def __init__(self, common: Common, host: str, access: Access) -> None:
         super().__init__(common, host, "final", 1, access)
         self.lasting: dict[str, set[int]] = {}
-        """By topic: the committed values that compaction will not remove."""
+        """The committed values that compaction will not remove, by topic."""
         self._last_error = "no answer"
 
     async def read(self, isolations: tuple[Isolation, ...], patience_s: float) -> None:

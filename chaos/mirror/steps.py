@@ -49,15 +49,15 @@ FAILING_S = (0.0, 1.5)
 RECOVERY_S = 40.0
 """The longest wait before a wave of faults. Without it, a slow machine would copy nothing between the faults."""
 ROUNDS = 3
-"""If the steps take longer than the plan of faults, it is performed again, so many times in all."""
+"""If the steps take longer than the plan of faults, the plan is repeated, up to this many rounds in all."""
 PATIENCE_S = 180.0
-"""For each step. That of a command begins when the faults have ended."""
+"""The timeout of each step. That of a command begins when the faults have ended."""
 STOP_PATIENCE_S = 60.0
 STALL_S = 30.0
-"""A group that gets nothing for so long in a healthy cluster will get nothing more."""
+"""A group that gets nothing for this long in a healthy cluster will get nothing more."""
 REPEAT_S = 1.0
 KILLED_WITHIN_S = 0.3
-"""A promotion that is to be interrupted is killed so soon after it has taken a topic."""
+"""A promotion that is to be interrupted is killed within this time after it has taken a topic."""
 TOLD_CHARS = 600
 T = TypeVar("T")
 
@@ -67,7 +67,7 @@ class _GivenUpError(Exception):
 
 
 class MirrorSteps:
-    """See the module. Performs one run, once."""
+    """The steps of one run with two clusters. It can be performed only once."""
 
     def __init__(
         self, scenario: Scenario, beds: Mapping[str, Testbed], recorder: Recorder, seed: int, logs: Path
@@ -86,7 +86,7 @@ class MirrorSteps:
         self._service = MirrorService(self._processes, self._commands.run())
         self._site = MirrorSite({name: bed.site for name, bed in beds.items()}, self._service)
         self._clients: dict[tuple[str, str], Clients] = {}
-        """By cluster and role."""
+        """The clients, by cluster and role."""
         self._got: dict[str, set[int]] = {members.group: set() for members in self._load.members}
         self._watcher = TargetWatcher(self._at(TARGET, "watcher").common, self._access[TARGET], beds[TARGET].cluster)
         self._planned_s = 0.0
@@ -293,7 +293,7 @@ class MirrorSteps:
     # ---- commands
 
     async def _repeat(self, f: str, arguments: Sequence[str], is_interrupted: bool = False, **fields: Any) -> None:
-        """Call a command until it succeeds. `is_interrupted`: kill the first call that takes a topic."""
+        """Call a command until it succeeds. With `is_interrupted`, kill the first call that takes a topic."""
         began_s = self._recorder.now()
         while True:
             op = self._recorder.invoke("operator", f, **fields)

@@ -17,7 +17,7 @@ HERE = Path(__file__).parent
 TIMEOUT_S = 900.0
 SHOWN_CHARACTERS = 2_000
 JVM = ("-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
-"""Many small programs on one machine."""
+"""JVM options that suit many small programs on one machine."""
 _COMMANDS = {"java": ("java", "javac", "mvn"), "franz-go": ("go",)}
 _PACKAGES = {"librdkafka": "confluent_kafka", "aiokafka": "aiokafka"}
 
@@ -27,7 +27,7 @@ class ProgramError(Exception):
 
 
 def missing(client: str) -> str | None:
-    """Say what a client's program needs and this machine does not have. None: nothing, except packages to fetch."""
+    """Say what a client's program needs and this machine lacks, or return None. Packages to fetch do not count."""
     package = _PACKAGES.get(client)
     if package is not None:
         return None if find_spec(package) else f"it needs the Python package {package.replace('_', '-')}"

@@ -28,7 +28,7 @@ class Line:
     """One line of a log."""
 
     time: float | None
-    """Seconds since the run began, by the wall clock, which faults may change. None: not known."""
+    """Seconds since the run began, by the wall clock, which faults may change. None if it is not known."""
     level: str
     text: str
 
@@ -50,7 +50,7 @@ class NodeLog:
 
 
 def read_logs(folder: Path, started: str | None, moments: Sequence[float]) -> list[NodeLog]:
-    """Read the logs of a run. `started`: ISO time at which it began; `moments`: times in seconds since then."""
+    """Read the logs of a run. `started` is the ISO time at which it began, and `moments` are seconds since then."""
     began = moment_of(started)
     paths = sorted((folder / "logs").glob("*.log"), key=lambda path: [*map(int, re.findall(r"\d+", path.stem)), 0])
     return [_read(folder, path, began, moments) for path in paths]

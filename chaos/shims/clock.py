@@ -1,7 +1,7 @@
 """Controls the wall clock of a process while it runs.
 
 Owns the control file, which wrong_clock.c maps too; its fields are listed there. The monotonic clock and file times do
-not change. Only that changes which a wrong NTP server or an operator's mistake could change.
+not change. It changes only what a wrong NTP server or an operator's mistake could change.
 
 This is not libfaketime because that also replaces waiting functions: with it, nodes that communicated stopped making
 progress even with a correct clock (0.9.10, gRPC 1.76).

@@ -42,9 +42,9 @@ class Preloads:
     disk_library: Path | None = None
     clock_library: Path | None = None
     missing_disk: str | None = UNWANTED
-    """Why syncs cannot fail; None: they can."""
+    """Why syncs cannot be made to fail, or None if they can."""
     missing_clock: str | None = UNWANTED
-    """Why clocks cannot be changed; None: they can."""
+    """Why clocks cannot be changed, or None if they can."""
 
     def make(self, folder: Path) -> Preload:
         """Create the control files for one node, in a new folder."""

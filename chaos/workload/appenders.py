@@ -15,7 +15,7 @@ ASK_TIMEOUT_MS = 4_000
 
 
 class Appender(Process):
-    """See the module."""
+    """A client that appends small batches at an expected offset."""
 
     def __init__(self, common: Common, host: str, number: int, access: Access) -> None:
         super().__init__(common, host, "append", number, access)

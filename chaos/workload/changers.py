@@ -31,14 +31,14 @@ ABSENT = 0
 
 
 class Changer(Process):
-    """See the module."""
+    """A client that creates, grows, alters and deletes its own topics."""
 
     def __init__(self, common: Common, host: str, number: int, access: Access) -> None:
         super().__init__(common, host, "change", number, access)
         self._options = common.options.changers
         names = (common.topic(f"changed-{host}-{number}-{index}") for index in range(self._options.most_topics))
         self._known: dict[str, int | None] = dict.fromkeys(names, ABSENT)
-        """Number of partitions of each topic, or ABSENT. None: not known."""
+        """The number of partitions of each topic, or ABSENT. None means that it is not known."""
         self._fresh = common.topic(f"fresh-{host}-{number}")
         self._fresh_made = 0
 

@@ -29,7 +29,7 @@ LEAVE_PATIENCE_S = 20.0
 
 
 class Crew(Process):
-    """See the module."""
+    """The members of one consumer group, and the upsets that happen to them."""
 
     def __init__(self, common: Common, hosts: Mapping[str, Access], options: Members) -> None:
         host, access = next(iter(hosts.items()))
@@ -164,7 +164,7 @@ class Pace:
         """The committed offset of each partition, and since when."""
 
     def goes_on(self, unread: Unread | None, now: float) -> bool:
-        """Update with what is unread (None: not known). False: the group is done, makes no progress, or is too slow."""
+        """Update with what is unread, or None if unknown. Return False if the group is done, stalled or too slow."""
         self.unread = unread
         self.waited_s = now - self._since
         if unread == []:

@@ -50,7 +50,7 @@ async def ask_starts(process: Process, admin: Admin, topic: str) -> dict[int, in
 
 
 class EndWatcher(Process):
-    """See the module."""
+    """A client that keeps asking leaders for the ends and starts of logs."""
 
     def __init__(self, common: Common, host: str, number: int, access: Access) -> None:
         super().__init__(common, host, "ends", number, access)

@@ -43,7 +43,7 @@ class _Goal(NamedTuple):
 
 
 class FinalReader(Process):
-    """Reads everything in one isolation level. See the module."""
+    """Reads everything in one isolation level."""
 
     def __init__(self, common: Common, number: int, access: Access, isolation: Isolation) -> None:
         super().__init__(common, HOST, "read", number, access)
@@ -73,7 +73,7 @@ class FinalReader(Process):
                 await consumer.close()
 
     async def _follow_starts(self) -> bool:
-        """Move positions to the starts of logs that deleted records. False: no start was above its position."""
+        """Move positions to the starts of logs that deleted records. Return False if no position has moved."""
         positions = self.reading.positions
         topics = sorted({partition.topic for partition in positions} & self._droppers)
         try:
@@ -104,7 +104,7 @@ class FinalReader(Process):
 
 
 class FinalReading:
-    """See the module."""
+    """The final reading of all topics, in both isolation levels."""
 
     def __init__(self, common: Common, bootstrap: str) -> None:
         access = Access(bootstrap)

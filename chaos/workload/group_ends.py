@@ -16,7 +16,7 @@ Unread = list[tuple[str, int, int, int]]
 
 
 class GroupEnds:
-    """See the module."""
+    """Compares one group's committed offsets with the ends of the logs."""
 
     def __init__(self, access: Access, group: str, topics: Sequence[str]) -> None:
         self._access = access

@@ -20,7 +20,7 @@ TICK_S = 0.05
 
 
 class KafkaSender(Process):
-    """See the module."""
+    """A sender with an idempotent producer of confluent-kafka."""
 
     def __init__(self, common: Common, host: str, number: int, access: Access, group: KafkaSenders) -> None:
         super().__init__(common, host, "kafka-send", number, access)

@@ -104,7 +104,7 @@ class Life:
 
 
 class Nursery:
-    """See the module. Use it from one event loop, as an async context manager or with `open` and `close`."""
+    """Starts members by forking. Use it from one event loop, as an async context manager or with `open` and `close`."""
 
     def __init__(self, program: Sequence[str] = ()) -> None:
         self._program = tuple(program) or PROGRAM

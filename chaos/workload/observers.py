@@ -35,7 +35,7 @@ CHANNEL_OPTIONS = (
 
 
 class Observer(Process):
-    """See the module."""
+    """A client that records one node's metadata whenever it changes."""
 
     def __init__(self, common: Common, node_id: int, address: str) -> None:
         super().__init__(common, "observer", "node", node_id, Access(address))
@@ -125,7 +125,7 @@ def content_hash(metadata: pb.ClusterMetadata) -> str:
 
 
 async def _next(call: Any, stopping: "asyncio.Task[bool]") -> pb.WatchMetadataResponse | None:
-    """Return the node's next message. None: the stream ended or was silent for too long, or the workload stops."""
+    """Return the node's next message, or None if the stream ended or stayed silent, or the workload stops."""
     reading = asyncio.ensure_future(call.read())
     try:
         await asyncio.wait((reading, stopping), timeout=SILENT_S, return_when=asyncio.FIRST_COMPLETED)

@@ -34,7 +34,7 @@ class Access:
     address_map: Mapping[str, str] = field(default_factory=dict)
     """This host's proxies, as "host:port", by the advertised addresses that they replace."""
     kafka: str = ""
-    """Addresses for Kafka's clients, comma separated. Empty: this host has none."""
+    """The addresses for Kafka's clients, comma separated. Empty if this host has none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class Senders:
     topics: tuple[str, ...] = (ORDERS,)
     acks: Acks = "all"
     idempotent: bool = True
-    """Only with acks "all"."""
+    """Whether the producers are idempotent. That needs acks "all"."""
     sizes: tuple[int, int] = (24, 160)
     """Minimum and maximum size of a record, in bytes."""
     compression: Compression = "none"
@@ -103,14 +103,14 @@ class ProgramSenders:
     """Programs with Kafka's clients in several languages, whose idempotent producers send at a fixed rate."""
 
     clients: tuple[str, ...] = ()
-    """The client of each, as penstock.chaos.programs.prepare names it."""
+    """The client of each program, as penstock.chaos.programs.prepare names it."""
     rate: float = 40.0
-    """Records a second of each."""
+    """Records a second of each program."""
     topics: tuple[str, ...] = (ORDERS,)
     most_under_way: int = 1_500
     """As for `Senders`."""
     kill_every_s: float = 20.0
-    """About so long after its first answer, each is killed and started again."""
+    """Each program is killed and started again about this long after its first answer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,9 +184,9 @@ class Trimmers:
     topics: tuple[str, ...] = (TRIMMED,)
     retained: tuple[str, ...] = (SIZED,)
     retention_bytes: tuple[int, int] = (96 * 1024, 384 * 1024)
-    """Minimum and maximum."""
+    """The range from which the retention by size is drawn."""
     every_s: float = 0.7
-    """Between two changes."""
+    """The time between two changes."""
     alter_share: float = 0.2
     timeout_ms: int = 10_000
 
@@ -216,7 +216,7 @@ class Changers:
 
     count: int = 1
     every_s: float = 1.0
-    """Between two changes."""
+    """The time between two changes."""
     replication: int = 2
     """Replicas of the topics that nobody writes to. Fewer than there are nodes, so that one can be down."""
     fresh_replication: int = 3
@@ -233,16 +233,16 @@ class Remakers:
     """A topic that is deleted and made again, while programs with Kafka's clients write and read it."""
 
     writers: tuple[str, ...] = ()
-    """The client of each, as penstock.chaos.programs.prepare names it. Without any, this part is left out."""
+    """The client of each writer, as penstock.chaos.programs.prepare names it. Without any, this part is left out."""
     readers: tuple[tuple[str, Mapping[str, str]], ...] = ()
-    """The client of each, and its settings."""
+    """The client of each reader, and its settings."""
     topic: str = "remade"
     partitions: int = 2
     replication: int = 3
     most_records: int = 30
     """Maximum number of records of each writer in a round."""
     pause_s: float = 2.0
-    """Between two rounds, on average."""
+    """The average pause between two rounds."""
 
 
 UPSETS: Mapping[str, float] = {"leave": 3.0, "kill": 2.0, "freeze": 2.0, "stall": 1.0}
@@ -265,12 +265,12 @@ class Members:
     """How many slots have static members. All members of such a slot have the same instance_id."""
     every_s: float | None = 2.0
     """About this often something happens to a member: it leaves, is killed or frozen, or takes too long. In an empty
-    slot, a new member joins. None: never."""
+    slot, a new member joins. With None, nothing happens."""
     upsets: Mapping[str, float] = field(default_factory=lambda: UPSETS)
     freeze_s: tuple[float, float] = (0.5, 9.0)
-    """From shorter to longer than a session timeout."""
+    """The range of a freeze's length, from shorter to longer than a session timeout."""
     stall_s: tuple[float, float] = (0.5, 8.0)
-    """From shorter to longer than max_poll_interval."""
+    """The range of a stall's length, from shorter to longer than max_poll_interval."""
     stalls: tuple[Stall, ...] = ("block", "wait")
     paces_s: tuple[float, ...] = (0.05, 0.3)
     """How long members take to handle the records of a poll. The slots take these in turn."""
@@ -286,7 +286,7 @@ class Members:
     kafka: tuple[Mapping[str, str], ...] = ()
     """If there are any, the members have Kafka's clients with these settings, in turn."""
     clients: tuple[str, ...] = ("librdkafka",)
-    """Which of Kafka's clients, in turn, as penstock.chaos.programs.prepare names them."""
+    """The names of the Kafka clients that members take in turn, as in penstock.chaos.programs.prepare."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -296,7 +296,7 @@ class Workers:
     processes: int = 10
     per_process: int = 10
     clients: tuple[WorkerClient, ...] = ("stub",)
-    """The processes take these in turn."""
+    """The clients, which the processes take in turn."""
     queue: str = "work"
     topics: tuple[str, ...] = (JOBS,)
     dead_letter_topic: str = DEAD_JOBS
@@ -306,14 +306,14 @@ class Workers:
     most_jobs: int = 4
     """Maximum number of jobs that a worker takes at once."""
     pace_s: float = 0.3
-    """How long a worker needs for them, on average."""
+    """How long a worker needs for the jobs of one take, on average."""
     delay_s: float = 0.0
     """Longest delay with which a job is put back."""
     every_s: float = 2.0
     """About this often something happens to a process."""
     upsets: Mapping[str, float] = field(default_factory=lambda: {"kill": 3.0, "freeze": 1.0, "leave": 1.0})
     freeze_s: tuple[float, float] = (0.5, 9.0)
-    """From shorter to longer than a lease."""
+    """The range of a freeze's length, from shorter to longer than a lease."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -339,7 +339,7 @@ class WorkloadOptions:
     workers: tuple[Workers, ...] = ()
     """Queues with different names and dead-letter topics."""
     racks: tuple[str, ...] = ()
-    """Of the nodes. Readers, rereaders and members name these in turn, and so read from followers."""
+    """The racks of the nodes. Readers, rereaders and members name these in turn, and so read from followers."""
 
     @property
     def tiered(self) -> list[TopicPlan]:

@@ -79,7 +79,7 @@ class WorkerProcesses(Process):
 
 
 class Pool(Process):
-    """See the module."""
+    """The worker processes of one queue, and the upsets that happen to them."""
 
     def __init__(self, common: Common, hosts: Mapping[str, Access], options: Workers) -> None:
         host, access = next(iter(hosts.items()))

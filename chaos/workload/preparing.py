@@ -12,7 +12,7 @@ TIMEOUT_MS = 10_000
 
 
 class Preparer(Process):
-    """See the module."""
+    """Creates the workload's topics and waits until they are ready."""
 
     def __init__(self, common: Common, host: str, access: Access) -> None:
         super().__init__(common, host, "prepare", 1, access)

@@ -153,7 +153,7 @@ class Process:
         return False
 
     def soon(self, mean_s: float | None) -> float:
-        """Draw a time of the run's clock, on average `mean_s` from now. None: never."""
+        """Draw a time of the run's clock, on average `mean_s` from now. If `mean_s` is None, that time never comes."""
         return float("inf") if mean_s is None else self.recorder.now() + self.rng.uniform(0.5, 1.5) * mean_s
 
     def next_life(self) -> None:

@@ -14,11 +14,11 @@ from penstock.chaos.workload.process import Common, Pending, Process
 from penstock.client import TopicPartition
 
 FIRST_ANSWER_S = 60.0
-"""A program's time counts from its first answer, if that comes so soon. On a busy machine a JVM starts slowly."""
+"""A program's lifetime counts from its first answer, if that comes within this time. A JVM may start slowly."""
 
 
 class ProgramSender(Process):
-    """See the module."""
+    """A sender that runs a program with one of Kafka's clients."""
 
     def __init__(self, common: Common, host: str, number: int, access: Access, client: str) -> None:
         super().__init__(common, host, f"{client}-send", number, access)

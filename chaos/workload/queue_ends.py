@@ -31,7 +31,7 @@ class Standing(NamedTuple):
 
 
 class QueueEnds:
-    """See the module. Calls that repeat themselves run until they succeed or are cancelled."""
+    """Sets up a queue and examines it at the end. Calls that retry run until they succeed or are cancelled."""
 
     def __init__(self, process: Process, options: Workers) -> None:
         self.last_error = "no answer"

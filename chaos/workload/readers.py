@@ -17,7 +17,7 @@ BEGINNING_SHARE = 0.1
 
 
 class Reader(Process):
-    """See the module."""
+    """A consumer that follows the logs, and now and then goes back or is replaced."""
 
     def __init__(self, common: Common, host: str, number: int, access: Access) -> None:
         super().__init__(common, host, "read", number, access)

@@ -28,8 +28,8 @@ def is_anomaly(error: PenstockError, *, drops: bool = False) -> bool:
     """Whether this error means that data is lost or damaged, which never happens in a correct cluster.
 
     An offset above the end does not count: a new consumer may ask a replaced leader that does not know of its
-    replacement yet. If records are really lost, the ends of the logs and the final reading show it. `drops`: the oldest
-    records may be deleted.
+    replacement yet. If records are really lost, the ends of the logs and the final reading show it. `drops` means that
+    the oldest records may be deleted.
     """
     if isinstance(error, LogDamagedError | LogDivergedError):
         return True
@@ -37,7 +37,7 @@ def is_anomaly(error: PenstockError, *, drops: bool = False) -> bool:
 
 
 class Reading:
-    """See the module. Several consumers can use it one after the other."""
+    """Records polls and keeps positions. Several consumers can use it one after the other."""
 
     def __init__(self, process: Process, isolation: Isolation, *, final: bool = False, drops: bool = False) -> None:
         self.isolation: Isolation = isolation

@@ -28,7 +28,7 @@ AS_WITH_KAFKA = {"franz-go": ("UNKNOWN_TOPIC_ID", "UNKNOWN_TOPIC_OR_PARTITION")}
 """franz-go keeps the id of a topic on purpose, and leaves it to the program to begin anew with one of the same name."""
 STUCK_S = {"librdkafka": 15.0}
 """librdkafka ignores the new topic's leaders while their epochs are below those of the former one, with Kafka too. So
-a process that has known that one ends if a round waits for it so long. What it has skipped stays unread."""
+a process that has known that one ends if a round waits for it this long. What it has skipped stays unread."""
 
 
 class _Program:
@@ -53,7 +53,7 @@ class _Program:
             self.life = await nursery.birth(self._plan, self._told)
 
     def end_if_stuck(self, round_began: float) -> None:
-        """The round waits for this program. See STUCK_S."""
+        """End the process if the round has waited too long for it. See STUCK_S."""
         waited_s = self._common.recorder.now() - round_began
         if self.life is None or self._born >= round_began or waited_s < STUCK_S.get(self._plan.client, math.inf):
             return
@@ -88,10 +88,10 @@ class _Program:
 
 
 class Remaker(Process):
-    """See the module."""
+    """A client that deletes and recreates a topic in rounds, while Kafka's clients use it."""
 
     def __init__(self, common: Common, host: str, access: Access, of_kafka: Access) -> None:
-        """`access`: for creating and deleting. `of_kafka`: for the programs."""
+        """`access` is for creating and deleting the topic, and `of_kafka` is for the programs."""
         super().__init__(common, host, "remake", 1, access)
         self._options = options = common.options.remakers
         self._topic = common.topic(options.topic)

@@ -17,7 +17,7 @@ ASK_TIMEOUT_MS = 4_000
 
 
 class Rereader(Process):
-    """See the module."""
+    """A consumer that reads topics from their start again and again."""
 
     def __init__(self, common: Common, host: str, number: int, access: Access) -> None:
         super().__init__(common, host, "reread", number, access)

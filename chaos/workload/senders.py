@@ -35,7 +35,7 @@ class _Target(NamedTuple):
 
 
 class Sender(Process):
-    """See the module."""
+    """A client with one Producer that sends at a fixed rate."""
 
     def __init__(self, common: Common, host: str, number: int, access: Access, group: Senders) -> None:
         super().__init__(common, host, "send", number, access)

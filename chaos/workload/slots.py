@@ -15,7 +15,7 @@ NOT_HISTORY = ("f", "began")
 
 
 class Slot(Process):
-    """See the module."""
+    """A slot in a crew, which has one member after the other."""
 
     def __init__(self, common: Common, host: str, number: int, access: Access, options: Members) -> None:
         super().__init__(common, host, f"{options.group}-member", number, access)

@@ -48,7 +48,7 @@ class _Batch:
 
 
 class Transactor(Process):
-    """See the module."""
+    """A client that writes to several partitions in transactions, and commits or aborts them."""
 
     def __init__(self, common: Common, host: str, number: int, access: Access) -> None:
         super().__init__(common, host, "transact", number, access)
@@ -73,7 +73,7 @@ class Transactor(Process):
             producer = await self._replace(producer)
 
     async def _open(self) -> Producer | None:
-        """Open a new instance. It takes over from the former one. None: the workload stops."""
+        """Open a new instance, which takes over from the former one. Return None if the workload stops."""
         while not self.is_stopping:
             producer = Producer(
                 self.access.bootstrap,
@@ -94,7 +94,7 @@ class Transactor(Process):
         return None
 
     async def _wait(self) -> bool:
-        """Wait for the next transaction. False: the workload stops."""
+        """Wait for the next transaction. Return False if the workload stops."""
         return await self.pause(self.rng.uniform(0, 2) / self._options.rate)
 
     # -- transactions
@@ -108,7 +108,7 @@ class Transactor(Process):
         return self.invoke("transaction", writes=writes), batch
 
     async def _transact(self, producer: Producer) -> bool:
-        """Write one transaction. False: this producer can begin no other one."""
+        """Write one transaction. Return False if this producer can begin no other one."""
         pending, batch = self._begin()
         aborts = self.rng.random() < self._options.aborted
         asked = None

@@ -14,7 +14,7 @@ EVERYTHING_SHARE = 0.15
 
 
 class Trimmer(Process):
-    """See the module."""
+    """A client that trims partitions and alters the retention by size."""
 
     def __init__(self, common: Common, host: str, number: int, access: Access) -> None:
         super().__init__(common, host, "trim", number, access)

@@ -32,7 +32,7 @@ PREPARE_PATIENCE_S = 120.0
 
 
 class Workload:
-    """See the module. Call prepare, start, stop and final in this order. Call `stop` even if one of them failed."""
+    """All clients of a run. Call prepare, start, stop and final in this order. Call `stop` even if one failed."""
 
     def __init__(
         self,
@@ -42,7 +42,7 @@ class Workload:
         seed: int,
         observed: Mapping[int, str] | None = None,
     ) -> None:
-        """`access`: how each client host connects to the cluster. `observed`: nodes to observe, without proxies."""
+        """`access` says how each client host connects. `observed` has the nodes to observe, without proxies."""
         if not access:
             raise WorkloadError("a workload needs at least one host for its clients")
         self._common = Common(recorder, options, seed)
@@ -96,8 +96,8 @@ class Workload:
     async def stop(self, patience_s: float, *, is_sound: bool = False) -> None:
         """Begin no more operations, and wait until all are complete, for about `patience_s`. The rest is then unknown.
 
-        `is_sound`: the cluster is healthy, so groups and queues must get through everything, which takes more time.
-        Raises WorkloadError if the workload itself failed.
+        With `is_sound`, the cluster is healthy, so groups and queues must get through everything, which takes more
+        time. Raises WorkloadError if the workload itself failed.
         """
         self._common.patience_s = patience_s
         self._common.stopping.set()

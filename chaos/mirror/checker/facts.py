@@ -27,12 +27,12 @@ class Call:
 
     @property
     def outcome(self) -> str:
-        """ok, fail or info."""
+        """The outcome: ok, fail or info."""
         return "info" if self.end is None else str(self.end["type"])
 
     @property
     def cluster(self) -> str:
-        """Where a client has called."""
+        """The cluster that the client has called."""
         return host_of(self.invoke["process"])
 
     @property
@@ -53,7 +53,7 @@ class Write(NamedTuple):
     value: int
     partition: Partition
     offset: int | None
-    """None: it was not acknowledged."""
+    """None if the write was not acknowledged."""
     call: Call
 
 
@@ -64,7 +64,7 @@ class Stored(NamedTuple):
     value: int
     key: str | None
     crc: int | None
-    """None: a tombstone."""
+    """The checksum of the value, or None for a tombstone."""
     headers: list[Any]
     timestamp: int
 
@@ -75,7 +75,7 @@ class Log(NamedTuple):
     start: int
     end: int
     records: dict[int, Stored]
-    """By offset, ascending."""
+    """The records by offset, ascending."""
 
 
 class Known(NamedTuple):
@@ -91,13 +91,13 @@ NO_LOG = Log(0, 0, {})
 
 @dataclass
 class MirrorFacts:
-    """See the module."""
+    """The history of a run with two clusters, indexed for the checks."""
 
     calls: dict[str, list[Call]] = field(default_factory=lambda: defaultdict(list))
     lines: dict[str, list[Entry]] = field(default_factory=lambda: defaultdict(list))
-    """Both by `f`, in order. Each of these entries has its number as `line`."""
+    """Like the calls, the single lines are grouped by `f`, in order. Each of these entries has its number as `line`."""
     logs: dict[tuple[str, str], dict[Partition, Log]] = field(default_factory=lambda: defaultdict(dict))
-    """By cluster and isolation."""
+    """The logs of the final reading, by cluster and isolation."""
 
     @property
     def compacted(self) -> list[str]:

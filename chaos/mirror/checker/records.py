@@ -19,7 +19,7 @@ class Absent(NamedTuple):
     """A committed record that the target does not have, at any offset."""
 
     cluster: str
-    """Where it was written."""
+    """The cluster where the record was written."""
     partition: Partition
     offset: int
     value: int

@@ -101,7 +101,7 @@ NO_DEFAULT = object()
 
 
 def decimal_of(type_: Type) -> tuple[int, int] | None:
-    """Return precision and scale of a decimal. None: it is none, or not a valid one, which counts as its plain type."""
+    """Return precision and scale of a decimal, or None otherwise. An invalid decimal counts as its plain type."""
     if not isinstance(type_, AvroPrimitive | AvroFixed) or type_.attributes.get("logicalType") != "decimal":
         return None
     if type_.kind not in ("bytes", "fixed"):
