@@ -65,8 +65,8 @@ def damage_replicas(folders: Mapping[int, Path], rng: random.Random) -> str:
         for file in _segments(folders[node], rng):
             data = file.read()
             records = {found[1]: found.end(1) - 1 for found in RECORD.finditer(data)}
-            if (places := [records[r] for r in records if r in allowed]) and (node == second or KEY not in data):
-                os.pwrite(file.fileno(), bytes([data[at := rng.choice(places)] ^ 1]), at)  # the checker reads digits
+            if (positions := [records[r] for r in records if r in allowed]) and (node == second or KEY not in data):
+                os.pwrite(file.fileno(), bytes([data[at := rng.choice(positions)] ^ 1]), at)  # the checker reads digits
                 allowed, hit[node] = allowed - records.keys(), hit[node] + 1
     for file in _segments(folders[first], rng):
         hit[first] += 1

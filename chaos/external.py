@@ -95,15 +95,15 @@ def load(path: Path) -> ClusterFile:
 
 def _check(path: Path, section: str, row: Any) -> None:
     known = _KEYS[section]
-    place = f"{section}." if section else ""
+    prefix = f"{section}." if section else ""
     if not isinstance(row, dict):
         raise ClusterError(f"{path}: {section}: must be tables, [[{section}]]")
     for key, value in row.items():
         if key not in known:
-            raise ClusterError(f"{path}: {place}{key}: unknown setting; known are: {', '.join(sorted(known))}")
+            raise ClusterError(f"{path}: {prefix}{key}: unknown setting; known are: {', '.join(sorted(known))}")
         if not isinstance(value, known[key]) or (isinstance(value, bool) and bool not in known[key]):
             wanted = " or ".join(kind.__name__ for kind in known[key])
-            raise ClusterError(f"{path}: {place}{key}: must be {wanted}, not {value!r}")
+            raise ClusterError(f"{path}: {prefix}{key}: must be {wanted}, not {value!r}")
 
 
 def _required(path: Path, section: str, row: Mapping[str, Any], key: str) -> Any:

@@ -97,6 +97,6 @@ def health_line(verdict: Json) -> str:
 
 def anomaly_line(anomaly: Json) -> str:
     """Describe an anomaly in one line."""
-    place = [str(part) for part in (anomaly.get("topic"), anomaly.get("partition")) if part is not None]
-    where = f" in {'/'.join(place)}" if place else ""
+    partition_parts = [str(part) for part in (anomaly.get("topic"), anomaly.get("partition")) if part is not None]
+    where = f" in {'/'.join(partition_parts)}" if partition_parts else ""
     return f"{anomaly['kind']}{where}: {anomaly['message']}"

@@ -30,15 +30,15 @@ class CompactedLog:
     def add_write(self, writes: Writes, row: int) -> None:
         """Add a write."""
         self._writes = writes
-        place, key = writes.place(row), writes.keys[row]
-        if place == UNKNOWN:
+        offset, key = writes.log_offset(row), writes.keys[row]
+        if offset == UNKNOWN:
             self._unplaced[key].append(row)
         else:
-            self.rows[key].append((place, row))
+            self.rows[key].append((offset, row))
 
     def finish(self, seen: Sequence[int]) -> None:
         """Call this after all writes. `seen` says which offsets were read. Records without a write always stay."""
-        last = max((place for placed in self.rows.values() for place, _ in placed), default=UNKNOWN)
+        last = max((offset for placed in self.rows.values() for offset, _ in placed), default=UNKNOWN)
         self._gone_from = array("d", [NEVER if flags else _ANY_TIME for flags in seen])
         self._stays = bytearray(flags != 0 for flags in seen)
         self._gone_from.extend([_ANY_TIME] * (last + 1 - len(seen)))
@@ -46,8 +46,8 @@ class CompactedLog:
         for key, placed in self.rows.items():
             placed.sort()
             if key == UNKNOWN:
-                for place, _ in placed:
-                    self._gone_from[place], self._stays[place] = NEVER, True
+                for offset, _ in placed:
+                    self._gone_from[offset], self._stays[offset] = NEVER, True
                 continue
             self._judge(placed, self._unplaced.get(key, []))
 
@@ -57,10 +57,10 @@ class CompactedLog:
         earliest = min((writes.invoked[row] for row in unplaced), default=NEVER)
         is_latest = True
         has_unplaced_tombstone = any(writes.tombstones[row] for row in unplaced)
-        for place, row in reversed(placed):
+        for offset, row in reversed(placed):
             is_tombstone = bool(writes.tombstones[row])
-            self._gone_from[place] = min(earliest, writes.invoked[row] if is_tombstone else NEVER)
-            self._stays[place] = is_latest and not is_tombstone and not has_unplaced_tombstone
+            self._gone_from[offset] = min(earliest, writes.invoked[row] if is_tombstone else NEVER)
+            self._stays[offset] = is_latest and not is_tombstone and not has_unplaced_tombstone
             earliest, is_latest = min(earliest, writes.invoked[row]), False
 
     def stays(self, offset: int) -> bool:

@@ -80,7 +80,7 @@ class Duplicate:
         for row, polls in moved.items():
             if not writes.flags[row] & ONCE:
                 continue
-            offsets = {writes.place_offsets[row], *polls} if self._is_home(facts, row) else set(polls)
+            offsets = {writes.read_offsets[row], *polls} if self._is_home(facts, row) else set(polls)
             acknowledged = self._acknowledged_at(facts, row)
             offsets |= acknowledged
             if len(offsets) > 1:
@@ -88,13 +88,13 @@ class Duplicate:
                     facts, row, sorted(offsets), [facts.poll_operation(poll) for poll in polls.values()]
                 )
         for row in writes.acknowledged:
-            if row in moved or not writes.flags[row] & ONCE or writes.place_offsets[row] == writes.offsets[row]:
+            if row in moved or not writes.flags[row] & ONCE or writes.read_offsets[row] == writes.offsets[row]:
                 continue
             if self._is_home(facts, row):
-                yield self._anomaly(facts, row, [writes.offsets[row], writes.place_offsets[row]], [])
+                yield self._anomaly(facts, row, [writes.offsets[row], writes.read_offsets[row]], [])
 
     def _is_home(self, facts: Facts, row: int) -> bool:
-        return facts.writes.place_spots[row] == facts.writes.spots[row]
+        return facts.writes.read_spots[row] == facts.writes.spots[row]
 
     def _acknowledged_at(self, facts: Facts, row: int) -> set[int]:
         writes = facts.writes
@@ -121,9 +121,9 @@ class FailedButPresent:
         writes = facts.writes
         row = writes.outcomes.find(FAIL)
         while row >= 0:
-            if writes.place_spots[row] != UNKNOWN:
-                place = f"{facts.spots[writes.place_spots[row]]}@{writes.place_offsets[row]}"
-                message = f"{writes.values[row]} of {facts.writer(row)} failed, and was read at {place}"
+            if writes.read_spots[row] != UNKNOWN:
+                read_at = f"{facts.spots[writes.read_spots[row]]}@{writes.read_offsets[row]}"
+                message = f"{writes.values[row]} of {facts.writer(row)} failed, and was read at {read_at}"
                 yield at(facts, self.kind, message, writes.spots[row], facts.write_operation(row))
             row = writes.outcomes.find(FAIL, row + 1)
 

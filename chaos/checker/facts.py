@@ -15,7 +15,7 @@ from penstock.chaos.checker.metadata import Metadata
 from penstock.chaos.checker.names import Names
 from penstock.chaos.checker.partition_logs import FINAL_COMMITTED, FINAL_UNCOMMITTED, Claim, PartitionLog
 from penstock.chaos.checker.polls import COMMITTED, UNCOMMITTED, Polls
-from penstock.chaos.checker.queues import Queues
+from penstock.chaos.checker.queues import QueueFacts
 from penstock.chaos.checker.trims import Trim
 from penstock.chaos.checker.verdict import Operation
 from penstock.chaos.checker.writes import APPEND, FAIL, NEVER, OK, UNKNOWN, Appends, Writes
@@ -72,7 +72,7 @@ class Facts:
         self.final_ranges: dict[tuple[int, int], list[tuple[int, int]]] = defaultdict(list)
         """Positions before and after each poll of the final reading, by spot and isolation level."""
         self.metadata = Metadata()
-        self.groups, self.queues = Memberships(), Queues()
+        self.groups, self.queues = Memberships(), QueueFacts()
         self.transactions, self.course = Transactions(), Course()
         self.counts: dict[str, Counter[str]] = defaultdict(Counter)
         self.line = 0

@@ -101,9 +101,9 @@ class GroupsReader:
             if granted > generation:
                 what = f"was told that {self._facts.spots[spot]} was granted in generation {granted}, in {generation}"
                 self._is_backward(entry, member, what)
-            place = UNKNOWN_POSITION if position is None else natural({"position": position}, "position")
+            start = UNKNOWN_POSITION if position is None else natural({"position": position}, "position")
             share = Share(member.group, spot)
-            holding = Holding(share, process, name, generation, granted, place, entry["time"], self._facts.line)
+            holding = Holding(share, process, name, generation, granted, start, entry["time"], self._facts.line)
             member.held[spot] = member.latest[spot] = holding
             member.given_up.discard(spot)
             self._groups.holdings[share].append(holding)

@@ -158,9 +158,9 @@ class ReadsReader:
             return
         if writes.spots[found] != claim.spot:
             self._facts.misplaced.append(claim)
-        if writes.place_spots[found] == UNKNOWN:
-            writes.place_spots[found], writes.place_offsets[found] = claim.spot, offset
-        elif (writes.place_spots[found], writes.place_offsets[found]) != (claim.spot, offset):
+        if writes.read_spots[found] == UNKNOWN:
+            writes.read_spots[found], writes.read_offsets[found] = claim.spot, offset
+        elif (writes.read_spots[found], writes.read_offsets[found]) != (claim.spot, offset):
             self._facts.moved.append(claim)
 
     def _same_epoch(self, log: PartitionLog, claim: Claim) -> bool:

@@ -67,15 +67,15 @@ class Resurrected:
         writes, seen, flag = facts.writes, facts.logs[spot].seen, final_flag(isolation)
         for key, placed in log.rows.items():
             top, last = placed[-1]
-            shown = [(place, row) for place, row in placed if place < len(seen) and seen[place] & flag]
+            shown = [(kept, row) for kept, row in placed if kept < len(seen) and seen[kept] & flag]
             if key == UNKNOWN or not writes.tombstones[last] or not shown or shown[-1][0] == top:
                 continue
-            place, row = shown[-1]
+            kept, row = shown[-1]
             message = (
-                f"the final reading of {ISOLATIONS[isolation]} has {writes.values[row]} at {facts.spots[spot]}@{place} "
+                f"the final reading of {ISOLATIONS[isolation]} has {writes.values[row]} at {facts.spots[spot]}@{kept} "
                 f"as the last of key {facts.keys[key]}, which was deleted by {writes.values[last]} at @{top}"
             )
-            operations = [facts.poll_operation(poll) for poll in polls if facts.polls.starts[poll] <= place][-1:]
+            operations = [facts.poll_operation(poll) for poll in polls if facts.polls.starts[poll] <= kept][-1:]
             yield at(facts, self.kind, message, spot, facts.write_operation(last), *operations)
 
 

@@ -138,7 +138,7 @@ def _is_read(facts: Facts, row: int) -> bool:
     return offset < len(log) and bool(log.seen[offset])
 
 
-def _find(facts: Facts, kind: str, place: int) -> Iterator[Anomaly]:
+def _find(facts: Facts, kind: str, region: int) -> Iterator[Anomaly]:
     final = facts.final_spots()
     tops = {spot: _top(facts.logs[spot]) for spot in final}
     for due in _missing(facts, set(final)):
@@ -146,7 +146,7 @@ def _find(facts: Facts, kind: str, place: int) -> Iterator[Anomaly]:
             continue
         end = facts.final_ends[due.spot]
         found = 2 if due.offset >= end else int(due.offset >= tops[due.spot])
-        if found == place:
+        if found == region:
             where = f"{facts.spots[due.spot]}@{due.offset}"
             seen = f"{end}, has records up to {tops[due.spot] - 1}" if tops[due.spot] else f"{end}, has none"
             message = f"{due.value} was {due.why} at {where}; missing from the final reading, which went to {seen}"
@@ -194,10 +194,10 @@ def _is_left_out(facts: Facts, spot: int, offset: int) -> bool:
 def _is_elsewhere(facts: Facts, row: int) -> bool:
     """Whether the final reading has the record at another offset: then it is a duplicate, not a loss."""
     writes = facts.writes
-    if not writes.flags[row] & ONCE or writes.place_spots[row] != writes.spots[row]:
+    if not writes.flags[row] & ONCE or writes.read_spots[row] != writes.spots[row]:
         return False
-    log, place = facts.logs[writes.spots[row]], writes.place_offsets[row]
-    return place != writes.offsets[row] and place < len(log) and bool(log.seen[place] & FINAL)
+    log, read_offset = facts.logs[writes.spots[row]], writes.read_offsets[row]
+    return read_offset != writes.offsets[row] and read_offset < len(log) and bool(log.seen[read_offset] & FINAL)
 
 
 def _is_acknowledged(facts: Facts, spot: int, offset: int) -> bool:

@@ -129,7 +129,7 @@ class Queue:
 
 
 @dataclass(slots=True)
-class Queues:
+class QueueFacts:
     """All queues, and what they need to know of the records that were sent."""
 
     by_name: dict[str, Queue] = field(default_factory=dict)

@@ -54,10 +54,10 @@ class IntSendSkip:
         writes = facts.writes
         after: dict[tuple[int, int, int], int] = {}
         skips = 0
-        for row, place in _placed(facts):
+        for row, offset in _placed(facts):
             key = writes.processes[row], writes.spots[row], writes.flags[row]
-            skips += place > after.get(key, place)
-            after[key] = place + (_size(facts, row) if writes.flags[row] & APPEND else 1)
+            skips += offset > after.get(key, offset)
+            after[key] = offset + (_size(facts, row) if writes.flags[row] & APPEND else 1)
         return skips
 
 
@@ -74,13 +74,13 @@ def _disordered(facts: Facts) -> Iterator[_Pair]:
     """Yield each write below an earlier one of its producer, with the highest earlier one."""
     writes = facts.writes
     highest: dict[tuple[int, int, int], tuple[int, int]] = {}
-    for row, place in _placed(facts):
+    for row, offset in _placed(facts):
         key = writes.processes[row], writes.spots[row], writes.flags[row]
         top, earlier = highest.get(key, (-1, -1))
-        if place < top:
-            yield _Pair(earlier, top, row, place)
+        if offset < top:
+            yield _Pair(earlier, top, row, offset)
         else:
-            highest[key] = place, row
+            highest[key] = offset, row
 
 
 def _placed(facts: Facts) -> Iterator[tuple[int, int]]:
@@ -97,8 +97,8 @@ def _placed(facts: Facts) -> Iterator[tuple[int, int]]:
             former_op = op
         if _is_told(facts, row):
             yield row, writes.offsets[row]
-        elif writes.place_spots[row] == writes.spots[row]:
-            yield row, writes.place_offsets[row]
+        elif writes.read_spots[row] == writes.spots[row]:
+            yield row, writes.read_offsets[row]
 
 
 def _size(facts: Facts, row: int) -> int:

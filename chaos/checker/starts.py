@@ -131,7 +131,7 @@ class _Held:
         writes = facts.writes
         self._writes, self._rows, self._taken = writes, rows, 0
         self._is_known = all(writes.flags[row] & ONCE and writes.sizes[row] != UNKNOWN for row in rows)
-        self._sums = [0] * (max((writes.place(row) for row in rows), default=0) + 2)
+        self._sums = [0] * (max((writes.log_offset(row) for row in rows), default=0) + 2)
         """A Fenwick tree over the offsets, from the highest down."""
         self._unplaced = 0
 
@@ -142,7 +142,7 @@ class _Held:
         writes = self._writes
         while self._taken < len(self._rows) and writes.invoked[self._rows[self._taken]] <= when:
             row = self._rows[self._taken]
-            self._add(writes.place(row), writes.sizes[row] + RECORD_BYTES)
+            self._add(writes.log_offset(row), writes.sizes[row] + RECORD_BYTES)
             self._taken += 1
         total, index = self._unplaced, len(self._sums) - 1 - offset
         while index > 0:
@@ -150,11 +150,11 @@ class _Held:
             index -= index & -index
         return total
 
-    def _add(self, place: int, size: int) -> None:
-        if place == UNKNOWN:
+    def _add(self, offset: int, size: int) -> None:
+        if offset == UNKNOWN:
             self._unplaced += size
             return
-        index = len(self._sums) - 1 - place
+        index = len(self._sums) - 1 - offset
         while index < len(self._sums):
             self._sums[index] += size
             index += index & -index

@@ -38,15 +38,15 @@ class TornAppend:
         spot = writes.spots[rows[0]]
         if expected != UNKNOWN and writes.outcomes[rows[0]] == OK and writes.offsets[rows[0]] != expected:
             return f"expected {expected}, but was acknowledged at {writes.offsets[rows[0]]}"
-        found = [row for row in rows if writes.place_spots[row] == spot]
+        found = [row for row in rows if writes.read_spots[row] == spot]
         if not found:
             return None
-        offsets = [writes.place_offsets[row] for row in found]
-        bases = {writes.place_offsets[row] - (row - rows[0]) for row in found}
+        offsets = [writes.read_offsets[row] for row in found]
+        bases = {writes.read_offsets[row] - (row - rows[0]) for row in found}
         if len(bases) > 1:
             return f"is not in one piece: {facts.spots[spot]}@{offsets}"
         base = bases.pop()
-        unread = [row for row in rows if writes.place_spots[row] != spot]
+        unread = [row for row in rows if writes.read_spots[row] != spot]
         missing = [writes.values[row] for row in unread if not facts.may_be_gone(spot, base + row - rows[0])]
         if missing and spot in final:
             return f"is incomplete: {facts.spots[spot]}@{offsets}, without {missing}"

@@ -97,10 +97,10 @@ class NotExactlyOnce:
         if committed is None:
             return
         for offset in (offset for offset, flags in enumerate(log.seen) if flags & FINAL):
-            places = shown.get(log.values[offset], [])
+            locations = shown.get(log.values[offset], [])
             wanted = int(offset < committed.offset)
-            if len(places) != wanted:
-                where = ", ".join(f"{topic}-{partition}@{found}" for partition, found in places) or "nowhere"
+            if len(locations) != wanted:
+                where = ", ".join(f"{topic}-{partition}@{found}" for partition, found in locations) or "nowhere"
                 text = f"{facts.spots[share.spot]}@{offset} was copied to {where}; committed: {committed.offset}"
                 yield at(facts, self.kind, text, share.spot)
 
@@ -116,8 +116,8 @@ def _reads(facts: Facts) -> Iterator[tuple[Transaction, int, int]]:
 
 def _is_shown(facts: Facts, row: int) -> bool:
     writes = facts.writes
-    log, offset = facts.logs[writes.spots[row]], writes.place_offsets[row]
-    return writes.place_spots[row] == writes.spots[row] and bool(log.seen[offset] & FINAL_COMMITTED)
+    log, offset = facts.logs[writes.spots[row]], writes.read_offsets[row]
+    return writes.read_spots[row] == writes.spots[row] and bool(log.seen[offset] & FINAL_COMMITTED)
 
 
 def _name(facts: Facts, transaction: Transaction) -> str:

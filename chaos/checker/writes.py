@@ -40,9 +40,9 @@ class Writes:
         """The acknowledged offset."""
         self.epochs = array("i")
         """The leader epoch of the acknowledgement."""
-        self.place_spots = array("i")
+        self.read_spots = array("i")
         """The partition where it was first read, or UNKNOWN."""
-        self.place_offsets = array("q")
+        self.read_offsets = array("q")
         self.acknowledged = array("i")
         """Rows that must survive, in the order of their acknowledgements."""
 
@@ -63,15 +63,15 @@ class Writes:
         self.completed.append(NEVER)
         self.offsets.append(UNKNOWN)
         self.epochs.append(UNKNOWN)
-        self.place_spots.append(UNKNOWN)
-        self.place_offsets.append(UNKNOWN)
+        self.read_spots.append(UNKNOWN)
+        self.read_offsets.append(UNKNOWN)
         return row
 
-    def place(self, row: int) -> int:
+    def log_offset(self, row: int) -> int:
         """Return the offset of a write in the log that it was sent to, or UNKNOWN."""
         if self.outcomes[row] == OK and self.flags[row] & SURVIVES:
             return self.offsets[row]
-        return self.place_offsets[row] if self.place_spots[row] == self.spots[row] else UNKNOWN
+        return self.read_offsets[row] if self.read_spots[row] == self.spots[row] else UNKNOWN
 
     def succeed(self, row: int, offset: int, epoch: int, at: float) -> None:
         """Note an acknowledgement."""

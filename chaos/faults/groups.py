@@ -7,7 +7,7 @@ from typing import ClassVar
 from penstock.chaos.faults.base import Effect, Fault, FaultError, Group, Hit, Injected, Params, Shape, Site
 from penstock.chaos.faults.choosing import Chosen
 from penstock.chaos.faults.process import EndFault, PauseFault
-from penstock.chaos.faults.storms import Storm
+from penstock.chaos.faults.storms import RebalanceStormMembers
 from penstock.chaos.faults.targets import draw_order, running_in_order
 
 STORM_HZ = 10.0
@@ -96,14 +96,14 @@ class RebalanceStorm:
         group = _group(site, params)
         node_ids = await running_in_order(site, params)
         addresses = {node_id: site.cluster.client_address(node_id) for node_id in node_ids}
-        storm = Storm(addresses, group, random.Random(params["seed"]))  # noqa: S311  repeatable, not secret
+        storm = RebalanceStormMembers(addresses, group, random.Random(params["seed"]))  # noqa: S311  repeatable, not secret
         return _Storming(storm, group)
 
 
 class _Storming:
     """A storm in progress."""
 
-    def __init__(self, storm: Storm, group: Group) -> None:
+    def __init__(self, storm: RebalanceStormMembers, group: Group) -> None:
         detail = f"members join group {group.name} and leave it, {STORM_HZ:g} times a second"
         self.effect = Effect(detail)
         self._storm = storm

@@ -11,7 +11,7 @@ from typing import ClassVar
 from penstock.chaos.cluster import Action, ClusterError
 from penstock.chaos.faults.base import Effect, Fault, FaultError, Hit, Injected, Params, Shape, Site
 from penstock.chaos.faults.reassigning import (
-    Place,
+    PartitionPlacement,
     describe,
     drain,
     live_nodes,
@@ -77,24 +77,26 @@ class AddNode:
 class _Moved:
     """Replicas or leaderships that are moving."""
 
-    def __init__(self, site: Site, detail: str, places: list[Place]) -> None:
+    def __init__(self, site: Site, detail: str, placements: list[PartitionPlacement]) -> None:
         self.effect = Effect(detail)
         self._site = site
-        self._places = places
+        self._placements = placements
 
     async def heal(self) -> Hit:
         """Do not interrupt the moves. Return how many are done."""
         description = await self._site.roles.describe()
         if description is None:
-            return Hit(hit=False, evidence=f"no node answers; {len(self._places)} moves were accepted")
+            return Hit(hit=False, evidence=f"no node answers; {len(self._placements)} moves were accepted")
         done = self._done(description)
-        return Hit(hit=done > 0, evidence=f"{done} of {len(self._places)} {self._what} had moved")
+        return Hit(hit=done > 0, evidence=f"{done} of {len(self._placements)} {self._what} had moved")
 
     _what: ClassVar[str] = "partitions"
 
     def _done(self, description: ClusterDescription) -> int:
-        now = {place.key: place for place in settled(description)}
-        return sum(place.key in now and now[place.key].replicas == place.target for place in self._places)
+        now = {placement.key: placement for placement in settled(description)}
+        return sum(
+            placement.key in now and now[placement.key].replicas == placement.target for placement in self._placements
+        )
 
 
 class _Led(_Moved):
@@ -103,8 +105,8 @@ class _Led(_Moved):
     _what = "leaderships"
 
     def _done(self, description: ClusterDescription) -> int:
-        now = {place.key: place.leader for place in settled(description)}
-        return sum(now.get(place.key) == place.target[0] for place in self._places)
+        now = {placement.key: placement.leader for placement in settled(description)}
+        return sum(now.get(placement.key) == placement.target[0] for placement in self._placements)
 
 
 class _DrawsShare:
@@ -131,8 +133,8 @@ class MoveReplicas(_DrawsShare):
         description = await with_spare(site)
         rng = random.Random(params["seed"])  # noqa: S311  to be repeatable, not secret
         live = live_nodes(description)
-        places = [place for place in _some(rng, description, params) if _has_elsewhere(place, live)]
-        asked = [replace(place, target=_elsewhere(rng, place, live)) for place in places]
+        placements = [placement for placement in _some(rng, description, params) if _has_elsewhere(placement, live)]
+        asked = [replace(placement, target=_elsewhere(rng, placement, live)) for placement in placements]
         moving = await reassign_some(site, asked)
         return _Moved(site, f"move {len(moving)} partitions among {named(live)}", moving)
 
@@ -150,8 +152,11 @@ class LeaderTransfer(_DrawsShare):
     async def inject(self, site: Site, params: Params) -> Injected:
         """As Fault. The leaderships move after the cluster's preferred_leader_delay_ms (10 s by default)."""
         rng = random.Random(params["seed"])  # noqa: S311  to be repeatable, not secret
-        places = [place for place in _some(rng, await describe(site), params) if _others_in_sync(place)]
-        asked = [replace(place, target=_led_by(rng.choice(_others_in_sync(place)), place)) for place in places]
+        placements = [placement for placement in _some(rng, await describe(site), params) if _others_in_sync(placement)]
+        asked = [
+            replace(placement, target=_led_by(rng.choice(_others_in_sync(placement)), placement))
+            for placement in placements
+        ]
         moving = await reassign_some(site, asked)
         return _Led(site, f"give {len(moving)} partitions another preferred leader", moving)
 
@@ -221,39 +226,39 @@ class _Away:
 async def _drained(site: Site, params: Params) -> tuple[int, int]:
     """Drain the first running node of the order that has replicas. Return the node, and how many it had."""
     description = await with_spare(site)
-    holding = {node_id for place in settled(description) for node_id in place.replicas}
+    holding = {node_id for placement in settled(description) for node_id in placement.replicas}
     there = [node_id for node_id in await running_in_order(site, params) if node_id in holding]
     if not there:
         raise FaultError("no running node has a replica")
     return there[0], await drain(site, there[0])
 
 
-def _some(rng: random.Random, description: ClusterDescription, params: Params) -> list[Place]:
-    places = settled(description)
-    if not places:
+def _some(rng: random.Random, description: ClusterDescription, params: Params) -> list[PartitionPlacement]:
+    placements = settled(description)
+    if not placements:
         raise FaultError("there are no partitions, or all are being reassigned")
-    return rng.sample(places, max(1, round(float(params["share"]) * len(places))))
+    return rng.sample(placements, max(1, round(float(params["share"]) * len(placements))))
 
 
-def _has_elsewhere(place: Place, live: list[int]) -> bool:
-    return len(live) >= len(place.replicas) and not set(live) <= set(place.replicas)
+def _has_elsewhere(placement: PartitionPlacement, live: list[int]) -> bool:
+    return len(live) >= len(placement.replicas) and not set(live) <= set(placement.replicas)
 
 
-def _elsewhere(rng: random.Random, place: Place, live: list[int]) -> tuple[int, ...]:
+def _elsewhere(rng: random.Random, placement: PartitionPlacement, live: list[int]) -> tuple[int, ...]:
     """Draw as many live nodes as there are replicas, in any order, with one new node among them."""
-    new = rng.choice([node_id for node_id in live if node_id not in place.replicas])
-    others = rng.sample([node_id for node_id in live if node_id != new], len(place.replicas) - 1)
-    return tuple(rng.sample([new, *others], len(place.replicas)))
+    new = rng.choice([node_id for node_id in live if node_id not in placement.replicas])
+    others = rng.sample([node_id for node_id in live if node_id != new], len(placement.replicas) - 1)
+    return tuple(rng.sample([new, *others], len(placement.replicas)))
 
 
-def _others_in_sync(place: Place) -> list[int]:
-    if place.leader is None:
+def _others_in_sync(placement: PartitionPlacement) -> list[int]:
+    if placement.leader is None:
         return []
-    return [node_id for node_id in place.replicas if node_id in place.isr and node_id != place.leader]
+    return [node_id for node_id in placement.replicas if node_id in placement.isr and node_id != placement.leader]
 
 
-def _led_by(leader: int, place: Place) -> tuple[int, ...]:
-    return (leader, *(node_id for node_id in place.replicas if node_id != leader))
+def _led_by(leader: int, placement: PartitionPlacement) -> tuple[int, ...]:
+    return (leader, *(node_id for node_id in placement.replicas if node_id != leader))
 
 
 FAULTS: tuple[Fault, ...] = (AddNode(), MoveReplicas(), DrainNode(), Decommission(), LeaderTransfer())

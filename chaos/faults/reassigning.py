@@ -33,7 +33,7 @@ _AGAIN = {Reason.NO_CONTROLLER, Reason.NOT_SERVING, Reason.OUTCOME_UNKNOWN, Reas
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class PartitionPlacement:
     """A partition with its present and its future replicas."""
 
     topic: str
@@ -63,33 +63,35 @@ def missing_spare(site: Site) -> str | None:
     return None if count > REPLICAS else f"{count} nodes are too few to move {REPLICAS} replicas"
 
 
-def settled(description: ClusterDescription) -> list[Place]:
+def settled(description: ClusterDescription) -> list[PartitionPlacement]:
     """Return the partitions that are not being reassigned, in order of topic and partition."""
     return [
-        place
+        placement
         for topic in sorted(description.topics, key=lambda topic: topic.name)
-        for place in (_place(topic.name, topic.topic_id, partition) for partition in topic.partitions)
-        if len(place.replicas) == topic.replication_factor
+        for placement in (_placement(topic.name, topic.topic_id, partition) for partition in topic.partitions)
+        if len(placement.replicas) == topic.replication_factor
     ]
 
 
-def held_by(description: ClusterDescription, node_id: int) -> list[tuple[Place, int]]:
+def held_by(description: ClusterDescription, node_id: int) -> list[tuple[PartitionPlacement, int]]:
     """Return the partitions with a replica on a node, and how many replicas each should have."""
     return [
-        (_place(topic.name, topic.topic_id, partition), topic.replication_factor)
+        (_placement(topic.name, topic.topic_id, partition), topic.replication_factor)
         for topic in description.topics
         for partition in topic.partitions
         if node_id in partition.replicas
     ]
 
 
-def _place(topic: str, topic_id: bytes, found: PartitionDescription) -> Place:
-    return Place(topic, topic_id, found.partition, found.leader, found.replicas, found.isr)
+def _placement(topic: str, topic_id: bytes, found: PartitionDescription) -> PartitionPlacement:
+    return PartitionPlacement(topic, topic_id, found.partition, found.leader, found.replicas, found.isr)
 
 
-def off_node(place: Place, factor: int, node_id: int, live: Sequence[int], load: Counter[int]) -> tuple[int, ...]:
+def off_node(
+    placement: PartitionPlacement, factor: int, node_id: int, live: Sequence[int], load: Counter[int]
+) -> tuple[int, ...]:
     """Return replicas without this node: the others stay, and the least loaded live nodes are added. Updates `load`."""
-    kept = [replica for replica in place.replicas if replica != node_id][:factor]
+    kept = [replica for replica in placement.replicas if replica != node_id][:factor]
     others = sorted((other for other in live if other != node_id and other not in kept), key=load.__getitem__)
     added = others[: factor - len(kept)]
     load.update(added)
@@ -136,30 +138,32 @@ async def with_spare(site: Site) -> ClusterDescription:
 class Answer:
     """The controller's answer to reassignments."""
 
-    accepted: list[Place]
+    accepted: list[PartitionPlacement]
     refusal: str = ""
     """The first refusal."""
 
 
-async def reassign(site: Site, places: Iterable[Place]) -> Answer:
+async def reassign(site: Site, placements: Iterable[PartitionPlacement]) -> Answer:
     """Move partitions to their `target`. Each can be refused. Raises FaultError if there is no controller."""
-    asked = list(places)
+    asked = list(placements)
     if not asked:
         return Answer([])
     targets = [
-        controller_pb2.PartitionTarget(topic_id=place.topic_id, partition=place.partition, replicas=place.target)
-        for place in asked
+        controller_pb2.PartitionTarget(
+            topic_id=placement.topic_id, partition=placement.partition, replicas=placement.target
+        )
+        for placement in asked
     ]
     answer = await _accepted(site, controller_pb2.ReassignPartitionsRequest(targets=targets))
     refused = [change for change in answer.changes if change.refusal]
     names = [f"{metadata_pb2.Refusal.Name(change.refusal)}: {change.detail}" for change in refused[:1]]
-    good = [place for place, change in zip(asked, answer.changes, strict=True) if not change.refusal]
+    good = [placement for placement, change in zip(asked, answer.changes, strict=True) if not change.refusal]
     return Answer(good, "".join(names))
 
 
-async def reassign_some(site: Site, places: Iterable[Place]) -> list[Place]:
+async def reassign_some(site: Site, placements: Iterable[PartitionPlacement]) -> list[PartitionPlacement]:
     """Move partitions to their `target`. Return those that move. Raises FaultError if none does."""
-    answer = await reassign(site, places)
+    answer = await reassign(site, placements)
     if not answer.accepted:
         raise FaultError(f"no partition moves: {answer.refusal or 'none can'}")
     return answer.accepted
@@ -225,9 +229,9 @@ async def drain(site: Site, node_id: int) -> int:
                     held = held_by(description, node_id)
                     if not held:
                         return len(moving)
-                    fresh = [(place, factor) for place, factor in held if place.key not in moving]
+                    fresh = [(placement, factor) for placement, factor in held if placement.key not in moving]
                     answer = await reassign(site, _off(description, fresh, node_id))
-                    moving.update(place.key for place in answer.accepted)
+                    moving.update(placement.key for placement in answer.accepted)
                     refusal = answer.refusal or refusal
                 await asyncio.sleep(POLL_S)
     except TimeoutError as error:
@@ -235,11 +239,13 @@ async def drain(site: Site, node_id: int) -> int:
         raise FaultError(f"{text}; {len(moving)} moves were accepted, refused: {refusal or 'none'}") from error
 
 
-def _off(description: ClusterDescription, held: list[tuple[Place, int]], node_id: int) -> Iterator[Place]:
+def _off(
+    description: ClusterDescription, held: list[tuple[PartitionPlacement, int]], node_id: int
+) -> Iterator[PartitionPlacement]:
     """Yield partitions with their new replicas. Those for which there are too few live nodes are skipped."""
     load = Counter(replica for topic in description.topics for found in topic.partitions for replica in found.replicas)
     live = live_nodes(description)
-    for place, factor in held:
-        target = off_node(place, factor, node_id, live, load)
+    for placement, factor in held:
+        target = off_node(placement, factor, node_id, live, load)
         if len(target) == factor:
-            yield replace(place, target=target)
+            yield replace(placement, target=target)

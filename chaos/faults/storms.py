@@ -25,7 +25,7 @@ FIND_TIMEOUT_S = 2.0
 _CHANNEL = [("grpc.use_local_subchannel_pool", 1), ("grpc.max_reconnect_backoff_ms", 500)]
 
 
-class Storm:
+class RebalanceStormMembers:
     """A rebalance storm: short-lived members that keep joining and leaving one group."""
 
     def __init__(self, addresses: Mapping[int, str], group: Group, rng: random.Random) -> None:

@@ -31,7 +31,7 @@ may wait for it until then, however often the call is repeated. A member that we
 STUCK_S = 40.0
 """A member whose transaction takes longer ends, and says where it stood: `send_offsets_to_transaction` may wait in the
 same way without regard to its timeout (librdkafka's issues 5456 and 5511). Longer than the repetitions of two calls."""
-Place = tuple[str, int]
+PartitionKey = tuple[str, int]
 """Topic and partition."""
 
 
@@ -75,9 +75,9 @@ class KafkaMember:
         self._voice = voice
         self._orders = orders
         self._name = f"chaos-{os.getpid()}"
-        self._positions: dict[Place, int] = {}
+        self._positions: dict[PartitionKey, int] = {}
         """The offset after the last returned record, for each partition that the member has."""
-        self._committed: dict[Place, int] = {}
+        self._committed: dict[PartitionKey, int] = {}
         self._began = voice.now()
         """When the present poll began."""
         self._unasked = False
@@ -145,40 +145,42 @@ class KafkaMember:
         return messages
 
     def _note(self, messages: Iterable[Message]) -> None:
-        given: dict[Place, list[tuple[int, int, int]]] = {}
+        given: dict[PartitionKey, list[tuple[int, int, int]]] = {}
         for message in messages:
-            place = message.topic() or "", message.partition() or 0
+            partition = message.topic() or "", message.partition() or 0
             epoch = message.leader_epoch()
             row = message.offset() or 0, value_of(message.value(), ()), -1 if epoch is None else epoch
-            given.setdefault(place, []).append(row)
+            given.setdefault(partition, []).append(row)
         if given or self._unasked:
-            reads = [self._read(place, rows) for place, rows in given.items()]
+            reads = [self._read(partition, rows) for partition, rows in given.items()]
             self._voice.did("poll", self._began, group=self._plan.group, isolation="read_committed", reads=reads)
         self._unasked = bool(given)
 
-    def _read(self, place: Place, rows: Sequence[tuple[int, int, int]]) -> Mapping[str, object]:
-        first, after = self._positions.get(place, rows[0][0]), rows[-1][0] + 1
-        self._positions[place] = after
-        return {"topic": place[0], "partition": place[1], "from": first, "to": after, "records": rows}
+    def _read(self, partition: PartitionKey, rows: Sequence[tuple[int, int, int]]) -> Mapping[str, object]:
+        first, after = self._positions.get(partition, rows[0][0]), rows[-1][0] + 1
+        self._positions[partition] = after
+        return {"topic": partition[0], "partition": partition[1], "from": first, "to": after, "records": rows}
 
     # ---- commits
 
-    def _in_hand(self, places: Iterable[Place] | None = None) -> dict[Place, int]:
+    def _in_hand(self, keys: Iterable[PartitionKey] | None = None) -> dict[PartitionKey, int]:
         """Return the positions behind returned records that are not committed."""
-        chosen = self._positions.keys() if places is None else self._positions.keys() & set(places)
+        chosen = self._positions.keys() if keys is None else self._positions.keys() & set(keys)
         return {
-            place: self._positions[place] for place in chosen if self._committed.get(place) != self._positions[place]
+            partition: self._positions[partition]
+            for partition in chosen
+            if self._committed.get(partition) != self._positions[partition]
         }
 
-    def _begin_commit(self, offsets: Mapping[Place, int]) -> int:
-        told = [[*place, offset] for place, offset in offsets.items()]
+    def _begin_commit(self, offsets: Mapping[PartitionKey, int]) -> int:
+        told = [[*partition, offset] for partition, offset in offsets.items()]
         return self._voice.commits({"group": self._plan.group, "offsets": told})
 
-    def _end_commit(self, number: int, offsets: Mapping[Place, int]) -> None:
+    def _end_commit(self, number: int, offsets: Mapping[PartitionKey, int]) -> None:
         self._voice.committed(number)
         self._committed |= offsets
 
-    def _commit(self, offsets: Mapping[Place, int]) -> None:
+    def _commit(self, offsets: Mapping[PartitionKey, int]) -> None:
         """Commit by a call. What is not known to have failed may have succeeded."""
         if not offsets:
             return
@@ -255,14 +257,14 @@ class KafkaMember:
         self._gone("group_lost", partitions)
 
     def _gone(self, f: str, partitions: Sequence[TopicPartition]) -> None:
-        places = [(one.topic, one.partition) for one in partitions]
-        for place in places:
-            self._positions.pop(place, None)
-            self._committed.pop(place, None)
-        self._voice.did(f, self._began, group=self._plan.group, partitions=places)
+        keys = [(one.topic, one.partition) for one in partitions]
+        for partition in keys:
+            self._positions.pop(partition, None)
+            self._committed.pop(partition, None)
+        self._voice.did(f, self._began, group=self._plan.group, partitions=keys)
 
 
-def _partitions(offsets: Mapping[Place, int]) -> list[TopicPartition]:
+def _partitions(offsets: Mapping[PartitionKey, int]) -> list[TopicPartition]:
     return [TopicPartition(topic, partition, offset) for (topic, partition), offset in offsets.items()]
 
 

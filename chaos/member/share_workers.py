@@ -97,5 +97,5 @@ class ShareWorker:
             self._voice.not_settled(number, error)
             return
         # An error is of a whole partition, in which other records may have been settled.
-        confirmed = {(place.topic, place.partition) for place, error in answers.items() if error is None}
+        confirmed = {(partition.topic, partition.partition) for partition, error in answers.items() if error is None}
         self._voice.settled(number, ["ok" if (job.topic, job.partition) in confirmed else "unknown" for job in taken])

@@ -103,26 +103,34 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
         self._began = self._voice.now()
         given = await self._consumer.getmany(timeout_ms=POLL_TIMEOUT_MS, max_records=self._plan.most_records)
         reads = []
-        for place, records in given.items():
+        for partition, records in given.items():
             rows = [(record.offset, value_of(record.value, ()), -1) for record in records]
-            first, after = self._positions.get(place, rows[0][0]), rows[-1][0] + 1
-            self._positions[place] = after
+            first, after = self._positions.get(partition, rows[0][0]), rows[-1][0] + 1
+            self._positions[partition] = after
             reads.append(
-                {"topic": place.topic, "partition": place.partition, "from": first, "to": after, "records": rows}
+                {
+                    "topic": partition.topic,
+                    "partition": partition.partition,
+                    "from": first,
+                    "to": after,
+                    "records": rows,
+                }
             )
         if reads or self._unasked:
             self._voice.did("poll", self._began, group=self._plan.group, isolation="read_committed", reads=reads)
         self._unasked = bool(reads)
         return self._unasked
 
-    def _in_hand(self, places: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
-        known = {place: self._positions[place] for place in places if place in self._positions}
-        return {place: position for place, position in known.items() if self._committed.get(place) != position}
+    def _in_hand(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
+        known = {partition: self._positions[partition] for partition in partitions if partition in self._positions}
+        return {
+            partition: position for partition, position in known.items() if self._committed.get(partition) != position
+        }
 
     async def _commit(self, offsets: Mapping[TopicPartition, int]) -> None:
         if not offsets:
             return
-        told = [[place.topic, place.partition, offset] for place, offset in offsets.items()]
+        told = [[partition.topic, partition.partition, offset] for partition, offset in offsets.items()]
         number = self._voice.commits({"group": self._plan.group, "offsets": told})
         try:
             await self._consumer.commit(offsets)
@@ -135,7 +143,7 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
     async def on_partitions_assigned(self, assigned: Iterable[TopicPartition]) -> None:
         """See ConsumerRebalanceListener."""
         time_ms = int(self._voice.now() * 1000) + 1
-        rows = [[place.topic, place.partition, time_ms, None] for place in assigned]
+        rows = [[partition.topic, partition.partition, time_ms, None] for partition in assigned]
         self._voice.did(
             "group_assigned", self._voice.now(), group=self._plan.group, member=self._name, generation=time_ms,
             partitions=rows,
@@ -144,12 +152,12 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
     async def on_partitions_revoked(self, revoked: Iterable[TopicPartition]) -> None:
         """See ConsumerRebalanceListener."""
         async with self._in_use:
-            places = list(revoked)
-            await self._commit(self._in_hand(places))
-            for place in places:
-                self._positions.pop(place, None)
-                self._committed.pop(place, None)
-            names = [[place.topic, place.partition] for place in places]
+            partitions = list(revoked)
+            await self._commit(self._in_hand(partitions))
+            for partition in partitions:
+                self._positions.pop(partition, None)
+                self._committed.pop(partition, None)
+            names = [[partition.topic, partition.partition] for partition in partitions]
             self._voice.did("group_released", self._began, group=self._plan.group, partitions=names)
 
 

@@ -38,7 +38,7 @@ class Crew(Process):
         around = [
             (host, access) for host, access in hosts.items() if (access.kafka if options.kafka else access.bootstrap)
         ]
-        self._slots = [Slot(common, *_place(around, index), options) for index in range(options.count)]
+        self._slots = [Slot(common, *_host_of(around, index), options) for index in range(options.count)]
         if options.moves_to:
             for partition in common.partitions((options.moves_to,)):
                 common.wrote(partition)
@@ -152,8 +152,7 @@ class Pace:
     """Tracks whether a group makes progress towards the end. Pure."""
 
     def __init__(self, since: float, *, in_turns: bool = False) -> None:
-        """`in_turns`: members may read all of one partition before the next, as Kafka's clients do with a backlog. Then
-        a partition stands still only from the last progress of any."""
+        """With `in_turns`, members may read one partition before the next, as Kafka's clients do with a backlog."""
         self._in_turns = in_turns
         self.unread: Unread | None = None
         self.waited_s = 0.0
@@ -185,6 +184,6 @@ class Pace:
         return not self.is_too_slow
 
 
-def _place(hosts: list[tuple[str, Access]], index: int) -> tuple[str, int, Access]:
+def _host_of(hosts: list[tuple[str, Access]], index: int) -> tuple[str, int, Access]:
     host, access = hosts[index % len(hosts)]
     return host, index + 1, access

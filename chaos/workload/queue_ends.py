@@ -122,5 +122,5 @@ class QueueEnds:
 
 def _row(letter: Record) -> list[Any]:
     told = {name.removeprefix(LETTER_HEADER): (value or b"").decode() for name, value in letter.headers}
-    place = told["topic"], int(told["partition"]), int(told["offset"])
-    return [letter.offset, *place, value_of(letter.value), int(told["attempts"])]
+    origin = told["topic"], int(told["partition"]), int(told["offset"])
+    return [letter.offset, *origin, value_of(letter.value), int(told["attempts"])]

@@ -98,8 +98,8 @@ class Reading:
             after = consumer.position(partition)
             if after != before or partition in given:
                 rows = given.get(partition, [])
-                place = {"topic": partition.topic, "partition": partition.partition}
-                reads.append({**place, "from": before, "to": after, "records": rows})
+                partition_fields = {"topic": partition.topic, "partition": partition.partition}
+                reads.append({**partition_fields, "from": before, "to": after, "records": rows})
                 self.positions[partition] = after
         return reads
 

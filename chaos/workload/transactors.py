@@ -23,15 +23,15 @@ ABORTED = "ABORTED"
 class _Batch:
     """The records of one transaction, and their deliveries."""
 
-    def __init__(self, places: list[TopicPartition], values: list[int]) -> None:
-        self.rows = list(zip(places, values, strict=True))
+    def __init__(self, partitions: list[TopicPartition], values: list[int]) -> None:
+        self.rows = list(zip(partitions, values, strict=True))
         self._deliveries: dict[int, Delivery] = {}
 
     def send(self, transaction: Transaction) -> None:
         """Send all records. Raises PenstockError."""
-        for place, value in self.rows:
+        for partition, value in self.rows:
             told = partial(self._told, value)
-            transaction.send_nowait(place.topic, payload(value), partition=place.partition, on_delivery=told)
+            transaction.send_nowait(partition.topic, payload(value), partition=partition.partition, on_delivery=told)
 
     def _told(self, value: int, delivery: Delivery | None, error: PenstockError | None) -> None:
         """Note a delivery. The end of the transaction reports errors."""
@@ -100,11 +100,11 @@ class Transactor(Process):
     # -- transactions
 
     def _begin(self) -> tuple[Pending, _Batch]:
-        places = self.rng.choices(self._partitions, k=self.rng.randint(1, self._options.most_values))
-        batch = _Batch(places, [self.recorder.next_value() for _ in places])
-        for place in places:
-            self.common.wrote(place)
-        writes = [[place.topic, place.partition, value] for place, value in batch.rows]
+        partitions = self.rng.choices(self._partitions, k=self.rng.randint(1, self._options.most_values))
+        batch = _Batch(partitions, [self.recorder.next_value() for _ in partitions])
+        for partition in partitions:
+            self.common.wrote(partition)
+        writes = [[partition.topic, partition.partition, value] for partition, value in batch.rows]
         return self.invoke("transaction", writes=writes), batch
 
     async def _transact(self, producer: Producer) -> bool:
@@ -136,8 +136,8 @@ class Transactor(Process):
 
     def _committed(self, pending: Pending, batch: _Batch, asked: float | None, **fields: bool) -> None:
         self.ok(pending, **batch.delivered(), **_asked(asked), **fields)
-        for (place, _), offset in zip(batch.rows, batch.delivered()["offsets"], strict=True):
-            self.common.acknowledged(place, offset)
+        for (partition, _), offset in zip(batch.rows, batch.delivered()["offsets"], strict=True):
+            self.common.acknowledged(partition, offset)
 
     async def _replace(self, former: Producer) -> Producer | None:
         """Leave a transaction open, let another instance take over, and then try to commit."""

@@ -47,7 +47,7 @@ class Identity:
     host: str
     """The caller's address, as the node sees it."""
     access_control: bool
-    """False: everybody may do everything at the node that answered."""
+    """If False, everybody may do everything at the node that answered."""
 
 
 @dataclass(frozen=True, slots=True)

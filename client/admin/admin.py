@@ -249,12 +249,12 @@ class Admin:
         A position can be a text like "-100", "-2h" or "2026-01-31", but no offset.
         """
         session = self._caller.open_session()
-        place = named(position, session.clock.wall_ms()) if isinstance(position, str) else position
-        if isinstance(place, int):
+        parsed = named(position, session.clock.wall_ms()) if isinstance(position, str) else position
+        if isinstance(parsed, int):
             raise InvalidRequestError(Reason.INVALID_ARGUMENT, f"{position!r} is an offset already")
         known = await session.metadata.topic(topic, self._caller.timeout_ms)
         chosen = range(len(known.partitions)) if partitions is None else sorted(set(partitions))
-        wanted: dict[TopicPartition, FoundPlace] = {TopicPartition(topic, index): place for index in chosen}
+        wanted: dict[TopicPartition, FoundPlace] = {TopicPartition(topic, index): parsed for index in chosen}
         found = await find_places(session, wanted, isolation, self._caller.timeout_ms)
         return [found[partition] for partition in wanted]
 
@@ -786,7 +786,7 @@ class Admin:
     ) -> TransactionList:
         """Return all transactional ids, or those in one of the `states`.
 
-        `min_duration_ms`: only transactions that have been open or ending for at least this long.
+        `min_duration_ms` selects the transactions that have been open or ending for at least this long.
         """
         return await transactions.list_transactions(self._caller, states, min_duration_ms=min_duration_ms)
 

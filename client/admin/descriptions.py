@@ -42,7 +42,7 @@ class TopicDescription:
 
 @dataclass(frozen=True, slots=True)
 class BrokerListener:
-    """What a node advertises to clients in another network, as `host:port`. Empty: it does not serve that protocol."""
+    """What a node advertises to clients in another network, as `host:port`. A protocol that it lacks is empty."""
 
     name: str
     address: str
@@ -65,7 +65,7 @@ class BrokerDescription:
     voter: bool
     version: str
     store_state: str | None = None
-    """How full the store was at the last report: "ok", "nearly-full" or "full". None: there was no report."""
+    """How full the store was at the last report: "ok", "nearly-full" or "full". None if there was no report."""
     draining: bool = False
     """The node is about to stop, or to leave. It gets no leadership and no new partition; see `undrain_broker`."""
     commit: str | None = None
@@ -167,7 +167,7 @@ class HealthReport:
 
 @dataclass(frozen=True, slots=True)
 class DamagedRange:
-    """The offsets from `start_offset` to below `end_offset` in a `file` of a store. `lost`: no replica has them all."""
+    """The offsets from `start_offset` to below `end_offset` in a store's `file`. If `lost`, no replica has them all."""
 
     topic: str
     partition: int

@@ -281,7 +281,7 @@ def committed_of(committed: pb.CommittedOffset) -> CommittedOffset:
 
 
 def event_of(event: pb.GroupEvent) -> GroupEvent | None:
-    """Make an event of a group's history. None: this version does not know its kind."""
+    """Make an event of a group's history. Return None if this version does not know its kind."""
     kind = event.WhichOneof("event")
     if kind == "committed":
         return _commit(event.time_ms, event.committed)

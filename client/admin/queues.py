@@ -430,39 +430,39 @@ async def reset_queue(
         request.MergeFrom(pb.ResetQueueRequest(topics=topics, forget=True))
         return await _reset(caller, request)
     else:
-        place = named(to, caller.open_session().clock.wall_ms()) if isinstance(to, str) else to
-        if not partitions and not isinstance(place, int | BeforeEnd):
-            return await _reset(caller, _at(request, topics, place))
-        offsets = await _offsets_at(caller, name, place, topics, partitions)
+        position = named(to, caller.open_session().clock.wall_ms()) if isinstance(to, str) else to
+        if not partitions and not isinstance(position, int | BeforeEnd):
+            return await _reset(caller, _at(request, topics, position))
+        offsets = await _offsets_at(caller, name, position, topics, partitions)
     request.offsets.extend(_offset_messages(offsets))
     return await _reset(caller, request) if offsets else []
 
 
 async def _offsets_at(
-    caller: AdminCaller, name: str, place: Place, topics: Sequence[str], partitions: Sequence[TopicPartition]
+    caller: AdminCaller, name: str, position: Place, topics: Sequence[str], partitions: Sequence[TopicPartition]
 ) -> list[QueueOffset]:
     """Resolve a position that the coordinator accepts only as offsets. It raises those to the log starts."""
     request = pb.ResetQueueRequest(queue=name, validate_only=True)
     names = _names([*topics, *(one.topic for one in partitions)])
-    found = await _reset(caller, _at(request, names, "latest" if isinstance(place, int | BeforeEnd) else place))
+    found = await _reset(caller, _at(request, names, "latest" if isinstance(position, int | BeforeEnd) else position))
     wanted = set(partitions)
     for topic, partition in sorted(wanted - {TopicPartition(one.topic, one.partition) for one in found}):
         raise UnknownPartitionError(Reason.UNKNOWN_PARTITION, f"topic {topic!r} has no partition {partition}")
     found = [one for one in found if not wanted or one.topic in topics or (one.topic, one.partition) in wanted]
-    if isinstance(place, BeforeEnd):
-        return [one._replace(offset=max(0, one.offset - place.offsets)) for one in found]
-    return [one._replace(offset=place) for one in found] if isinstance(place, int) else found
+    if isinstance(position, BeforeEnd):
+        return [one._replace(offset=max(0, one.offset - position.offsets)) for one in found]
+    return [one._replace(offset=position) for one in found] if isinstance(position, int) else found
 
 
-def _at(request: pb.ResetQueueRequest, topics: Sequence[str], place: object) -> pb.ResetQueueRequest:
+def _at(request: pb.ResetQueueRequest, topics: Sequence[str], position: object) -> pb.ResetQueueRequest:
     """Complete a request for whole topics."""
     request.topics.extend(topics)
-    if isinstance(place, Timestamp):
-        _check_number("a time in ms", place.ms, -MAX_OFFSET, MAX_OFFSET)
-        request.timestamp_ms = place.ms
+    if isinstance(position, Timestamp):
+        _check_number("a time in ms", position.ms, -MAX_OFFSET, MAX_OFFSET)
+        request.timestamp_ms = position.ms
     else:
-        one_of("to", place, ("earliest", "latest"))
-        getattr(request, str(place)).SetInParent()
+        one_of("to", position, ("earliest", "latest"))
+        getattr(request, str(position)).SetInParent()
     return request
 
 

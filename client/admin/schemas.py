@@ -81,7 +81,7 @@ class SchemaProblem:
     """"backward": the schema cannot read what that version wrote. "forward": that version cannot read what the schema
     writes."""
     path: str
-    """The field, as `order.customer.id`. Empty: the schema as a whole."""
+    """The field, such as `order.customer.id`. It is empty if the problem concerns the schema as a whole."""
     rule: str
     """A short name for the rule that is broken, as `field_without_default`."""
     message: str

@@ -56,15 +56,15 @@ async def offsets_of(
 ) -> dict[TopicPartition, int]:
     """Return the present offset of each point. Raises as `list_offsets` does."""
     now_ms = session.clock.wall_ms()
-    places = {partition: _place(point, now_ms) for partition, point in wanted.items()}
+    positions = {partition: _position_of(point, now_ms) for partition, point in wanted.items()}
     ask: dict[TopicPartition, FoundPlace] = {
-        partition: place for partition, place in places.items() if not isinstance(place, int)
+        partition: position for partition, position in positions.items() if not isinstance(position, int)
     }
     found = await find_places(session, ask, "read_uncommitted", timeout_ms) if ask else {}
-    return {p: place if isinstance(place, int) else found[p].offset for p, place in places.items()}
+    return {p: position if isinstance(position, int) else found[p].offset for p, position in positions.items()}
 
 
-def _place(point: TrimPoint, now_ms: int) -> Place:
+def _position_of(point: TrimPoint, now_ms: int) -> Place:
     if isinstance(point, str):
         return "latest" if point == "everything" else named(point, now_ms)
     return point

@@ -354,7 +354,7 @@ def _batch_at(content: bytes, at: int) -> tuple[data_pb2.StoredBatch | None, int
     head = _HEAD.match(content, at)
     if head is None:
         return None, len(content)
-    end = head.end() + sum((byte & 0x7F) << 7 * place for place, byte in enumerate(head[1]))
+    end = head.end() + sum((byte & 0x7F) << 7 * index for index, byte in enumerate(head[1]))
     if end > len(content):
         return None, len(content)
     try:

@@ -140,7 +140,7 @@ class LeaderCaller:
     ) -> Answer:
         """Make a call that may be repeated. Raises RequestTimeoutError and errors of the leader.
 
-        `is_late`: whether an error may mean that the leader has not heard of a change yet.
+        `is_late` says whether an error may mean that the leader has not heard of a change yet.
         """
         clock, backoff = self._session.clock, Backoff(self._session.rng)
         began = clock.monotonic_ms()

@@ -26,7 +26,7 @@ async def prune(
 ) -> tuple[list[str], int]:
     """Return the names of the deleted backups, and the number of other deleted objects. Raises BackupError.
 
-    `cluster`: None if the location has no tiers. Then none of their objects is deleted.
+    `cluster` is None if the location has no tiers. Then none of their objects is deleted.
     """
     owner = await repository.owner()
     if cluster is not None and owner is not None:

@@ -16,7 +16,7 @@ def saved_state(
 ) -> tuple[QueueStatePage, tuple[str, ...]]:
     """Return the pages as one, and the names of the topics that are left out.
 
-    `partitions`: how many the backup has of each topic, by id. One that was made again meanwhile has another id.
+    `partitions` has each backed-up topic's partition count, by id. A topic that was recreated meanwhile has another id.
     """
     state, others = QueueStatePage(), set[str]()
     for page in pages:

@@ -49,7 +49,7 @@ def _refusal(queue: str, why: str) -> BackupError:
 
 
 async def queue_names(cluster: BackupAdmin) -> set[str] | None:
-    """Return the names of a cluster's queues. None: its version has no queues."""
+    """Return the names of a cluster's queues, or None if its version has no queues."""
     try:
         return {queue.name for queue in await cluster.list_queues()}
     except PenstockError as error:

@@ -83,7 +83,7 @@ class BackupRepository:
         await self.store.delete([_hold_path(name, holder)])
 
     async def owner(self) -> str | None:
-        """Return the UUID of the cluster whose tiers are here. None: there are none."""
+        """Return the UUID of the cluster whose tiers are here, or None if there are none."""
         try:
             return (await self.store.read(NOTICE)).decode(errors="replace").rstrip().rpartition("\n")[2]
         except ArchivedObjectError:
@@ -128,7 +128,7 @@ class BackupRepository:
         return found, damaged
 
     async def find(self, name: str | None) -> BackupManifest:
-        """Return a backup by its name, or by the beginning of it. None: the latest one."""
+        """Return a backup by its name, or by the beginning of it. Without a name, return the latest one."""
         names = await self.names()
         if not names:
             raise BackupError(f"{self.address} has no backup")
@@ -145,7 +145,7 @@ class BackupRepository:
     async def newest_complete(self, before: str, without: str = "") -> str | None:
         """Return the newest backup older than `before` of which no object is missing or cut.
 
-        `without`: an object that it must not need.
+        `without` is an object that the backup must not need.
         """
         present = await self.objects()
         for name in reversed([name for name in await self.names() if name < before]):

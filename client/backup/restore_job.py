@@ -336,15 +336,17 @@ class RestoreJob:
         ids = {topic.name: topic.topic_id for topic in await self._cluster.list_topics()}
 
         async def fill(log: PartitionToRestore) -> None:
-            place, saved = TopicPartition(log.topic, log.partition), log.saved
-            writer = self._cluster.writer(place, ids[log.topic], mark)
+            partition, saved = TopicPartition(log.topic, log.partition), log.saved
+            writer = self._cluster.writer(partition, ids[log.topic], mark)
             if not (options.attaches and saved.index):
                 await self._fill_partition(writer, log, source, reads_all=options.skips_damaged)
                 return
             for filler in empty_batches(OffsetGap(await writer.write([]), saved.end)):
                 await writer.write([filler])
-            lost = [one.last_offset + 1 for one in source.lost if (one.topic, one.partition) == place]
-            await attach_restored(self._cluster, self._repository, (place, ids[log.topic]), saved, max(lost, default=0))
+            lost = [one.last_offset + 1 for one in source.lost if (one.topic, one.partition) == partition]
+            await attach_restored(
+                self._cluster, self._repository, (partition, ids[log.topic]), saved, max(lost, default=0)
+            )
             if lost:
                 text = f"topic {log.topic}: readers of partition {log.partition} wait where its tier has lost records"
                 self.result.notes.append(f"{text}, until you run `penstock backup create` with --skip-missing")
@@ -366,7 +368,7 @@ class RestoreJob:
     ) -> None:
         """Append what the log does not have yet.
 
-        `reads_all`: also read what it has, because an interrupted restore may have left out a part of that.
+        With `reads_all`, also read what it has, because an interrupted restore may have left out a part of that.
         """
         partition = log.saved
         end = await writer.write([])

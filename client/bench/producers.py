@@ -253,7 +253,7 @@ LINE_BYTES = 1 << 24
 
 @dataclass(frozen=True, slots=True)
 class ProducerMeasurements:
-    """Result of the measured phase. `workers`: the resource use of the separate processes."""
+    """The result of the measured phase. `workers` has the resource use of the separate processes."""
 
     tally: BenchmarkCounters
     workers: Sequence[ClientResourceUsage] = ()

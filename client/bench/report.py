@@ -90,7 +90,7 @@ PERCENTILES = {"p50": 50.0, "p99": 99.0, "p99_9": 99.9}
 
 @dataclass(frozen=True, slots=True)
 class NodeResourceUsage:
-    """Resource use of a node in the measured time. None: unknown, and `note` says why."""
+    """The resource use of a node in the measured time. If it is unknown, the fields are None and `note` says why."""
 
     node_id: int
     cpu_s: float | None

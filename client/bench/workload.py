@@ -47,10 +47,10 @@ class BenchmarkPlan:
     warmup_s: float = 0.0
     """Duration of the same load before the measured phase."""
     keys: int = 0
-    """Number of different keys, used in turn. 0: records without a key."""
+    """The number of different keys, which are used in turn. With 0, records have no key."""
     compressible: bool = False
     run_id: str = ""
-    """8 bytes in hex. Each value starts with them and its due time. Empty: values have no such stamp."""
+    """8 bytes in hex. Each value starts with them and its due time. If this is empty, values have no such stamp."""
     options: ProducerOptions = field(default_factory=ProducerOptions)
     producer: int = 0
     producers: int = 1
@@ -128,7 +128,7 @@ class RoundRobinPartitions:
         """With keys, record i has key i mod len(keys). Without, it goes to partition (first + i) mod partitions."""
         self.keys: Sequence[bytes | None] = keys or (None,)
         self.partitions: Sequence[int | None]
-        """Partition of record i: entry i mod len(partitions). None: the client chooses it by the key."""
+        """Record i goes to the partition in entry i mod len(partitions). For None, the client chooses by the key."""
         if keys:
             self.partitions = (None,)
             turns = [partition_of_key(key, partitions) for key in keys]

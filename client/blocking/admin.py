@@ -579,7 +579,7 @@ class Admin(BlockingClient):
     ) -> TransactionList:
         """Return all transactional ids, or those in one of the `states`.
 
-        `min_duration_ms`: only transactions that have been open or ending for at least this long.
+        `min_duration_ms` selects the transactions that have been open or ending for at least this long.
         """
         return self._run(self._inner.list_transactions(states, min_duration_ms=min_duration_ms))
 

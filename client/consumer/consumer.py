@@ -152,7 +152,7 @@ class Consumer(ConsumerBase[V, K]):
         await self._runtime.assign(positions_of(partitions, start, self.config.start))
 
     async def assign_topics(self, topics: Iterable[str], start: Position | None = None) -> None:
-        """Read all present partitions of these topics, or of one topic, and no others. `start`: see `assign`."""
+        """Read all current partitions of these topics, or of one topic, and no others. `start` is as in `assign`."""
         await self._runtime.assign_topics(topics, start_of(start, self.config.start))
 
     async def seek(self, partition: TopicPartition, to: Position) -> None:

@@ -33,7 +33,7 @@ MessageId: TypeAlias = Callable[[Record], str | bytes]
 """A function that returns the id of a message, which is the same wherever the message is stored."""
 MAX_ID_BYTES = 1024
 DAY_MS = 24 * 60 * 60 * 1000
-_PLACE = struct.Struct(">IqqH")
+_RECORD_ID = struct.Struct(">IqqH")
 H = TypeVar("H", bound=Callable[[Record], object])
 
 
@@ -210,8 +210,8 @@ class Deduplicator:
                 )
             return b"m" + len(self._scope).to_bytes(4) + self._scope + message_id
         topic = record.topic.encode() if self._topic_id is None else self._topic_id(record.topic)
-        place = _PLACE.pack(record.partition, record.offset, record.timestamp_ms, len(topic))
-        return (b"n" if self._topic_id is None else b"i") + place + topic + self._scope
+        packed = _RECORD_ID.pack(record.partition, record.offset, record.timestamp_ms, len(topic))
+        return (b"n" if self._topic_id is None else b"i") + packed + topic + self._scope
 
 
 async def _to_the_end(marking: "asyncio.Task[None]") -> None:

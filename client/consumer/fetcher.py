@@ -76,7 +76,7 @@ class ConsumerFetcher:
         self.is_closed = False
         self._news = asyncio.Event()
         self._streams: dict[str, LeaderConsumeStream[PartitionCursor]] = {}
-        self._places: dict[PartitionCursor, LeaderConsumeStream[PartitionCursor]] = {}
+        self._stream_of: dict[PartitionCursor, LeaderConsumeStream[PartitionCursor]] = {}
         self._backoffs: dict[PartitionCursor, Backoff] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self._ending: dict[asyncio.Task[None], None] = {}
@@ -84,7 +84,7 @@ class ConsumerFetcher:
         self._mending: dict[PartitionCursor, asyncio.Task[None]] = {}
         self._nearest = NearestReplicaChooser(config.rack, session.metadata.catalog)
         self._at_followers: dict[PartitionCursor, None] = {}
-        """The cursors in `_places` whose stream leads to a follower."""
+        """The cursors in `_stream_of` whose stream leads to a follower."""
         self._returning: asyncio.Task[None] | None = None
         session.metadata.listeners.append(self._metadata_changed)
         session.connections.cluster.on_gone.append(self._start_afresh)
@@ -108,7 +108,7 @@ class ConsumerFetcher:
             cursor.expect_after(last_epoch)
         self.remove(partition)
         self.cursors[partition] = cursor
-        self._place(cursor)
+        self._assign(cursor)
         return cursor
 
     def remove(self, partition: TopicPartition) -> None:
@@ -130,7 +130,7 @@ class ConsumerFetcher:
         former = self.aside.pop(partition, None)
         if former is not None:
             cursor = self.cursors[partition] = former.again(position)
-            self._place(cursor)
+            self._assign(cursor)
             if former.error is not None:
                 self._stop(cursor, former.error)  # put_aside took it out of `errors`
 
@@ -145,7 +145,7 @@ class ConsumerFetcher:
         self.errors.clear()
         self.cursors = cursors
         for cursor in cursors.values():
-            self._place(cursor)
+            self._assign(cursor)
 
     def seek(self, cursor: PartitionCursor, offset: int) -> None:
         """Read from another offset. An error at the old position is dropped."""
@@ -166,7 +166,7 @@ class ConsumerFetcher:
         """Fetch again from the position."""
         if cursor.paused:
             cursor.paused = False
-            self._place(cursor)
+            self._assign(cursor)
 
     def stop(self, cursor: PartitionCursor, error: PenstockError) -> None:
         """Stop reading the partition until a seek, and hand this error to the application."""
@@ -195,7 +195,7 @@ class ConsumerFetcher:
         """See ConsumeStreamListener."""
         if cursor.is_stale(consumed):
             self._drop_unread(consumed, source)
-            self._place(cursor)
+            self._assign(cursor)
             return
         try:
             cursor.accept(consumed, source, check_crc=self._config.check_crc)
@@ -226,7 +226,7 @@ class ConsumerFetcher:
             self._fall_back(cursor, error.message, is_refusal=True)
             return
         error = with_name(error, cursor.topic_id, cursor.partition.topic)
-        self._places.pop(cursor, None)
+        self._stream_of.pop(cursor, None)
         former = self._mending.get(cursor)
         if former is None or former.done():
             self._mending[cursor] = asyncio.create_task(self._mend(cursor, error))
@@ -235,7 +235,7 @@ class ConsumerFetcher:
         """See ConsumeStreamListener."""
         self._session.metadata.refresh_soon()
         cursors = [cursor for cursor in cursors if cursor not in self._at_followers]
-        for cursor in [cursor for cursor in self._at_followers if self._places[cursor].address == address]:
+        for cursor in [cursor for cursor in self._at_followers if self._stream_of[cursor].address == address]:
             self._fall_back(cursor, f"the stream from {address} broke", is_refusal=False)
         if fault is None:
             return
@@ -244,7 +244,7 @@ class ConsumerFetcher:
             if self._is_too_often(cursor):
                 self._stop(cursor, _failed(cursor, fault))
 
-    # -- placing
+    # -- assigning cursors to streams
 
     def _new_cursor(self, topic_id: bytes, partition: TopicPartition, offset: int) -> PartitionCursor:
         if self.decoding is None:
@@ -262,7 +262,7 @@ class ConsumerFetcher:
             raise UnknownPartitionError(Reason.UNKNOWN_PARTITION, message)
         return known
 
-    def _place(self, cursor: PartitionCursor) -> None:
+    def _assign(self, cursor: PartitionCursor) -> None:
         """Assign the cursor to the present leader of its partition, or to a follower in the consumer's rack."""
         self._leave(cursor)
         if cursor.paused or cursor.stopped or self.cursors.get(cursor.partition) is not cursor:
@@ -284,7 +284,7 @@ class ConsumerFetcher:
         if (follower := self._nearest.follower_for(cursor)) is not None:
             self._at_followers[cursor] = None
         stream = self._stream_to(follower or address)
-        self._places[cursor] = stream
+        self._stream_of[cursor] = stream
         stream.assign(cursor)
 
     def _fall_back(self, cursor: PartitionCursor, why: str, *, is_refusal: bool) -> None:
@@ -292,7 +292,7 @@ class ConsumerFetcher:
         _LOG.debug("reading %s-%d from its leader for a while: %s", *cursor.partition, why)
         self._nearest.pause(cursor, self._session.clock.monotonic_ms(), is_refusal=is_refusal)
         self._session.metadata.refresh_soon()
-        self._place(cursor)
+        self._assign(cursor)
         if self._returning is None or self._returning.done():
             self._returning = asyncio.create_task(self._return_to_followers())
 
@@ -304,7 +304,7 @@ class ConsumerFetcher:
 
     def _leave(self, cursor: PartitionCursor) -> None:
         self._at_followers.pop(cursor, None)
-        stream = self._places.pop(cursor, None)
+        stream = self._stream_of.pop(cursor, None)
         if stream is not None:
             stream.unassign(cursor)
 
@@ -330,7 +330,7 @@ class ConsumerFetcher:
 
     def _move(self, cursor: PartitionCursor, offset: int) -> None:
         self.give_back(cursor, cursor.move(offset))
-        self._place(cursor)
+        self._assign(cursor)
 
     def _stop(self, cursor: PartitionCursor, error: PenstockError) -> None:
         self._leave(cursor)
@@ -375,14 +375,14 @@ class ConsumerFetcher:
                 continue
             topic = catalog.topics.get(cursor.partition.topic)
             if topic is None or topic.topic_id != cursor.topic_id:
-                self._place(cursor)
+                self._assign(cursor)
                 continue
             leadership = topic.partitions[cursor.partition.partition]
-            place = self._places.get(cursor)
+            stream = self._stream_of.get(cursor)
             address = self._nearest.follower_for(cursor) or catalog.leader_address(leadership)
-            moved = place is None or place.address != address
+            moved = stream is None or stream.address != address
             if leadership.leader_epoch > cursor.leader_epoch or (moved and cursor not in self._mending):
-                self._place(cursor)
+                self._assign(cursor)
 
     # -- recovery
 
@@ -390,10 +390,12 @@ class ConsumerFetcher:
         try:
             if await self._recover(cursor, error):
                 await self._session.clock.sleep_ms(self._backoff(cursor).next_ms())
-            if cursor not in self._places:  # perhaps it failed once more meanwhile, and `failed` left that to this task
-                self._place(cursor)
+            if (
+                cursor not in self._stream_of
+            ):  # perhaps it failed once more meanwhile, and `failed` left that to this task
+                self._assign(cursor)
         except PenstockError as raised:
-            if cursor not in self._places:  # else another leader has it now, and says so if the same is true there
+            if cursor not in self._stream_of:  # else another leader has it now, and says so if the same is true there
                 self._stop(cursor, raised)
         finally:
             if self._mending.get(cursor) is asyncio.current_task():
@@ -408,7 +410,7 @@ class ConsumerFetcher:
         reason = error.reason
         if reason in {Reason.NOT_LEADER, Reason.STALE_LEADER_EPOCH}:
             metadata.learn_leader(cursor.topic_id, cursor.partition.partition, error.metadata)
-            return cursor not in self._places
+            return cursor not in self._stream_of
         if reason is Reason.OFFSET_BELOW_START:
             return await self._reset(cursor, error)
         if reason is Reason.OFFSET_ABOVE_END:
@@ -439,7 +441,7 @@ class ConsumerFetcher:
         offset = await self._offset(cursor, to)
         if offset is None:
             return True
-        if cursor.fetch_offset == before and cursor not in self._places:
+        if cursor.fetch_offset == before and cursor not in self._stream_of:
             _LOG.warning(
                 "%s-%d: %d offsets are skipped: the record at %d was deleted before it was read. Reading goes on at %d",
                 *cursor.partition,
@@ -448,7 +450,7 @@ class ConsumerFetcher:
                 offset,
             )
             cursor.skip_to(offset)
-            self._place(cursor)
+            self._assign(cursor)
         return False
 
     async def _above_end(self, cursor: PartitionCursor, error: PenstockError) -> bool:
@@ -475,7 +477,7 @@ class ConsumerFetcher:
         """
         if cursor.fetch_offset > cursor.position:
             self.give_back(cursor, cursor.rewind())
-            self._place(cursor)
+            self._assign(cursor)
             return False
         try:
             end_offset = int(error.metadata["end_offset"])

@@ -160,13 +160,13 @@ def no_position(partition: TopicPartition) -> InvalidRequestError:
 
 def place_of(partition: TopicPartition, at: Position, now_ms: int) -> Place:
     """Check a position, and parse it if it is a text. Raises InvalidRequestError."""
-    place = named(at, now_ms) if isinstance(at, str) else at
-    if isinstance(place, int):
-        if not 0 <= place <= MAX_OFFSET:
-            raise invalid(f"offset {place} of {partition} is not 0 or more, and below 2**63")
-    elif not isinstance(place, str | Timestamp | BeforeEnd):
-        raise invalid(f"{place!r} is no position: give an offset, 'earliest', 'latest' or a Timestamp")
-    return place
+    position = named(at, now_ms) if isinstance(at, str) else at
+    if isinstance(position, int):
+        if not 0 <= position <= MAX_OFFSET:
+            raise invalid(f"offset {position} of {partition} is not 0 or more, and below 2**63")
+    elif not isinstance(position, str | Timestamp | BeforeEnd):
+        raise invalid(f"{position!r} is no position: give an offset, 'earliest', 'latest' or a Timestamp")
+    return position
 
 
 def setting_of(start: Start | str | None, now_ms: int) -> Start | None:

@@ -288,13 +288,13 @@ class ConsumerRuntime:
             one_of("isolation", isolation, ISOLATIONS)
         self.check_open()
         now_ms = self.dependencies.clock.wall_ms()
-        places = {partition: place_of(partition, at, now_ms) for partition, at in positions.items()}
-        for topic in dict.fromkeys(partition.topic for partition in places):
+        parsed = {partition: place_of(partition, at, now_ms) for partition, at in positions.items()}
+        for topic in dict.fromkeys(partition.topic for partition in parsed):
             await self.topic(topic)
         config = self.settings.config
-        ask = {partition: at for partition, at in places.items() if not isinstance(at, int)}
+        ask = {partition: at for partition, at in parsed.items() if not isinstance(at, int)}
         found = await find_places(self.session, ask, isolation or config.isolation, config.request_timeout_ms)
-        return {partition: at if isinstance(at, int) else found[partition].offset for partition, at in places.items()}
+        return {partition: at if isinstance(at, int) else found[partition].offset for partition, at in parsed.items()}
 
     async def ends_of(
         self,

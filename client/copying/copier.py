@@ -133,9 +133,9 @@ class TopicCopier:
 
     def _is_read(self, partition: int) -> bool:
         """Return whether the part of a partition was read, so that others need not wait for more of it."""
-        place = TopicPartition(self._source, partition)
-        is_assigned = place in self._consumer.assignment()
-        at = self._consumer.position(place) if is_assigned else self._offsets.get(partition, 0)
+        source_partition = TopicPartition(self._source, partition)
+        is_assigned = source_partition in self._consumer.assignment()
+        at = self._consumer.position(source_partition) if is_assigned else self._offsets.get(partition, 0)
         return partition not in self._parts or at >= self._parts[partition].stop
 
 

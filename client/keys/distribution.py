@@ -166,10 +166,10 @@ def _heavy(spread: KeyDistribution, name: Callable[[bytes], str]) -> Iterator[Ke
     if not keys:
         return
     texts = [f"key `{name(key.key)}` has {_most(key)}" for key in keys]
-    places = named(sorted({key.partition for key in keys if key.partition is not None}))
+    where = named(sorted({key.partition for key in keys if key.partition is not None}))
     yield KeySkewAdvice(
         KeySkewFinding.HEAVY_KEY,
-        f"{', '.join(texts)}: {places} will be the limit. More partitions do not help. Give such a key a second part "
+        f"{', '.join(texts)}: {where} will be the limit. More partitions do not help. Give such a key a second part "
         "that still keeps the order you need, such as a customer's number",
     )
 

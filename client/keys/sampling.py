@@ -60,7 +60,7 @@ def _windows(extent: PartitionBounds, size: int, count: int) -> Iterator[range]:
     """Divide the partition into `count` parts, and choose a window somewhere in each."""
     length = extent.end - extent.start
     for number in range(count):
-        begin, end = (extent.start + length * place // count for place in (number, number + 1))
+        begin, end = (extent.start + length * boundary // count for boundary in (number, number + 1))
         begin += int((number + 1) * _GOLDEN % 1 * (end - begin - size + 1))
         yield range(begin, min(begin + size, end))
 

@@ -85,9 +85,9 @@ class HeavyKeySketch:
 
     def _drop_light(self) -> None:
         """Drop at least half of the keys: a quarter at most is heavy in records, and another one in bytes."""
-        place = len(self._keys) * 3 // 4
-        records = sorted([key[0] for key in self._keys.values()])[place]
-        size = sorted([key[1] for key in self._keys.values()])[place]
+        cutoff = len(self._keys) * 3 // 4
+        records = sorted([key[0] for key in self._keys.values()])[cutoff]
+        size = sorted([key[1] for key in self._keys.values()])[cutoff]
         self._keys = {
             name: (max(0.0, key[0] - records), max(0.0, key[1] - size), key[2])
             for name, key in self._keys.items()

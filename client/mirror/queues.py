@@ -165,8 +165,8 @@ class QueueFollower:
         others = (one for one in existing.values() if one.name not in listed)
         old = (one.name for one in others if not one.topics or {*names.values()} & {*one.topics})
         self.notes = [f"queue {name!r} {ONLY_HERE}" for name in old]
-        places = {(one.setting.origin.topic_id, index) for one in topics for index in range(one.partitions)}
-        there = _only(self.there, lambda one: not topics or (one.topic_id, one.partition) in places)
+        partitions = {(one.setting.origin.topic_id, index) for one in topics for index in range(one.partitions)}
+        there = _only(self.there, lambda one: not topics or (one.topic_id, one.partition) in partitions)
         there = {name: first_page(one) if self._topics else one for name, one in there.items()}
         here = _only(found, lambda one: not one.source.endswith(one.topic_id))  # otherwise its state is its own
         read_ms, barrier, oldest = self._waiting or (now_ms, OutputBarrier(source, self._target, self._topics), there)

@@ -37,7 +37,7 @@ class AdvertisedBroker(NamedTuple):
     node_id: int
     is_fenced: bool
     has_controller: bool
-    """Without one, a node that is down is not fenced."""
+    """Whether the cluster has a controller. Without one, a node that is down is not fenced."""
 
 
 def outage(address: str, node: AdvertisedBroker, *, was_reached: bool, others_answer: bool) -> UnavailableError | None:

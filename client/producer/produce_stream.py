@@ -376,13 +376,13 @@ class LeaderProduceStream:
         now_ms: float,
     ) -> None:
         attempt = self._owner.next_attempt()
-        place = pb.PartitionBatch(
+        partition_batch = pb.PartitionBatch(
             batch_number=attempt,
             topic_id=lane.topic_id,
             partition=lane.partition,
             leader_epoch=lane.leader_epoch if lane.leader_epoch >= 0 else None,
         )
-        request.add_batch(place, flight.batch.sealed, flight.stamp)
+        request.add_batch(partition_batch, flight.batch.sealed, flight.stamp)
         lane.window.sent(flight, attempt)
         self._attempts[attempt] = (lane, now_ms, self._requests)
         self._unanswered += 1

@@ -71,7 +71,9 @@ class OngoingTransaction:
         They find out by themselves, a moment later, that the transaction was aborted.
         """
         name = error.metadata.get("resource") if isinstance(error, AccessDeniedError) else None
-        partitions = {place: topic for place, topic in self.partitions.items() if name not in (topic, place[0].hex())}
+        partitions = {
+            partition: topic for partition, topic in self.partitions.items() if name not in (topic, partition[0].hex())
+        }
         groups = {group: None for group in self.groups if group != name}
         is_less = len(partitions) + len(groups) < len(self.partitions) + len(self.groups)
         self.partitions, self.groups = partitions, groups

@@ -395,8 +395,8 @@ class _AvroTypeMapper:
         self._named: dict[str, Any] = {}
         """The complete schemas of records and enums, by their full names."""
 
-    def of(self, kind: Any, place: str) -> AvroTypeMapping:
-        """Map a type. `place` says where it is used, such as `Order.items`."""
+    def of(self, kind: Any, path: str) -> AvroTypeMapping:
+        """Map a type. `path` says where it is used, such as `Order.items`."""
         kind, limits = _bare(kind)
         if kind in self._known:
             return self._known[kind]
@@ -412,29 +412,29 @@ class _AvroTypeMapper:
             return self._enum(kind, {member: member.name for member in kind}, kind.__name__)
         if isinstance(kind, type) and kind.__module__.partition(".")[0] == "pydantic":
             if kind.__name__ in _OF_PYDANTIC:
-                return self.of(_OF_PYDANTIC[kind.__name__], place)
+                return self.of(_OF_PYDANTIC[kind.__name__], path)
             if kind.__name__.endswith("Url"):
                 return AvroTypeMapping("string", (kind,), str, kind)
-        return self._composed(kind, place)
+        return self._composed(kind, path)
 
-    def _composed(self, kind: Any, place: str) -> AvroTypeMapping:
+    def _composed(self, kind: Any, path: str) -> AvroTypeMapping:
         origin, parts = typing.get_origin(kind), typing.get_args(kind)
         if origin is Literal:
-            return self._literal(parts, place)
+            return self._literal(parts, path)
         if origin in {typing.Union, types.UnionType}:
-            return self._union([self.of(part, place) for part in parts], place)
+            return self._union([self.of(part, path) for part in parts], path)
         if origin in _ARRAYS and (len(parts) == 1 or (origin is tuple and parts[1:] == (...,))):
-            item = self.of(parts[0], place)
+            item = self.of(parts[0], path)
             load = each(_ARRAYS[origin], item.load)
             return AvroTypeMapping({"type": "array", "items": item.schema}, (Collection,), listed(item.dump), load)
         if origin in _MAPS and parts[0] is str:
-            item = self.of(parts[1], place)
+            item = self.of(parts[1], path)
             schema = {"type": "map", "values": item.schema}
             return AvroTypeMapping(schema, (Mapping,), values(item.dump), values(item.load))
         if origin in _MAPS:
-            raise TypeError(f"{_at(place)} has keys of the type {_name(parts[0])}: the keys of Avro's maps are str")
+            raise TypeError(f"{_at(path)} has keys of the type {_name(parts[0])}: the keys of Avro's maps are str")
         raise TypeError(
-            f"{_at(place)} has the type {_name(kind)}, which has no schema. "
+            f"{_at(path)} has the type {_name(kind)}, which has no schema. "
             "Use a type such as str, list[str], datetime, or a dataclass"
         )
 
@@ -487,22 +487,22 @@ class _AvroTypeMapper:
         self._known[kind] = AvroTypeMapping(full, kinds, lookup(symbols, name), lookup(members, name))
         return self._known[kind]._replace(schema=schema)
 
-    def _literal(self, allowed: tuple[Any, ...], place: str) -> AvroTypeMapping:
+    def _literal(self, allowed: tuple[Any, ...], path: str) -> AvroTypeMapping:
         if all(isinstance(value, str) and NAME.fullmatch(value) for value in allowed):
-            name = "".join(part[:1].upper() + part[1:] for part in place.split(".")) or "Choice"
+            name = "".join(part[:1].upper() + part[1:] for part in path.split(".")) or "Choice"
             return self._enum(Literal[allowed], {value: value for value in allowed}, name)
         kinds = {type(value) for value in allowed}
         if len(kinds) != 1 or not kinds <= _PLAIN.keys():
-            raise TypeError(f"{_at(place)} is a Literal of several types: use values of one type")
-        check = lookup({value: value for value in allowed}, f"value of {_at(place)}")
+            raise TypeError(f"{_at(path)} is a Literal of several types: use values of one type")
+        check = lookup({value: value for value in allowed}, f"value of {_at(path)}")
         return AvroTypeMapping(_PLAIN[kinds.pop()], tuple({type(value) for value in allowed}), check, check)
 
-    def _union(self, parts: Sequence[AvroTypeMapping], place: str) -> AvroTypeMapping:
+    def _union(self, parts: Sequence[AvroTypeMapping], path: str) -> AvroTypeMapping:
         branches = sorted(parts, key=lambda one: one.schema != "null")
         written = [self._written(one.schema) for one in branches]
         for kind in written:
             if written.count(kind) > 1:
-                text = f"{_at(place)} allows several types that are all {kind} in Avro: put each in a dataclass"
+                text = f"{_at(path)} allows several types that are all {kind} in Avro: put each in a dataclass"
                 raise TypeError(text)
         schema = [one.schema for one in branches]
         kinds = tuple(kind for one in branches for kind in one.kinds)
@@ -555,8 +555,8 @@ def _decimal(limits: Sequence[Any]) -> AvroTypeMapping:
     return AvroTypeMapping(schema, (Decimal,), None, short_decimal if places is None else None)
 
 
-def _at(place: str) -> str:
-    return place or "the schema"
+def _at(path: str) -> str:
+    return path or "the schema"
 
 
 def _name(kind: Any) -> str:

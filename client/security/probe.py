@@ -48,8 +48,8 @@ async def failure_where_it_listens(address: str, credentials: grpc.ChannelCreden
     ]
     with contextlib.suppress(OSError, UnicodeError):
         async with asyncio.timeout(TIMEOUT_S):
-            for *_, place in await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM):
-                details = await _failure(grpc_target(address_text(str(place[0]), port)), credentials, options)
+            for *_, socket_address in await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM):
+                details = await _failure(grpc_target(address_text(str(socket_address[0]), port)), credentials, options)
                 if not NOBODY_LISTENS.search(details):
                     return details
     return ""

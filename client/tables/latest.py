@@ -27,20 +27,20 @@ def latest_of(chunks: Iterable[Chunk], starts: Offsets, config: TableConfig) -> 
 
 
 def _steps(chunks: Iterable[Chunk], memory_bytes: int) -> Iterator[Chunk]:
-    places: dict[tuple[int, bytes], tuple[int, int, int]] = {}
+    candidates: dict[tuple[int, bytes], tuple[int, int, int]] = {}
     ends: Offsets = {}
     keyless = 0
     with SpooledTemporaryFile(memory_bytes) as file:
         for records, offsets in chunks:
             last = {(one.partition, one.key): one for one in records if one.key is not None}
-            places |= {key: (one.timestamp_ms, one.partition, one.offset) for key, one in last.items()}
+            candidates |= {key: (one.timestamp_ms, one.partition, one.offset) for key, one in last.items()}
             live = [tuple(one) for one in last.values() if one.value is not None]
             pickle.dump(sorted(live, key=lambda one: one[1:3]), file)
             keyless += sum(one.key is None for one in records)
             ends = offsets
         winners: dict[bytes | None, tuple[int, int, int]] = {}
-        for (_, key), place in places.items():
-            winners[key] = max(place, winners.get(key, place))
+        for (_, key), candidate in candidates.items():
+            winners[key] = max(candidate, winners.get(key, candidate))
         for records in _read_back(file):
             yield [one for one in records if winners[one.key] == (one.timestamp_ms, one.partition, one.offset)], {}
     if keyless:

@@ -84,8 +84,8 @@ def _parsed(name: str, bound: object, now_ms: int) -> ParsedBound:
             raise invalid(f"{name} is a datetime without a time zone: give it one, such as datetime.UTC")
         return Timestamp(-((_EPOCH - bound) // timedelta(milliseconds=1)))  # rounded up
     if isinstance(bound, str):
-        place = named(bound, now_ms)
-        return CommitPoint(place) if isinstance(place, int) else place
+        position = named(bound, now_ms)
+        return CommitPoint(position) if isinstance(position, int) else position
     if isinstance(bound, int):
         return commit_point(bound)
     if isinstance(bound, Timestamp | BeforeEnd):

@@ -252,11 +252,11 @@ def _in_order(parts: list[_Part], kind: pa.DataType, count: int) -> pa.Array:
     """Return one array with each element at its row. Other rows are null."""
     if len(parts) == 1 and len(parts[0][0]) == count:
         return converted(parts[0][1], kind)
-    places: list[int | None] = [None] * count
-    for place, row in enumerate(row for rows, _ in parts for row in rows):
-        places[row] = place
+    indexes: list[int | None] = [None] * count
+    for index, row in enumerate(row for rows, _ in parts for row in rows):
+        indexes[row] = index
     arrays = [converted(array, kind) for _, array in parts]
-    return pa.concat_arrays(arrays).take(pa.array(places, pa.int64())) if parts else pa.nulls(count, kind)
+    return pa.concat_arrays(arrays).take(pa.array(indexes, pa.int64())) if parts else pa.nulls(count, kind)
 
 
 def _column_of(records: Sequence[Record], field: str) -> list[Any]:

@@ -74,8 +74,8 @@ class _ScanConsumer(Consumer):
         """Look up a bound. `default` is for the partitions that a mapping does not name."""
         if isinstance(at, CommitPoint):
             return {one.partition: at for one in partitions}
-        given, place = (at, default) if isinstance(at, dict) else ({}, at)
-        found = self._run(self._runtime.offsets(dict.fromkeys(partitions, place)))
+        given, fallback = (at, default) if isinstance(at, dict) else ({}, at)
+        found = self._run(self._runtime.offsets(dict.fromkeys(partitions, fallback)))
         return {one.partition: given.get(one.partition, CommitPoint(offset)) for one, offset in found.items()}
 
     def begin(self, starts: Mapping[TopicPartition, CommitPoint]) -> None:

@@ -11,7 +11,7 @@ import pytest
 from penstock.chaos.cluster import Action
 from penstock.chaos.faults.base import Fault, Hit, Injected, Shape, Site
 from penstock.chaos.faults.membership import FAULTS
-from penstock.chaos.faults.reassigning import Place, describe, live_nodes, off_node, settled
+from penstock.chaos.faults.reassigning import PartitionPlacement, describe, live_nodes, off_node, settled
 from penstock.chaos.faults.targets import until_healthy
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
@@ -61,7 +61,7 @@ async def inject(site: Site, name: str, seed: int = 0) -> Injected:
     return await fault.inject(site, fault.draw(random.Random(f"{name}/{seed}"), SHAPE))
 
 
-async def places(site: Site) -> dict[int, Place]:
+async def places(site: Site) -> dict[int, PartitionPlacement]:
     return {place.partition: place for place in settled(await describe(site))}
 
 
@@ -163,5 +163,5 @@ def test_without_peer_addresses_the_controller_cannot_be_asked(tmp_path: Path) -
     ],
 )
 def test_replicas_without_a_node(replicas: tuple[int, ...], live: list[int], target: tuple[int, ...]) -> None:
-    place = Place("t", b"t", 0, 1, replicas, replicas)
+    place = PartitionPlacement("t", b"t", 0, 1, replicas, replicas)
     assert off_node(place, 3, 2, live, Counter({1: 5, 3: 5, 4: 2})) == target

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 import grpc
 
 from penstock.chaos.faults.base import Group
-from penstock.chaos.faults.storms import Storm
+from penstock.chaos.faults.storms import RebalanceStormMembers
 from penstock.v1 import group_service_pb2 as pb
 from penstock.v1 import group_service_pb2_grpc
 from penstock.v1.common_pb2 import TopicPartition
@@ -37,7 +37,7 @@ async def test_who_has_left_says_nothing_any_more() -> None:
     group_service_pb2_grpc.add_GroupServiceServicer_to_server(coordinator, server)
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
-    storm = Storm({1: f"127.0.0.1:{port}"}, Group("g", ("t",)), random.Random(1))
+    storm = RebalanceStormMembers({1: f"127.0.0.1:{port}"}, Group("g", ("t",)), random.Random(1))
     try:
         await storm._member(1, stays_s=0.0)
     finally:

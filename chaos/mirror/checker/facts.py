@@ -95,7 +95,7 @@ class MirrorFacts:
 
     calls: dict[str, list[Call]] = field(default_factory=lambda: defaultdict(list))
     lines: dict[str, list[Entry]] = field(default_factory=lambda: defaultdict(list))
-    """Like the calls, the single lines are grouped by `f`, in order. Each of these entries has its number as `line`."""
+    """The single lines. Like `calls`, they are grouped by `f`, in order. Each entry has its number as `line`."""
     logs: dict[tuple[str, str], dict[Partition, Log]] = field(default_factory=lambda: defaultdict(dict))
     """The logs of the final reading, by cluster and isolation."""
 

@@ -64,7 +64,7 @@ def _of_source(facts: MirrorFacts) -> Iterator[tuple[Partition, Stored]]:
         yield from ((partition, one) for one in log.records.values() if not facts.is_written_at(TARGET, one.value))
 
 
-def _source_places(facts: MirrorFacts) -> dict[int, tuple[Partition, int]]:
+def _source_locations(facts: MirrorFacts) -> dict[int, tuple[Partition, int]]:
     partitions = facts.committed[SOURCE].items()
     return {one.value: (partition, offset) for partition, known in partitions for offset, one in known.items()}
 
@@ -107,10 +107,10 @@ class ShiftedRecord:
 
     def find(self, facts: MirrorFacts) -> Iterator[Anomaly]:
         """As Check."""
-        places = _source_places(facts)
+        locations = _source_locations(facts)
         for partition, one in _of_source(facts):
-            if (place := places.get(one.value)) is not None and place != (partition, one.offset):
-                (topic, index), offset = place
+            if (location := locations.get(one.value)) is not None and location != (partition, one.offset):
+                (topic, index), offset = location
                 text = f"value {one.value} is at offset {one.offset}, but at {offset} of {topic}-{index} in the source"
                 yield anomaly(self.kind, text, partition, *facts.operations_of(one.value))
 
@@ -143,9 +143,9 @@ class UncommittedRecord:
 
     def find(self, facts: MirrorFacts) -> Iterator[Anomaly]:
         """As Check."""
-        places = _source_places(facts)
+        locations = _source_locations(facts)
         for partition, one in _of_source(facts):
-            if why := self._why(facts, partition, one, is_committed=one.value in places):
+            if why := self._why(facts, partition, one, is_committed=one.value in locations):
                 text = f"value {one.value} is at offset {one.offset}, but {why}"
                 yield anomaly(self.kind, text, partition, *facts.operations_of(one.value))
 
@@ -165,11 +165,11 @@ class DoubledRecord:
 
     def find(self, facts: MirrorFacts) -> Iterator[Anomaly]:
         """As Check."""
-        places: dict[int, list[tuple[Partition, int]]] = defaultdict(list)
+        locations: dict[int, list[tuple[Partition, int]]] = defaultdict(list)
         for partition, log in facts.logs[TARGET, UNCOMMITTED].items():
             for one in log.records.values():
-                places[one.value].append((partition, one.offset))
-        for value, found in places.items():
+                locations[one.value].append((partition, one.offset))
+        for value, found in locations.items():
             if len(found) > 1 and value in facts.writes and facts.writes[value].call.invoke["f"] != "probe":
                 text = f"value {value} is at offsets {', '.join(str(offset) for _, offset in found)}"
                 yield anomaly(self.kind, text, found[0][0], *facts.operations_of(value))

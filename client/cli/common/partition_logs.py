@@ -110,7 +110,7 @@ def _figures(log: LogDescription | None, *, compacts: bool) -> tuple[int | None,
 
 
 def show_logs(settings: Settings, found: Sequence[BrokerLogs], compacted: Mapping[bytes, bool]) -> int:
-    """Show the logs of brokers. Returns the exit code. `compacted`: topic id to whether the topic is compacted."""
+    """Show the logs of brokers, and return the exit code. `compacted` says by topic id whether a topic is compacted."""
     rows: list[Sequence[Cell]] = []
     for one in found:
         for log in one.logs:

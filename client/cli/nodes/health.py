@@ -136,9 +136,9 @@ def without_controller(brokers: Sequence[BrokerDescription], silent: Collection[
     wanted = needed - len(voters) + len(lost)
     situation = "All nodes answer."
     if missing:
-        places = [f"{broker.node_id} ({address_text(broker.host, broker.port)})" for broker in missing]
-        one = len(places) == 1
-        situation = f"Node{'s' * (not one)} {_listed(places, 'and')} {'does' if one else 'do'} not answer."
+        labels = [f"{broker.node_id} ({address_text(broker.host, broker.port)})" for broker in missing]
+        one = len(labels) == 1
+        situation = f"Node{'s' * (not one)} {_listed(labels, 'and')} {'does' if one else 'do'} not answer."
     if wanted > 0:
         works = (
             "Clients can list and describe topics. They cannot publish, consume or commit, and nothing can be changed, "

@@ -170,13 +170,13 @@ def reset(
         raise typer.BadParameter("give either --to, as in `--to earliest`, or --forget")
     if forget and (scope.partitions or not scope.topics):
         raise typer.BadParameter("name the topics to forget, without partitions, as in `--topic mails`")
-    place = None if to is None else place_option(to, "--to")
+    position = None if to is None else place_option(to, "--to")
 
     async def once(admin: Admin) -> int:
-        if place is None:
+        if position is None:
             return await _forget(settings, admin, name, scope.topics or [])
         topics, chosen = scope.topics, scope.partitions
-        offsets = await admin.reset_queue(name, place, topics=topics, partitions=chosen, validate_only=True)
+        offsets = await admin.reset_queue(name, position, topics=topics, partitions=chosen, validate_only=True)
         if not offsets:
             text = f"queue {name!r} has not begun in any topic: name one with --topic"
             raise InvalidRequestError(Reason.INVALID_ARGUMENT, text)

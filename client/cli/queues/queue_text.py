@@ -223,8 +223,10 @@ def queue_document(queue: QueueDescription) -> dict[str, Any]:
 
 
 def _partition_document(one: QueuePartitionDescription) -> dict[str, Any]:
-    place = {name: getattr(one, name) for name in ("topic", "partition", "start_offset", "end_offset", "full")}
-    return _with_errors(place | asdict(one.counts), error=one.error)
+    partition_fields = {
+        name: getattr(one, name) for name in ("topic", "partition", "start_offset", "end_offset", "full")
+    }
+    return _with_errors(partition_fields | asdict(one.counts), error=one.error)
 
 
 def offset_document(one: QueueOffset) -> dict[str, Any]:

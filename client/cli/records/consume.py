@@ -212,13 +212,13 @@ def _is_at_end(consumer: Consumer, ends: Mapping[TopicPartition, int]) -> bool:
     return len(done) == len(ends)
 
 
-async def _find(admin: Admin, job: StandaloneConsumeJob, place: Place) -> dict[TopicPartition, int]:
+async def _find(admin: Admin, job: StandaloneConsumeJob, position: Place) -> dict[TopicPartition, int]:
     """Return the offset of a position in each partition that is read."""
     isolation = job.options["isolation"]
     return {
         TopicPartition(topic, partition): offset
         for topic in job.topics
-        for partition, offset in (await offsets_at(admin, topic, place, job.partitions or None, isolation)).items()
+        for partition, offset in (await offsets_at(admin, topic, position, job.partitions or None, isolation)).items()
     }
 
 
@@ -441,10 +441,10 @@ def _range(
     """Return where to start, and where to stop."""
     if from_beginning and offset is not None:
         raise typer.BadParameter("--offset and --from-beginning cannot be used together")
-    stop = None if until is None else _place(until, "--until", partitions)
+    stop = None if until is None else _position_option(until, "--until", partitions)
     if offset is None:
         return "earliest" if from_beginning or until is not None else "latest", stop
-    start = _place(offset, "--offset", partitions)
+    start = _position_option(offset, "--offset", partitions)
     if _is_backwards(start, stop):
         raise typer.BadParameter(f"{until!r} is not after --offset {offset!r}", param_hint="--until")
     return start, stop
@@ -456,11 +456,11 @@ def _is_backwards(start: Place, stop: Place | None) -> bool:
     return isinstance(start, int) and isinstance(stop, int) and start >= stop
 
 
-def _place(text: str, option: str, partitions: Sequence[int] | None) -> Place:
-    place = place_option(text, option)
-    if isinstance(place, int) and not partitions:
+def _position_option(text: str, option: str, partitions: Sequence[int] | None) -> Place:
+    position = place_option(text, option)
+    if isinstance(position, int) and not partitions:
         raise typer.BadParameter("an offset needs --partition: each partition has its own", param_hint=option)
-    return place
+    return position
 
 
 def _formatter(settings: Settings, properties: Sequence[str], encoding: BytesEncoding) -> Formatter:

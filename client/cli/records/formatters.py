@@ -83,9 +83,9 @@ def tsv_formatter(encoding: BytesEncoding) -> Formatter:
         return rb"\N" if data is None else _escaped(encoded(data, encoding))
 
     def write(record: Record) -> bytes:
-        place = f"{record.topic}\t{record.partition}\t{record.offset}\t{record.timestamp_ms}".encode()
+        prefix = f"{record.topic}\t{record.partition}\t{record.offset}\t{record.timestamp_ms}".encode()
         headers = b",".join(_escaped(name.encode()) + b":" + cell(value) for name, value in record.headers)
-        return b"\t".join((place, cell(record.key), cell(record.value), headers)) + b"\n"
+        return b"\t".join((prefix, cell(record.key), cell(record.value), headers)) + b"\n"
 
     return write
 

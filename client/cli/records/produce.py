@@ -170,8 +170,8 @@ class ConsoleProducer:
         if isinstance(reason, InputError) and reason.line is not None:
             return InputStoppedError(f"{reason}; this line and the rest were not sent", position)
         why = str(reason) if isinstance(reason, InputError) else "interrupted"
-        place = f" after {self._reading.place(tally.last_line)}" if tally.last_line else ""
-        return InputStoppedError(why + place, position)
+        location = f" after {self._reading.place(tally.last_line)}" if tally.last_line else ""
+        return InputStoppedError(why + location, position)
 
     def _progress(self) -> tuple[int, str]:
         done = self.tally.acknowledged.total()
@@ -288,14 +288,14 @@ def _failure_lines(tally: DeliveryCounters, progress: InputProgress) -> Iterable
 
 def _error_of(tally: DeliveryCounters, stopped: InputStoppedError | None, progress: InputProgress) -> dict[str, Any]:
     if stopped:
-        place = {} if stopped.position is None else _place(stopped.position, progress)
-        return {"reason": "INPUT", "message": str(stopped), "metadata": place}
+        location = {} if stopped.position is None else _location_fields(stopped.position, progress)
+        return {"reason": "INPUT", "message": str(stopped), "metadata": location}
     line, error = tally.shown[0]
     document = error_document(error)
     return document | {"metadata": document["metadata"] | {"line": str(line)}}
 
 
-def _place(position: InputPosition, progress: InputProgress) -> dict[str, str]:
+def _location_fields(position: InputPosition, progress: InputProgress) -> dict[str, str]:
     if progress.shares_lines:
         return {"from_record": str(progress.passed_by + position.number)}
     return {"from_line": str(position.line)}
@@ -358,8 +358,8 @@ def _text(data: bytes | None) -> str | None:
 
 def _document(entry: InputRecord) -> dict[str, Any]:
     headers = [{"name": name, **_field("value", value)} for name, value in entry.headers]
-    place = {"line": entry.line, "partition": entry.partition, "timestamp_ms": entry.timestamp_ms}
-    return place | {"headers": headers} | _field("key", entry.key) | _field("value", entry.value)
+    location = {"line": entry.line, "partition": entry.partition, "timestamp_ms": entry.timestamp_ms}
+    return location | {"headers": headers} | _field("key", entry.key) | _field("value", entry.value)
 
 
 def _field(name: str, data: bytes | None) -> dict[str, str | None]:

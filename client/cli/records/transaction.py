@@ -132,7 +132,7 @@ def abort(settings: Settings, names: Names) -> int:
     return ask(settings, once)
 
 
-def _place(one: TransactionParticipant) -> str:
+def _participant_name(one: TransactionParticipant) -> str:
     if one.group_id is not None:
         return f"group {one.group_id}"
     return f"{one.topic or 'deleted topic'}[{one.partition}]"
@@ -148,7 +148,7 @@ def _row(one: TransactionSummary) -> tuple[str | int | None, ...]:
         one.participants,
         f"{one.producer_id}/{one.producer_epoch}",
         one.coordinator,
-        " ".join(map(_place, one.unfinished)) or None,
+        " ".join(map(_participant_name, one.unfinished)) or None,
     )
 
 

@@ -174,11 +174,11 @@ def _length(parts: Mapping[int, range]) -> int:
 def _show(settings: Settings, endpoints: TopicCopyEndpoints, records: int, *, is_complete: bool) -> int:
     names = (endpoints.source.name, endpoints.target.name)
     counts = [len(one.partitions) for one in (endpoints.source, endpoints.target)]
-    places = [f"{name} ({count} partition{'s' * (count != 1)})" for name, count in zip(names, counts, strict=True)]
+    labels = [f"{name} ({count} partition{'s' * (count != 1)})" for name, count in zip(names, counts, strict=True)]
     verb = "could copy up to" if settings.dry_run else "copied"
     document = {"source": names[0], "target": names[1], "records": records}
     document |= {"is_complete": is_complete, "dry_run": settings.dry_run}
     table = OutputTable(("source", "target", "records"), [(*names, records)])
-    line = f"{verb} {records:,} record{'s' * (records != 1)} from {places[0]} to {places[1]}"
+    line = f"{verb} {records:,} record{'s' * (records != 1)} from {labels[0]} to {labels[1]}"
     show(settings, document, table if settings.format is Format.TSV else line)
     return EXIT_OK

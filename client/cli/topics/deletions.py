@@ -45,8 +45,8 @@ async def deletions_by(admin: Admin, planned: TopicDescription) -> DeletionWarni
             return None
         if begins or ms < old_ms:
             young = Timestamp(max(0, SystemClock().wall_ms() - int(min(ms, MAX_DURATION_MS)) + MARGIN_MS))
-            places: tuple[Place, ...] = "earliest", "latest" if begins else young, "latest"
-            starts, kept, ends = [await offsets_at(admin, name, place, led) for place in places]
+            positions: tuple[Place, ...] = "earliest", "latest" if begins else young, "latest"
+            starts, kept, ends = [await offsets_at(admin, name, position, led) for position in positions]
             count = figures["records"] = sum(kept[index] - starts[index] for index in led)
             how = "all but the latest of each key" if begins else "by their age"
             lines += [f"up to {count:,} of {sum(ends.values()) - sum(starts.values()):,} records, {how}"] * (count > 0)

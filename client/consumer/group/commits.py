@@ -173,8 +173,11 @@ class OffsetCommitter:
             if is_retriable(error) or is_unknown(error):
                 return error
             ids = [offset.topic_id for offset in request.offsets]
-            named = {place: with_name(error, topic_id, place.topic) for place, topic_id in zip(asked, ids, strict=True)}
-            denied = {place: why for place, why in named.items() if denied_topic(why) == place.topic}
+            named = {
+                partition: with_name(error, topic_id, partition.topic)
+                for partition, topic_id in zip(asked, ids, strict=True)
+            }
+            denied = {partition: why for partition, why in named.items() if denied_topic(why) == partition.topic}
             self._settle(batch, denied or dict.fromkeys(asked, error))
             return error if denied else None  # the others go on without a topic that the user may not read
         return self._results(batch, asked, [result.error for result in answer.results])

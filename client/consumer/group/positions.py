@@ -59,142 +59,142 @@ class ConsumerPositions:
     """The offsets up to which each partition of a member is handed out, done and committed."""
 
     def __init__(self) -> None:
-        self._places: dict[TopicPartition, _PartitionPositions] = {}
+        self._states: dict[TopicPartition, _PartitionPositions] = {}
         self._in_hand: dict[TopicPartition, None] = {}
 
     def add_partition(self, partition: TopicPartition, position: int, *, is_settled: bool = True) -> None:
         """Begin at `position`. Unless it `is_settled`, this offset is committed although nothing was handed out."""
         point = CommitPoint(position)
-        self._places[partition] = _PartitionPositions(point, point, position if is_settled else None, point)
+        self._states[partition] = _PartitionPositions(point, point, position if is_settled else None, point)
         self._in_hand.pop(partition, None)
 
     def remove(self, partition: TopicPartition) -> None:
         """Forget a partition."""
-        self._places.pop(partition, None)
+        self._states.pop(partition, None)
         self._in_hand.pop(partition, None)
 
     def tenure(self, partition: TopicPartition) -> object:
         """Return a token that identifies the current ownership of the partition, or None if it is not owned."""
-        return self._places.get(partition)
+        return self._states.get(partition)
 
     def hand_out(self, partition: TopicPartition, position: int, epoch: int | None) -> None:
         """Note that the records before `position` were handed out. `epoch` is the leader epoch of the last one."""
-        place = self._places.get(partition)
-        if place is not None and position != place.position.offset:
-            place.position = CommitPoint(position, epoch)
+        state = self._states.get(partition)
+        if state is not None and position != state.position.offset:
+            state.position = CommitPoint(position, epoch)
             self._in_hand[partition] = None
 
     def send_ahead(self, partitions: Iterable[TopicPartition]) -> None:
         """Note that records of these partitions, and of no others, were passed to the application's thread."""
         ahead = set(partitions)
-        for partition, place in self._places.items():
-            place.ahead = partition in ahead
+        for partition, state in self._states.items():
+            state.ahead = partition in ahead
 
     def ask(self) -> None:
         """Note that the application asks for more records: it is done with those that were handed out."""
         if not self._in_hand:
             return
         for partition in list(self._in_hand):
-            place = self._places.get(partition)
-            if place is not None:
-                place.asked = place.position
+            state = self._states.get(partition)
+            if state is not None:
+                state.asked = state.position
         self._in_hand.clear()
 
     def take_back(self) -> dict[TopicPartition, int]:
         """Note that the last records did not reach the application. Return the offsets at which they begin."""
-        back = {partition: self._places[partition] for partition in self._in_hand if partition in self._places}
-        for place in back.values():
-            place.position = place.asked
+        back = {partition: self._states[partition] for partition in self._in_hand if partition in self._states}
+        for state in back.values():
+            state.position = state.asked
         self._in_hand.clear()
-        return {partition: place.asked.offset for partition, place in back.items()}
+        return {partition: state.asked.offset for partition, state in back.items()}
 
     def seek(self, partition: TopicPartition, position: int) -> None:
         """Note that the application reads from `position` on."""
-        place = self._places.get(partition)
-        if place is not None:
-            if place.position.offset == place.back:
-                place.restart = position
-            place.position = place.asked = CommitPoint(position)
-            place.sought = True
+        state = self._states.get(partition)
+        if state is not None:
+            if state.position.offset == state.back:
+                state.restart = position
+            state.position = state.asked = CommitPoint(position)
+            state.sought = True
             self._in_hand.pop(partition, None)
 
     def withhold(self, partition: TopicPartition) -> None:
         """From now on only process() commits offsets of this partition."""
-        place = self._places.get(partition)
-        if place is not None:
-            place.withheld = True
+        state = self._states.get(partition)
+        if state is not None:
+            state.withheld = True
 
     def is_in_hand(self, partition: TopicPartition) -> bool:
         """Return whether the application may have records of this partition that are not done."""
-        place = self._places.get(partition)
-        return partition in self._in_hand or (place is not None and place.ahead)
+        state = self._states.get(partition)
+        return partition in self._in_hand or (state is not None and state.ahead)
 
     def is_untouched(self, partition: TopicPartition) -> bool:
         """Return whether the application was given nothing of this partition since it was added, and has not sought."""
-        place = self._places.get(partition)
-        return place is None or place.position is place.began
+        state = self._states.get(partition)
+        return state is None or state.position is state.began
 
     def position(self, partition: TopicPartition) -> int | None:
         """Return the offset after the last record that was handed out.
 
         If the partition is withheld: the last committed offset, or the first position if nothing was committed.
         """
-        place = self._places.get(partition)
-        if place is None:
+        state = self._states.get(partition)
+        if state is None:
             return None
-        if place.withheld:
-            return place.stable
-        return place.position.offset
+        if state.withheld:
+            return state.stable
+        return state.position.offset
 
     def asked_past(self, partitions: Iterable[TopicPartition] | None = None) -> dict[TopicPartition, CommitPoint]:
         """Return the offsets for an automatic commit."""
-        return {p: place.asked for p, place in self._chosen(partitions) if place.is_due()}
+        return {p: state.asked for p, state in self._chosen(partitions) if state.is_due()}
 
     def unsettled(self, partitions: Iterable[TopicPartition] | None = None) -> dict[TopicPartition, CommitPoint]:
         """Return first positions that must be committed, if nothing else was committed for their partitions."""
         chosen = self._chosen(partitions)
-        return {p: place.began for p, place in chosen if place.settled is None and place.overruled is None}
+        return {p: state.began for p, state in chosen if state.settled is None and state.overruled is None}
 
     def handed_out(self, partitions: Iterable[TopicPartition] | None = None) -> dict[TopicPartition, CommitPoint]:
         """Return the offsets for a commit in which the application names none: all records that were handed out."""
-        chosen = [(p, place) for p, place in self._chosen(partitions) if not place.withheld]
-        return {p: place.position for p, place in chosen if place.position.offset != place.settled}
+        chosen = [(p, state) for p, state in self._chosen(partitions) if not state.withheld]
+        return {p: state.position for p, state in chosen if state.position.offset != state.settled}
 
     def overrule(self, partitions: Iterable[TopicPartition]) -> None:
         """Note that the application commits these itself. Automatic commits wait until it asks for more records."""
-        for _, place in self._chosen(partitions):
-            place.overruled = place.asked
+        for _, state in self._chosen(partitions):
+            state.overruled = state.asked
 
     def committed(self, partition: TopicPartition, offset: int) -> None:
         """Note that this offset is committed."""
-        place = self._places.get(partition)
-        if place is not None:
-            place.settled = offset
-            place.restart = None
-            place.sought = place.sought and offset > place.position.offset  # a higher offset is from before the seek
+        state = self._states.get(partition)
+        if state is not None:
+            state.settled = offset
+            state.restart = None
+            state.sought = state.sought and offset > state.position.offset  # a higher offset is from before the seek
 
     def is_uncommitted(self, partition: TopicPartition) -> bool:
         """Return whether records of this partition were handed out and are not committed."""
-        place = self._places.get(partition)
-        return place is not None and not place.withheld and place.position.offset != place.back
+        state = self._states.get(partition)
+        return state is not None and not state.withheld and state.position.offset != state.back
 
     def go_back(self) -> dict[TopicPartition, int]:
         """Go back to the committed offsets, or where the application has sought to.
 
         Return the new positions that differ from the present ones.
         """
-        back = {partition: place.back for partition, place in self._places.items() if self.is_uncommitted(partition)}
+        back = {partition: state.back for partition, state in self._states.items() if self.is_uncommitted(partition)}
         for partition, offset in back.items():
-            place = self._places[partition]
-            place.position = place.asked = CommitPoint(offset)
-            place.overruled = None
+            state = self._states[partition]
+            state.position = state.asked = CommitPoint(offset)
+            state.overruled = None
             self._in_hand.pop(partition, None)
         return back
 
     def _chosen(self, partitions: Iterable[TopicPartition] | None) -> list[tuple[TopicPartition, _PartitionPositions]]:
         if partitions is None:
-            return list(self._places.items())
-        return [(partition, self._places[partition]) for partition in partitions if partition in self._places]
+            return list(self._states.items())
+        return [(partition, self._states[partition]) for partition in partitions if partition in self._states]
 
 
 # Former names, which programs may still import.

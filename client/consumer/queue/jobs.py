@@ -84,15 +84,15 @@ def jobs_of(response: pb.TakeResponse, sent_ms: int, owner: str) -> list[Job]:
     until_ms = held_until_ms(sent_ms + response.waited.ToMilliseconds(), duration_ms)
     jobs, most = list[Job](), response.max_deliveries
     for given in response.jobs:
-        has, place, time_ms = given.HasField, (given.topic, given.partition, given.offset), NO_TIME_MS
+        has, location, time_ms = given.HasField, (given.topic, given.partition, given.offset), NO_TIME_MS
         if has("time"):
             time = given.time
             time_ms = time.seconds * 1000 + time.nanos // 1_000_000
         key, value = given.key if has("key") else None, given.value if has("value") else None
         headers = tuple([(one.key, one.value if one.HasField("value") else None) for one in given.headers])
-        job: Job = tuple.__new__(Job, (*place, time_ms, key, value, headers, NO_LEADER_EPOCH))
+        job: Job = tuple.__new__(Job, (*location, time_ms, key, value, headers, NO_LEADER_EPOCH))
         job.deliveries = given.deliveries
-        job.lease = Lease(given.receipt, place, owner, duration_ms, until_ms)
+        job.lease = Lease(given.receipt, location, owner, duration_ms, until_ms)
         job.lease.is_last = 0 < most <= job.deliveries or (response.suspect and not most)
         jobs.append(job)
     return jobs

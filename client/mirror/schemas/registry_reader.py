@@ -67,12 +67,12 @@ class RegistryReader:
 
     async def add_id(self, schema_id: int, into: RegistryContents) -> bool:
         """Add the versions that have an id. Return whether there are any. Its references may be missing."""
-        places = await self._http.get(f"/schemas/ids/{schema_id}/versions?deleted=true")
+        usages = await self._http.get(f"/schemas/ids/{schema_id}/versions?deleted=true")
         is_found = False
-        for place in of_type(places or [], list, "a list of versions")[:MAX_SCHEMA_SUBJECTS]:
-            subject = subject_of(of_type(place, dict, "a version").get("subject"), self._context)
+        for usage in of_type(usages or [], list, "a list of versions")[:MAX_SCHEMA_SUBJECTS]:
+            subject = subject_of(of_type(usage, dict, "a version").get("subject"), self._context)
             if not subject.startswith(_OTHER_CONTEXT):
-                listed = await self._version(VersionKey(subject, number_of(place.get("version"), "a version")))
+                listed = await self._version(VersionKey(subject, number_of(usage.get("version"), "a version")))
                 if listed is not None:
                     self._put(listed, into)
                     await self._read_level(subject, into)

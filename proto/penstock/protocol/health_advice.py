@@ -8,7 +8,9 @@ from penstock.protocol.printable import command_line, shell_word
 
 ATTACHING, SKIPPING = " --attach", " --skip-damaged"
 """These suffixes follow the backup's name in a topic's setting `restoring`, if the restore began with these options."""
-_PLACES = re.compile(r"(?P<command>penstock \w+ [\w-]+) \{(?P<argument>\w+)\} ?(?P<options>[^`{]*)|\{(?P<word>\w+)\}")
+_PLACEHOLDERS = re.compile(
+    r"(?P<command>penstock \w+ [\w-]+) \{(?P<argument>\w+)\} ?(?P<options>[^`{]*)|\{(?P<word>\w+)\}"
+)
 """Matches a placeholder for a name in a remedy, as the argument of a command or elsewhere."""
 
 
@@ -368,16 +370,17 @@ def advice_for(problem: Problem) -> Advice | None:
     if found is None:
         return None
     return Advice(
-        found.effect, _PLACES.sub(lambda place: _filled(place, _AdvicePlaceholders(problem.metadata)), found.remedy)
+        found.effect,
+        _PLACEHOLDERS.sub(lambda match: _filled(match, _AdvicePlaceholders(problem.metadata)), found.remedy),
     )
 
 
-def _filled(place: re.Match[str], names: Mapping[str, str]) -> str:
+def _filled(match: re.Match[str], names: Mapping[str, str]) -> str:
     """Fill in a placeholder safely, because users choose these names and an administrator runs the commands."""
-    if place["command"]:
-        return command_line(place["command"], names[place["argument"]], options=place["options"])
-    text = names[place["word"]]
-    name = text.removesuffix(SKIPPING).removesuffix(ATTACHING) if place["word"] == "backup" else text
+    if match["command"]:
+        return command_line(match["command"], names[match["argument"]], options=match["options"])
+    text = names[match["word"]]
+    name = text.removesuffix(SKIPPING).removesuffix(ATTACHING) if match["word"] == "backup" else text
     return shell_word(name) + text.removeprefix(name)
 
 

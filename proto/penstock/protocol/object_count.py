@@ -71,8 +71,8 @@ def _field(data: memoryview, at: int) -> tuple[int, int, int] | None:
 def _varint(data: memoryview, at: int) -> tuple[int, int]:
     """Return a number, or -1 if there is none, and where it ends."""
     number = 0
-    for place, byte in enumerate(data[at : at + 10]):
-        number |= (byte & 0x7F) << 7 * place
+    for index, byte in enumerate(data[at : at + 10]):
+        number |= (byte & 0x7F) << 7 * index
         if byte < 0x80:
-            return number if number < 1 << 64 else -1, at + place + 1
+            return number if number < 1 << 64 else -1, at + index + 1
     return -1, at

@@ -194,8 +194,8 @@ def _encode_each(
         sizes = [size + len(own) for size, own in zip(sizes, headers, strict=True)]
     columns.insert(0, _looked_up(_RECORDS, _RECORD, sizes))
     woven = [b""] * (len(columns) * count)
-    for place, column in enumerate(columns):
-        woven[place :: len(columns)] = column
+    for slot, column in enumerate(columns):
+        woven[slot :: len(columns)] = column
     return woven
 
 

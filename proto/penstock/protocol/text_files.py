@@ -137,6 +137,6 @@ def _table(text: str, path: Path) -> dict[str, Any]:
 
 def _pasted(text: str, problem: str) -> str:
     """Name the character at an error if it only looks like one of TOML, as in what was copied from a web page."""
-    place = re.search(r"line (\d+), column (\d+)", problem)
-    character = text.split("\n")[int(place[1]) - 1][int(place[2]) - 1 :][:1] if place else ""
+    location = re.search(r"line (\d+), column (\d+)", problem)
+    character = text.split("\n")[int(location[1]) - 1][int(location[2]) - 1 :][:1] if location else ""
     return "" if character.isascii() else f"; there is a {unicodedata.name(character, 'special character').lower()}"

@@ -84,8 +84,8 @@ def _fields(data: bytes) -> Iterator[tuple[int, int, int, bool]]:
 def _varint_at(data: bytes, at: int) -> tuple[int, int, bool]:
     """Return a number, where it ends, and whether it is padded."""
     number = 0
-    for place, byte in enumerate(data[at : at + _VARINT_BYTES]):
-        number |= (byte & 0x7F) << 7 * place
+    for index, byte in enumerate(data[at : at + _VARINT_BYTES]):
+        number |= (byte & 0x7F) << 7 * index
         if byte < 0x80:
-            return number, at + place + 1, place > 0 and not byte
+            return number, at + index + 1, index > 0 and not byte
     raise DecodeError(f"the number at byte {at} does not end")

@@ -186,7 +186,7 @@ async def test_an_error_from_before_a_seek_moves_nothing(cluster: Cluster, monke
         cursor, find = fetcher.cursors[P0], fetcher._offset
 
         async def find_late(cursor: PartitionCursor, to: Literal["earliest", "latest"]) -> int:
-            await until(lambda: cursor not in fetcher._places)
+            await until(lambda: cursor not in fetcher._stream_of)
             return await find(cursor, to)
 
         monkeypatch.setattr(fetcher, "_offset", find_late)

@@ -27,7 +27,7 @@ async def test_of_a_former_leader(stored: record_pb2.StoredBatch, monkeypatch: p
     session = stream._session = _ConsumeCall(None)
     fetcher = object.__new__(ConsumerFetcher)
     fetcher._streams = {"h:1": stream}
-    monkeypatch.setattr(fetcher, "_place", lambda _: None)
+    monkeypatch.setattr(fetcher, "_assign", lambda _: None)
     cursor = SimpleNamespace(is_stale=lambda _: True)
     fetcher.received(cursor, pb.ConsumedPartition(batches=[stored]), session)
     assert session.credit_bytes == BATCH.ByteSize()

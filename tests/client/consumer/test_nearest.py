@@ -46,7 +46,7 @@ class Bench:
 
     @property
     def place(self) -> str:
-        return self.fetcher._places[self.cursor].address
+        return self.fetcher._stream_of[self.cursor].address
 
     def monotonic_ms(self) -> int:
         return self.now_ms

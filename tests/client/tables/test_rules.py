@@ -68,7 +68,13 @@ MUTANTS = {
         "in last.items() if one.value is not None}",
         LATEST,
     ),
-    "the last partition wins": (latest, "latest_of", "max(place, winners.get(key, place))", "place", LATEST),
+    "the last partition wins": (
+        latest,
+        "latest_of",
+        "max(candidate, winners.get(key, candidate))",
+        "candidate",
+        LATEST,
+    ),
     "knows only versions that it has met": (
         rows,
         "TableBuilder",
@@ -79,8 +85,8 @@ MUTANTS = {
     "sorts rows by version": (
         rows,
         "TableBuilder",
-        "places[row] = place",
-        "places[place] = place",
+        "indexes[row] = index",
+        "indexes[index] = index",
         test_rows.test_versions_share_their_columns_and_keep_their_order,
     ),
     "drops bad bytes": (rows, "TableBuilder", "raw_values[row] for", "None for", BAD_AVRO),

@@ -388,13 +388,13 @@ class _CsvRowConverter:
         self._names = names = head.names
         self._head = head
         self._tally = tally
-        self._places = {name: place for place, name in enumerate(names)}
+        self._column_indexes = {name: index for index, name in enumerate(names)}
         self.columns = columns
         fields = (encode_basestring(name).replace("%", "%%") + ":%s" for name in names)
         self._form = "{" + ",".join(fields) + "}"
         """The JSON of a row, without its cells."""
         is_only = len(columns.names) == len(columns.key) == 1 and columns.null_marker is None
-        self._only_key = self._places[columns.key[0]] if is_only else None
+        self._only_key = self._column_indexes[columns.key[0]] if is_only else None
         """The index of the key's column, if no other column is wanted. This is a fast path for most files."""
 
     def entry(self, line: int, row: list[str]) -> InputRecord:
@@ -407,7 +407,7 @@ class _CsvRowConverter:
         if self._only_key is not None:
             return InputRecord(line, row[self._only_key].encode(), value)
         try:
-            return self.columns.entry(line, value, lambda name: row[self._places[name]])
+            return self.columns.entry(line, value, lambda name: row[self._column_indexes[name]])
         except ColumnError as error:
             raise InputError(line, str(error)) from error
 

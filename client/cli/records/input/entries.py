@@ -128,8 +128,8 @@ class ColumnMapping:
     @property
     def names(self) -> list[str]:
         """All columns that are wanted."""
-        places = [name for name in (self.partition, self.timestamp, self.value) if name is not None]
-        return [*self.key, *places, *self.headers]
+        single_columns = [name for name in (self.partition, self.timestamp, self.value) if name is not None]
+        return [*self.key, *single_columns, *self.headers]
 
     def entry(self, line: int, whole: bytes, cell: Cell) -> InputRecord:
         """Make an entry of a row or an object. Raises ColumnError."""

@@ -148,8 +148,8 @@ class _JsonTextBuffer:
             except json.JSONDecodeError as error:
                 if not self._may_go_on(error):
                     line = self.line + self._text.count("\n", self._at, error.pos)
-                    place = f"at {self._text[error.pos : error.pos + SHOWN]!r}" if error.pos < len(self._text) else ""
-                    raise InputError(line, f"is not JSON: {error.msg} {place}".rstrip()) from error
+                    where = f"at {self._text[error.pos : error.pos + SHOWN]!r}" if error.pos < len(self._text) else ""
+                    raise InputError(line, f"is not JSON: {error.msg} {where}".rstrip()) from error
             except RecursionError as error:
                 raise InputError(self.line, "has too many values within each other") from error
             else:
@@ -164,9 +164,9 @@ class _JsonTextBuffer:
         is_cut = error.msg.startswith("Unterminated string") or error.pos >= len(self._text) - LONGEST_TOKEN
         return is_cut and not self._is_all
 
-    def _go_to(self, place: int) -> None:
-        self.line += self._text.count("\n", self._at, place)
-        self._at = place
+    def _go_to(self, position: int) -> None:
+        self.line += self._text.count("\n", self._at, position)
+        self._at = position
 
     def _more(self) -> None:
         rest = self._text[self._at :]

@@ -174,7 +174,7 @@ def _head(chunks: Iterator[bytes]) -> bytes:
 
 def _recoded(chunks: Iterable[bytes], codec: str, hint: str) -> Iterator[bytes]:
     decoder = codecs.getincrementaldecoder(codec)()
-    place = _TextPosition()
+    position = _TextPosition()
     for chunk, is_last in chain(((chunk, False) for chunk in chunks), ((b"", True),)):
         before = decoder.getstate()
         try:
@@ -185,10 +185,10 @@ def _recoded(chunks: Iterable[bytes], codec: str, hint: str) -> Iterator[bytes]:
             decoder.setstate(before)
             good = decoder.decode(chunk[: max(0, error.start - len(before[0]))])
             yield good.encode()
-            place.pass_by(good)
-            what = f"is not {codec.upper()} (byte 0x{error.object[error.start]:02x}{place.before()})"
-            raise InputError(place.line, f"{what}; {hint}") from error
-        place.pass_by(text)
+            position.pass_by(good)
+            what = f"is not {codec.upper()} (byte 0x{error.object[error.start]:02x}{position.before()})"
+            raise InputError(position.line, f"{what}; {hint}") from error
+        position.pass_by(text)
         yield text.encode()
 
 

@@ -59,110 +59,110 @@ class AvroSchemaParser:
             return AvroPrimitive(kind, _others(schema, _RESERVED))
         return self._by_name(kind, namespace, place)
 
-    def _by_name(self, name: str, namespace: str, place: str) -> Type:
+    def _by_name(self, name: str, namespace: str, path: str) -> Type:
         if name in PRIMITIVES:
             return AvroPrimitive(name)
         full = _qualified(name, namespace)
         # Avro's Java library finds types without a namespace from inside one: they have no other name.
         found = self.names.get(full) or self.names.get(name)
         if found is None:
-            raise _invalid(place, f"the type {_shown(full)} is not defined before it is used, nor by a reference")
+            raise _invalid(path, f"the type {_shown(full)} is not defined before it is used, nor by a reference")
         return found
 
-    def _union(self, schema: Sequence[object], namespace: str, place: str) -> AvroUnion:
-        branches = [self.parse(branch, namespace, f"{place}[{index}]") for index, branch in enumerate(schema)]
+    def _union(self, schema: Sequence[object], namespace: str, path: str) -> AvroUnion:
+        branches = [self.parse(branch, namespace, f"{path}[{index}]") for index, branch in enumerate(schema)]
         seen = set()
         for branch in branches:
             if branch.kind == "union":
-                raise _invalid(place, "a union contains another union")
+                raise _invalid(path, "a union contains another union")
             name = branch.name if isinstance(branch, AvroRecord | AvroEnum | AvroFixed) else branch.kind
             if name in seen:
-                raise _invalid(place, f"the union has the type {name} twice")
+                raise _invalid(path, f"the union has the type {name} twice")
             seen.add(name)
         return AvroUnion(branches)
 
-    def _named(self, schema: Mapping[str, object], kind: str, namespace: str, place: str) -> Type:
-        name, namespace = _full_name(schema, namespace, place)
+    def _named(self, schema: Mapping[str, object], kind: str, namespace: str, path: str) -> Type:
+        name, namespace = _full_name(schema, namespace, path)
         if name in self.names:
-            raise _invalid(place, f"the type {name} is defined twice")
+            raise _invalid(path, f"the type {name} is defined twice")
         if len(self.names) == MAX_TYPES:
-            raise _invalid(place, f"the schema has more than {MAX_TYPES} named types")
-        place = name
-        aliases = [_qualified(alias, namespace) for alias in _strings(schema, "aliases", place)]
+            raise _invalid(path, f"the schema has more than {MAX_TYPES} named types")
+        path = name
+        aliases = [_qualified(alias, namespace) for alias in _strings(schema, "aliases", path)]
         common = (name, aliases, _doc(schema))
         if kind == "enum":
-            found: AvroRecord | AvroEnum | AvroFixed = _enum(schema, common, place)
+            found: AvroRecord | AvroEnum | AvroFixed = _enum(schema, common, path)
         elif kind == "fixed":
-            found = _fixed(schema, common, place)
+            found = _fixed(schema, common, path)
         else:
             found = AvroRecord("record", *common, _others(schema, _RESERVED), is_error=kind == "error")
         self.names[name] = found
         if isinstance(found, AvroRecord):
-            found.fields = self._fields(schema, namespace, place)
+            found.fields = self._fields(schema, namespace, path)
         return found
 
-    def _fields(self, schema: Mapping[str, object], namespace: str, place: str) -> Sequence[AvroField]:
-        values = _required(schema, "fields", place)
+    def _fields(self, schema: Mapping[str, object], namespace: str, path: str) -> Sequence[AvroField]:
+        values = _required(schema, "fields", path)
         if not isinstance(values, list):
-            raise _invalid(place, "`fields` must be an array")
+            raise _invalid(path, "`fields` must be an array")
         fields: dict[str, AvroField] = {}
         for index, value in enumerate(values):
-            field = self._field(value, namespace, f"{place}.fields[{index}]")
+            field = self._field(value, namespace, f"{path}.fields[{index}]")
             if field.name in fields:
-                raise _invalid(place, f"the field {field.name} is defined twice")
+                raise _invalid(path, f"the field {field.name} is defined twice")
             fields[field.name] = field
         return list(fields.values())
 
-    def _field(self, value: object, namespace: str, place: str) -> AvroField:
+    def _field(self, value: object, namespace: str, path: str) -> AvroField:
         if not isinstance(value, dict):
-            raise _invalid(place, f"a field is an object, not {_shown(value)}")
-        name = _name(_required(value, "name", place), place)
+            raise _invalid(path, f"a field is an object, not {_shown(value)}")
+        name = _name(_required(value, "name", path), path)
         order = value.get("order", "ascending")
         if order not in _ORDERS:
-            raise _invalid(place, f"`order` must be one of {', '.join(_ORDERS)}")
+            raise _invalid(path, f"`order` must be one of {', '.join(_ORDERS)}")
         return AvroField(
             name=name,
-            type=self.parse(_required(value, "type", place), namespace, f"{place}.type"),
+            type=self.parse(_required(value, "type", path), namespace, f"{path}.type"),
             default=value.get("default", NO_DEFAULT),
-            aliases=_strings(value, "aliases", place),
+            aliases=_strings(value, "aliases", path),
             doc=_doc(value),
             order=order,
             attributes=_others(value, _RESERVED_IN_FIELDS),
         )
 
 
-def _enum(schema: Mapping[str, object], common: tuple[str, Sequence[str], str | None], place: str) -> AvroEnum:
-    _required(schema, "symbols", place)
-    symbols = [_name(symbol, f"{place}.symbols") for symbol in _strings(schema, "symbols", place)]
+def _enum(schema: Mapping[str, object], common: tuple[str, Sequence[str], str | None], path: str) -> AvroEnum:
+    _required(schema, "symbols", path)
+    symbols = [_name(symbol, f"{path}.symbols") for symbol in _strings(schema, "symbols", path)]
     if len(set(symbols)) < len(symbols):
-        raise _invalid(place, "a symbol is defined twice")
-    default = _text(schema, "default", place)
+        raise _invalid(path, "a symbol is defined twice")
+    default = _text(schema, "default", path)
     if default is not None and default not in symbols:
-        raise _invalid(place, f"the default {_shown(default)} is none of the symbols")
+        raise _invalid(path, f"the default {_shown(default)} is none of the symbols")
     return AvroEnum("enum", *common, _others(schema, _RESERVED | {"default"}), symbols, default)
 
 
-def _fixed(schema: Mapping[str, object], common: tuple[str, Sequence[str], str | None], place: str) -> AvroFixed:
-    size = _required(schema, "size", place)
+def _fixed(schema: Mapping[str, object], common: tuple[str, Sequence[str], str | None], path: str) -> AvroFixed:
+    size = _required(schema, "size", path)
     if type(size) is not int or not 0 <= size < 2**31:
-        raise _invalid(place, "`size` must be a number of bytes")
+        raise _invalid(path, "`size` must be a number of bytes")
     return AvroFixed("fixed", *common, _others(schema, _RESERVED), size)
 
 
-def _full_name(schema: Mapping[str, object], namespace: str, place: str) -> tuple[str, str]:
+def _full_name(schema: Mapping[str, object], namespace: str, path: str) -> tuple[str, str]:
     """Return the full name of a definition, and the namespace of the names in it."""
-    name = _required(schema, "name", place)
+    name = _required(schema, "name", path)
     if not isinstance(name, str):
-        raise _invalid(place, "`name` must be a string")
+        raise _invalid(path, "`name` must be a string")
     if "." in name:
         namespace = name.rpartition(".")[0]
     elif "namespace" in schema:
-        namespace = _text(schema, "namespace", place) or ""
+        namespace = _text(schema, "namespace", path) or ""
     full = _qualified(name, namespace)
     for part in full.split("."):
-        _name(part, place)
+        _name(part, path)
     if full.rpartition(".")[2] in PRIMITIVES:
-        raise _invalid(place, f"{full} is the name of a primitive type")
+        raise _invalid(path, f"{full} is the name of a primitive type")
     return full, namespace
 
 
@@ -170,23 +170,23 @@ def _qualified(name: str, namespace: str) -> str:
     return name if "." in name or not namespace else f"{namespace}.{name}"
 
 
-def _name(value: object, place: str) -> str:
+def _name(value: object, path: str) -> str:
     """Return a name, or a part of one. `check_names` asks more of new schemas."""
     if not isinstance(value, str) or not value or not value.isprintable():
-        raise _invalid(place, f"{_shown(value)} is no valid name")
+        raise _invalid(path, f"{_shown(value)} is no valid name")
     return value
 
 
-def _required(schema: Mapping[str, object], key: str, place: str) -> object:
+def _required(schema: Mapping[str, object], key: str, path: str) -> object:
     if key not in schema:
-        raise _invalid(place, f"`{key}` is missing")
+        raise _invalid(path, f"`{key}` is missing")
     return schema[key]
 
 
-def _text(schema: Mapping[str, object], key: str, place: str) -> str | None:
+def _text(schema: Mapping[str, object], key: str, path: str) -> str | None:
     value = schema.get(key)
     if value is not None and not isinstance(value, str):
-        raise _invalid(place, f"`{key}` must be a string")
+        raise _invalid(path, f"`{key}` must be a string")
     return value
 
 
@@ -195,10 +195,10 @@ def _doc(schema: Mapping[str, object]) -> str | None:
     return doc if isinstance(doc, str) else None
 
 
-def _strings(schema: Mapping[str, object], key: str, place: str) -> Sequence[str]:
+def _strings(schema: Mapping[str, object], key: str, path: str) -> Sequence[str]:
     values = schema.get(key, [])
     if not isinstance(values, list) or not all(isinstance(value, str) for value in values):
-        raise _invalid(place, f"`{key}` must be an array of strings")
+        raise _invalid(path, f"`{key}` must be an array of strings")
     return values
 
 
@@ -206,16 +206,16 @@ def _others(schema: Mapping[str, object], known: frozenset[str]) -> Mapping[str,
     return {key: value for key, value in schema.items() if key not in known}
 
 
-def _join(place: str, key: str) -> str:
-    return f"{place}.{key}" if place else key
+def _join(path: str, key: str) -> str:
+    return f"{path}.{key}" if path else key
 
 
 def _shown(value: object) -> str:
     return repr(value)[:80]
 
 
-def _invalid(place: str, message: str) -> SchemaParseError:
-    return SchemaParseError(f"{place or 'The schema'}: {message}")
+def _invalid(path: str, message: str) -> SchemaParseError:
+    return SchemaParseError(f"{path or 'The schema'}: {message}")
 
 
 # ---- names
@@ -237,10 +237,10 @@ def check_names(types: Iterable[AvroRecord | AvroEnum | AvroFixed]) -> None:
             _check((field.name for field in type_.fields), f"{type_.name}.fields")
 
 
-def _check(names: Iterable[str], place: str) -> None:
+def _check(names: Iterable[str], path: str) -> None:
     for name in names:
         if not _NAME.fullmatch(name):
-            text = f"{place}: {repr(name)[:80]} is no valid name: letters, digits and _, and no digit first"
+            text = f"{path}: {repr(name)[:80]} is no valid name: letters, digits and _, and no digit first"
             raise SchemaParseError(text)
 
 
@@ -316,12 +316,12 @@ class FieldDefaultChecker:
             for field in record.fields:
                 if field.default is NO_DEFAULT:
                     continue
-                place = f"{record.name}.{field.name}"
-                places[id(field.type), id(field.default)] = place
+                path = f"{record.name}.{field.name}"
+                places[id(field.type), id(field.default)] = path
                 if not self.fits(field.type, field.default):
-                    raise SchemaParseError(f"{place}: the default {repr(field.default)[:80]} is no value of its type")
-        for use, place in places.items():
-            self._check_end(use, place)
+                    raise SchemaParseError(f"{path}: the default {repr(field.default)[:80]} is no value of its type")
+        for use, path in places.items():
+            self._check_end(use, path)
 
     def fits(self, type_: Type, value: object) -> bool:
         """Return whether a value, as a default is written, is one of the type."""
@@ -356,7 +356,7 @@ class FieldDefaultChecker:
             parts.append((id(field.type), id(part)))
         return parts
 
-    def _check_end(self, use: _Use, place: str) -> None:
+    def _check_end(self, use: _Use, field_path: str) -> None:
         """Raise SchemaParseError if a value contains itself. Forgets what it has followed to the end."""
         path = {use: iter(self._parts.get(use) or ())}
         while path:
@@ -366,7 +366,7 @@ class FieldDefaultChecker:
                 self._parts[last] = []
                 path.popitem()
             elif part in path:
-                raise SchemaParseError(f"{place}: the default leaves out fields whose defaults need it again")
+                raise SchemaParseError(f"{field_path}: the default leaves out fields whose defaults need it again")
             else:
                 path[part] = iter(self._parts.get(part) or ())
 

@@ -62,5 +62,5 @@ async def reset_above_end(self: ConsumerFetcher, cursor: PartitionCursor, error:
     """Rule 23: above the end is as below the start."""
     offset = await self._offset(cursor, "earliest")
     cursor.skip_to(offset)
-    self._place(cursor)
+    self._assign(cursor)
     return False
