@@ -77,7 +77,7 @@ async def _start_grpc(parts: BrokerComponents, servers: GrpcServers, stack: cont
 
 @contextlib.contextmanager
 def _opening(address: Endpoint | None, key: str) -> Iterator[None]:
-    """Enclose the opening of a port. Raises ListenError, which names the address and its setting."""
+    """Wrap the opening of a port. Raises ListenError, which names the address and its setting."""
     try:
         yield
     except OSError as error:

@@ -15,17 +15,17 @@ import uvloop
 
 SMALL_READ_BYTES = 16 << 10
 MAX_LARGE_READERS = 128
-"""Of the process. Each takes up to 1 MiB until it ends."""
+"""How many connections of the process may use large reads. Each takes up to 1 MiB until it ends."""
 SHUTDOWN_S = 5.0
-"""How long a connection that is closed waits for the client's part of it."""
+"""How long a closing connection waits for the client's part of the TLS shutdown."""
 
 _open: dict[int, "_SizedReads"] = {}
-"""By the number of the socket, which is all that the transport above TLS shows of the one below."""
+"""The open connections by file descriptor, which is all that the transport above TLS reveals of the one below."""
 _large: set["_SizedReads"] = set()
 
 
 class _SizedReads(asyncio.BufferedProtocol):
-    """Passes all that happens to a socket on to its TLS."""
+    """The protocol that forwards all events of a socket to its TLS layer."""
 
     def __init__(self, tls: Any, number: int, on_handshake_bytes: Callable[[int], None]) -> None:
         self._tls, self._number = tls, number
@@ -93,7 +93,7 @@ async def shake_hands(
         await done
     except BaseException:
         if not done.cancel() and not done.cancelled():
-            done.exception()  # the loop would report an error that nobody has asked for
+            done.exception()  # or the loop would log an unretrieved exception
         if transport is not None:
             transport.abort()
         raise

@@ -9,12 +9,12 @@ from penstock.protocol.address import Address
 # ---- in ACLs and quotas
 
 REMEMBERED = 10_000
-"""Spellings. Reading one takes long enough to count where all rules are compared."""
+"""How many parsed addresses are cached. Parsing is slow enough to matter where all rules are compared."""
 
 
 @lru_cache(REMEMBERED)
 def address_of(host: str) -> str | None:
-    """Return the one spelling of an IP address. None: it is none, so no client has it.
+    """Return the canonical spelling of an IP address, or None if `host` is not an IP address.
 
     An IPv4 address that is mapped into IPv6 is that IPv4 address. A zone, as in `fe80::1%eth0`, is left out: each
     machine has its own names for them.
@@ -34,9 +34,8 @@ def is_same_host(one: str, other: str) -> bool:
 
 
 # ---- of connections that the node passes on to its gRPC server (see proxy.py)
-#
-# The gRPC server sees such a connection come from the node itself. Without this table, an ACL for 127.0.0.1 would
-# hold for everybody who comes by the proxy, and one against another address for nobody.
+# The gRPC server sees such a connection come from the node itself. Without this table, an ACL for 127.0.0.1 would apply
+# to every proxied client, and an ACL that denies another address would apply to none of them.
 
 _passed_on: dict[Address, tuple[str, int]] = {}
 """The client's host and the port at which it came in, by the address from which its connection is passed on. Loop
@@ -61,10 +60,10 @@ def passed_on_from(peer: str) -> int:
 
 
 def begin_passing(own: Address, client: Address, port: int) -> None:
-    """A client's connection to `port` is passed on from `own`. It may have been passed on before."""
+    """Register that a client's connection to `port` is proxied from `own`. It may have been proxied before."""
     _passed_on[own] = _passed_on.get(client, (client.host, port))
 
 
 def end_passing(own: Address) -> None:
-    """It has ended, but the address is not free yet."""
+    """Unregister a proxied connection that has ended. Call it before its address is free again."""
     _passed_on.pop(own, None)

@@ -8,7 +8,7 @@ from penstock.v1 import cluster_service_pb2 as cluster
 from penstock.v1 import topic_service_pb2 as topics
 
 CACHED_PARTITIONS = 10_000
-"""The cached messages of topics have at most so many partitions together."""
+"""The maximum number of partitions in all cached topic messages together."""
 
 
 def partition_message(info: PartitionInfo) -> topics.Partition:
@@ -38,7 +38,7 @@ def topic_message(topic: TopicInfo) -> topics.Topic:
 
 
 class TopicMessageCache:
-    """A cache of the messages of topics: after a change, many clients get the same ones. When full, it begins anew."""
+    """A cache of the messages of topics: after a change, many clients get the same ones. It is cleared when full."""
 
     def __init__(self) -> None:
         self._found: dict[bytes, tuple[TopicInfo, topics.Topic]] = {}

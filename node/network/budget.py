@@ -24,22 +24,22 @@ _log = logging.getLogger("penstock.node.network.budget")
 LOGIN_S = 10.0
 """How long a connection may stay without authenticating."""
 UNAUTHENTICATED_BYTES = 40 << 20
-"""The memory of all connections that have not authenticated."""
+"""The limit on the memory of all unauthenticated connections together."""
 PLAIN_BYTES = 32 << 10
 TLS_BYTES = 192 << 10
-"""What such a connection counts for besides what it holds. TLS uses half of that, but allocates 256 KiB more, which
-become resident as connections come and go."""
+"""The overhead that is counted for an unauthenticated TLS connection. TLS uses half of that, but allocates 256 KiB
+more, which become resident as connections come and go."""
 YOUNG_S = 3.0
 YOUNG_BYTES = UNAUTHENTICATED_BYTES * 2 // 3
-"""A handshake waits while the connections without a login that are younger than YOUNG_S take so much. So a crowd of
-clients that come at once do not end each other's connections."""
+"""A handshake waits while unauthenticated connections younger than YOUNG_S take this much. So clients that all connect
+at once do not evict each other."""
 LOOK_AGAIN_S = 0.02
 BEGUN_PER_LOOK = 16
 TURN_US = 25_000
 UNAUTHENTICATED_TURN_US = 4_000
-"""The work that connections begin in one turn, in estimated microseconds. Each of the two kinds has its own."""
+"""The work that connections may begin per turn, in estimated microseconds: authenticated ones, and the others."""
 REQUEST_US = 100
-"""The estimate for an ordinary request."""
+"""The estimated work for an ordinary request."""
 
 
 def _nothing() -> None:
@@ -47,18 +47,18 @@ def _nothing() -> None:
 
 
 class _TurnBudget:
-    """The work that may begin in this turn, and the line of those who wait for a later one.
+    """The work that may begin in this turn, and the queue of connections that wait for a later one.
 
-    The line is start-time fair queuing: who has done the least since it formed goes first.
+    The queue uses start-time fair queuing: the connection that has done the least since the queue formed goes first.
     """
 
     def __init__(self, limit_us: int) -> None:
         self.limit_us = self.left_us = limit_us
         self.line: list[tuple[int, int, Callable[[], None]]] = []
-        """A heap, by the work that each has done."""
+        """The waiting connections, as a heap ordered by the work that each has done."""
         self.served_us = 0
-        """The work of the one that has left the line last. A newcomer counts as having done a little more, or a
-        stream of newcomers would keep all others waiting."""
+        """The work of the connection that left the queue last. A newcomer counts as having done slightly more, or a
+        stream of newcomers would starve all others."""
         self._arrivals = itertools.count()
         self._is_due = False
 
@@ -88,13 +88,13 @@ class NodeBudget:
     def __init__(self) -> None:
         self.turn = _TurnBudget(TURN_US)
         self.small_turn = _TurnBudget(TURN_US)
-        """For small reads of users, which would otherwise wait for one large read of each other connection."""
+        """A separate budget for users' small reads, which would otherwise wait for one large read per connection."""
         self.unauthenticated_turn = _TurnBudget(UNAUTHENTICATED_TURN_US)
         self.unauthenticated_bytes = 0
         self._unauthenticated: dict[ConnectionAccount, int] = {}
-        """What each of these connections counts for."""
+        """The memory that is counted for each unauthenticated connection."""
         self._handshakes: list[tuple[str, asyncio.Future[None]]] = []
-        """Those that wait and their addresses, the newest last. A timer runs while there are any."""
+        """The waiting handshakes with their addresses, newest last. A timer runs while there are any."""
         self._by_host = Counter[str]()
         self._complaints = RateLimitedLogger(_log)
 
@@ -133,7 +133,7 @@ class NodeBudget:
         return (YOUNG_BYTES - young) // TLS_BYTES
 
     def _begin_newest(self) -> None:
-        """Addresses that hold the least go first. Of them the newest does, since the oldest may be about to give up."""
+        """Begin handshakes of the addresses that hold the least, newest first: the oldest may be about to give up."""
         self._handshakes = [waiting for waiting in self._handshakes if not waiting[1].done()]
         self._handshakes.sort(key=lambda waiting: -self._by_host[waiting[0]])
         for _ in range(min(self._room_for_young(), BEGUN_PER_LOOK, len(self._handshakes))):
@@ -204,20 +204,20 @@ class ConnectionAccount:
         self._count()
 
     def hold(self, size: int) -> None:
-        """The connection now keeps so many bytes in all: of requests, and of responses that were not taken."""
+        """Set the bytes that the connection holds in total, for requests and for unread responses."""
         if self._login is not None and size != self._held:
             self._held = size
             self._count()
 
     def authenticated(self) -> None:
-        """The client has shown who it is, or need not."""
+        """Note that the client has authenticated, or does not need to."""
         if not self.is_authenticated:
             self.close()
             self.is_authenticated, self._turn, self._done_us = True, self._budget.turn, 0
             self._limit_reads(is_limited=False)
 
     def close(self) -> None:
-        """The connection has ended."""
+        """Close the account of a connection that has ended."""
         if self._login is not None:
             self._login.cancel()
             self._login, self.abort = None, _nothing  # or the connection would be in a cycle, with its buffers

@@ -1,4 +1,4 @@
-"""Makes gRPC handlers of others, for interceptors."""
+"""Wraps gRPC method handlers, for interceptors."""
 
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable

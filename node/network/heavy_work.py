@@ -11,20 +11,20 @@ LONG_US = 100_000
 """A round that exceeds its time by more than this is followed by a rest as long as the excess."""
 CLOGGED_S = 0.05
 MAX_PASSED = 20
-"""After so many rounds that had no time left for new requests, these go first in one."""
+"""After this many rounds with no time left for new requests, new requests go first in one round."""
 SLICE_ITEMS = 500
-"""Of items that cost as much as a small request, a handler does so many in a round."""
+"""How many items a handler processes per round, if each costs as much as a small request."""
 
 Result = TypeVar("Result")
 
 
 class HeavyWork:
-    """The time of the loop for heavy requests, in rounds of TURN_US, and the lines of those who wait for a round.
+    """The loop's time for heavy requests, in rounds of TURN_US, and the queues of work that waits for a round.
 
-    The node's budget learns what a request costs only when it has begun. In its line, a light request would wait for
-    one heavy request of each connection that came earlier.
+    The node's budget learns a request's cost only once it has begun. In the budget's queue, a light request would wait
+    for one heavy request of each connection that came earlier.
 
-    Work that has begun has a line of its own, which goes first and never waits for memory: only its end frees some.
+    Work that has begun has its own queue, which goes first and never waits for memory: only its end frees some.
     """
 
     def __init__(self, is_clogged: Callable[[], bool] = lambda: False) -> None:
@@ -50,7 +50,7 @@ class HeavyWork:
             loop.call_soon(loop.call_soon, self._renew)  # handlers run in the next turn
 
     def wait(self, resume: Callable[[], None]) -> None:
-        """Have `resume` called once, when there is room for a new request. Only who has found none may call this."""
+        """Have `resume` called once, when there is room for a new request. Call this only if `has_room` is False."""
         self._line.append(resume)
         self._look_later()
 
@@ -70,7 +70,7 @@ class HeavyWork:
         await granted
 
     async def pace(self, done: int) -> None:
-        """Let others work after each slice of a handler's costly items, of which so many are done."""
+        """Yield to other work after each slice of a handler's costly items. `done` is the number processed so far."""
         if done and not done % SLICE_ITEMS:
             await asyncio.sleep(0)
             await self.turn(TURN_US)
@@ -110,7 +110,7 @@ class HeavyWork:
         self._look_later()
 
     def _look_later(self) -> None:
-        """Look again for a line that waits for memory, because no round may be due when some is freed."""
+        """Poll while the queue waits for memory, because no round may be due when some is freed."""
         if self._line and self.left_us > 0 and self._look is None:
             self._look = asyncio.get_running_loop().call_later(CLOGGED_S, self._look_again)
 

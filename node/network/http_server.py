@@ -29,17 +29,17 @@ from penstock.protocol.bearer import MAX_HEADERS_BYTES
 # ---- the memory of a node's HTTP ports
 
 FREE_BYTES = 64 << 10
-"""A request or a response that takes no more memory than this needs no room."""
+"""A request or a response that takes no more memory than this needs no reservation."""
 MAX_HELD_BYTES = 96 << 20
-"""The memory of all larger ones of clients that have authenticated."""
+"""The limit on the memory of all larger requests and responses of authenticated clients."""
 LARGE_BYTES = 1 << 20
-"""Those that take more than this leave a quarter of the room to the others."""
+"""Requests and responses above this size must leave a quarter of that memory to the others."""
 MAX_PAGES_BYTES = 16 << 20
-"""The different pages that are being sent. Two may always be."""
+"""The limit on the size of the distinct pages that are being sent. Two pages are always allowed."""
 ROOM_S = 20.0
-"""Longest wait for room."""
+"""The longest wait for memory."""
 LOOK_S = 0.1
-"""Who waits for room looks so often."""
+"""How often a connection that waits for memory checks again."""
 
 
 class HttpMemory:
@@ -52,9 +52,9 @@ class HttpMemory:
         self._looked_s = float("-inf")
 
     def take(self, connection: "HttpConnection", size: int, *, is_due: bool = False) -> bool:
-        """Let a connection keep so much instead of what it had, if there is room. If not, end those that stall.
+        """Change a connection's reservation to `size` if there is room. If not, end the connections that stall.
 
-        What `is_due` cannot wait, and may fill twice the room. One connection alone may keep any size.
+        With `is_due`, it cannot wait and may fill twice the limit. A connection that is alone may keep any size.
         """
         had = self._held.get(connection, 0)
         most = 2 * MAX_HELD_BYTES if is_due else MAX_HELD_BYTES if size <= LARGE_BYTES else MAX_HELD_BYTES * 3 // 4
@@ -80,7 +80,7 @@ class HttpMemory:
                     slow.abort()
 
     def release(self, connection: "HttpConnection") -> None:
-        """A connection keeps nothing any more."""
+        """Release all memory that a connection holds."""
         self.take(connection, 0)
         self._pages.pop(connection, None)
 
@@ -93,7 +93,7 @@ class HttpMemory:
 
 
 _memories = WeakKeyDictionary[NodeBudget, HttpMemory]()
-"""The ports that share a budget share this too."""
+"""The HttpMemory of each budget: ports that share a budget share their memory too."""
 
 # ---- connections
 
@@ -108,21 +108,21 @@ SEND_S = 30.0
 """Longest time in which a client must take an answer, or an item of a list."""
 STALL_S = 2.0
 LEAST_BYTES_PER_S = 64 << 10
-"""A client stalls when it is STALL_S behind this rate. Then it is ended if others need its room."""
+"""A client stalls when it is STALL_S behind this rate. It is then disconnected if others need its memory."""
 MAX_HEAD_BYTES = MAX_HEADERS_BYTES
 """Room for the largest token, and for a subject of 1,000 characters, which has up to 12,000 when it is escaped."""
 MAX_HEAD_LINES = 200
 MAX_BLANKS = 32
-"""Spaces and tabs in a row, in a head. h11 may take a time that grows with the square of their number."""
+"""The most consecutive spaces and tabs in a head. The time that h11 takes can be quadratic in their number."""
 MAX_REFUSED_BYTES = 64 * 1024 * 1024
-"""Of a request that is refused, this much is read and dropped, so that the client sees the answer."""
+"""Up to this much of a refused request is read and dropped, so that the client sees the answer."""
 MAX_SHOWN = 200
-"""Characters of a request that an error repeats."""
+"""How many characters of a request an error may quote."""
 SOCKET_BYTES = 64 << 10
-"""What the system takes of a client's bytes, and of a response that it cannot send yet."""
+"""The size of the socket's receive and send buffers."""
 _PIECE = 16 << 10
 _COPIES = 3
-"""So often a head is in memory while its request is served."""
+"""How many copies of a head are in memory while its request is served."""
 _PREPAID_US = 400
 """Work is paid in advance, so that an ordinary request waits for only one turn."""
 _LINE_US = 10
@@ -137,7 +137,7 @@ class HttpConnection(asyncio.Protocol, ABC):
         self.is_idle = False
         """Whether there is no request."""
         self.task: asyncio.Task[None] | None = None
-        """Runs the connection. The listener sets it."""
+        """The task that runs the connection. The listener sets it."""
         self._unread = bytearray()
         self._parsed = self._prepaid_us = 0
         self._is_read_out = self._is_lost = self._is_full = self._is_late = False
@@ -172,7 +172,7 @@ class HttpConnection(asyncio.Protocol, ABC):
         return not self._has_tls
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002  asyncio names it
-        """Drop what nobody would get an answer to."""
+        """Drop the pending input, whose answer could no longer be sent."""
         self._is_read_out = self._is_lost = True
         self._unread.clear()
         self._on_change()
@@ -211,7 +211,7 @@ class HttpConnection(asyncio.Protocol, ABC):
         self._account.expect_login(self.abort, self._expire)
 
     async def run(self, pause_s: float) -> None:
-        """Wait so long, and then answer requests until the client or an error ends the connection."""
+        """Wait `pause_s`, and then answer requests until the client or an error ends the connection."""
         with contextlib.suppress(OSError, TimeoutError, h11.LocalProtocolError):  # OSError: the client is gone
             if pause_s:
                 await asyncio.sleep(pause_s)
@@ -245,7 +245,7 @@ class HttpConnection(asyncio.Protocol, ABC):
             self.task.cancel()
 
     def on_ended(self) -> None:
-        """The task is over. Leave no cycle of references, since a node seldom collects its garbage."""
+        """Clean up after the task has ended. Leave no reference cycle, since a node seldom collects its garbage."""
         self.task = None
         self.abort()
         self._listener.memory.release(self)
@@ -255,7 +255,7 @@ class HttpConnection(asyncio.Protocol, ABC):
         return self._change is not None and loop_s() - self._waits_since_s > self._patience_s
 
     def _expire(self) -> None:
-        """The time for the login is over. A request that has begun may still bring one."""
+        """Handle the login timeout. A request that has begun may still bring a login."""
         self._is_late = True
         if self.is_idle:
             self.close()
@@ -291,7 +291,7 @@ class HttpConnection(asyncio.Protocol, ABC):
         return event if isinstance(event, h11.Request) else None
 
     async def _event(self, left: int = 0) -> object:
-        """Return h11's next event. `left`: so many of the next bytes are known to be a body.
+        """Return h11's next event. The next `left` bytes are known to belong to a body.
 
         h11 gets anything else a line at a time. So a head, or the frame of a chunk, is checked before h11 parses it.
         """
@@ -309,7 +309,7 @@ class HttpConnection(asyncio.Protocol, ABC):
         return event
 
     async def _read(self, size: int) -> bytes:
-        """Return at most so many bytes, or with 0 at most a line. Empty: the client sends no more."""
+        """Return at most `size` bytes, or at most a line if it is 0. Returns nothing at the client's EOF."""
         while not self._unread and not self._is_read_out:
             await self._client()
         await self._pay(_LINE_US + min(size, _PIECE) // 1_000)
@@ -374,12 +374,12 @@ def _limit_buffers(transport: asyncio.Transport, *, has_tls: bool) -> None:
 # ---- connections with logins and bodies
 
 MAX_BODY_BYTES = 2 * 1024 * 1024
-"""A schema of 1 MiB, as JSON in a text in JSON."""
+"""The largest body: enough for a schema of 1 MiB that is escaped as a JSON string."""
 SMALL_BODY_BYTES = 36 * 1024
-"""For requests without schemas or records: a login with the largest token."""
+"""The largest body of requests without schemas or records: enough for a login with the largest token."""
 HANDLER_US = 2_000
 MAX_PARSING_US = 30_000
-"""Estimates for a user's request, which may list what the cluster has, and for the largest body."""
+"""The estimated work to handle a user's request, which may list the whole cluster, and to parse the largest body."""
 
 
 def parsed_bytes(size: int) -> int:
@@ -405,7 +405,7 @@ class HttpBodyConnection(HttpConnection):
     """An HTTP connection whose clients log in, and send and get bodies within the limits of the node."""
 
     async def _admit(self) -> None:
-        """The client may use the port, and its request is about to be served. Raises NoRoomError."""
+        """Admit a client that may use the port, before its request is served. Raises NoRoomError."""
         if not self._listener.give_place(self):
             raise NoRoomError("connections")
         self._is_late = False
@@ -418,7 +418,7 @@ class HttpBodyConnection(HttpConnection):
     async def _body(self, headers: Mapping[str, str], most: int, work_bytes: int = 0) -> bytes:
         """Read the body of a request, and wait for the time to parse it. Raises BodyTooLargeError and NoRoomError.
 
-        It gets room as soon as it is not small, and with `work_bytes`, which its handler needs, at once.
+        Memory is reserved as soon as the body is not small, or at once if the handler needs `work_bytes`.
         """
         size = 0 if "transfer-encoding" in headers else int(headers.get("content-length", "0"))
         if size > most:
@@ -442,11 +442,11 @@ class HttpBodyConnection(HttpConnection):
         return bytes(body)
 
     def _take(self, size: int, *, is_due: bool = False) -> bool:
-        """Strangers take nothing of the users' room: their bodies are small, and count in the node's budget."""
+        """Reserve memory. Unauthenticated clients reserve none: their small bodies count in the node's budget."""
         return not self._account.is_authenticated or self._listener.memory.take(self, size, is_due=is_due)
 
     async def _reserve(self, size: int) -> None:
-        """Wait until the connection may keep so much memory, instead of what it had. Raises NoRoomError."""
+        """Wait until the connection's reservation can be changed to `size`. Raises NoRoomError."""
         ends_s = loop_s() + ROOM_S
         while not self._take(size):
             if self._is_lost or loop_s() >= ends_s:
@@ -493,7 +493,7 @@ class HttpPage(NamedTuple):
 
 
 Routes = Mapping[str, Callable[[str], Awaitable[HttpPage]]]
-"""For each path who makes its page. The argument is the start of the request's header `Accept`."""
+"""The function that renders the page of each path. Its argument is the start of the request's `Accept` header."""
 MAX_ACCEPT = 1_000
 
 
@@ -501,7 +501,7 @@ class HttpPageConnection(HttpConnection):
     """An HTTP connection that serves the pages of these routes. Requests have no parameters and no body.
 
     Clients with TLS must have shown a certificate for the paths in `certified`. Nobody logs in, so the connection
-    always counts in the node's budget. It is kept after an answer only if the port has a place for it.
+    always counts in the node's budget. It is kept after an answer only if the port has a slot for it.
     """
 
     def __init__(self, routes: Routes, listener: "HttpListener", certified: Collection[str] = ()) -> None:
@@ -563,7 +563,7 @@ class HttpPageConnection(HttpConnection):
 
 Connect = Callable[["HttpListener"], HttpConnection]
 Admit = Callable[[str, Iterable[str]], float | None]
-"""From the address of a new connection and those of the others: after how many seconds it begins. None: not at all."""
+"""Takes a new connection's address and those of the others. Returns its delay in seconds, or None to refuse it."""
 
 
 def everybody(host: str, connected: Iterable[str]) -> float:
@@ -576,11 +576,11 @@ class HttpLimits(NamedTuple):
     """Who may connect to a port, and how many."""
 
     places: int
-    """For connections that have logged in. The others are limited by the budget, so they keep nobody out."""
+    """The number of slots for logged-in connections. The others are limited by the budget, so they keep nobody out."""
     budget: NodeBudget | None = None
-    """The node's. None: the port has one of its own."""
+    """The node's budget. With None, the port has its own."""
     is_open: bool = False
-    """The node has no access control, so each connection counts as logged in from its start."""
+    """Whether the node has no access control, so that each connection counts as logged in from its start."""
     admit: Admit = everybody
 
 
@@ -596,7 +596,7 @@ class HttpListener:
         self.memory = _memories.setdefault(self.budget, HttpMemory())
         self._connections: dict[asyncio.Task[None], HttpConnection] = {}
         self._placed: dict[HttpConnection, None] = {}
-        """The oldest is first."""
+        """The connections that have a slot, oldest first."""
         self._port: ListeningPort | None = None
 
     @property
@@ -635,7 +635,7 @@ class HttpListener:
             connection.expect_login()
 
     def give_place(self, connection: HttpConnection) -> bool:
-        """Return whether a connection may stay. If need be, the oldest that is idle, or else stalls, ends for it."""
+        """Try to give a connection a slot. If necessary, the oldest idle or else stalled one is ended for it."""
         if connection not in self._placed and len(self._placed) >= self.limits.places:
             if unused := next((one for one in self._placed if one.is_idle), None):
                 unused.close()
@@ -647,5 +647,5 @@ class HttpListener:
         return True
 
     def leave(self, connection: HttpConnection) -> None:
-        """A connection needs its place no more."""
+        """Free a connection's slot."""
         self._placed.pop(connection, None)

@@ -17,9 +17,9 @@ from penstock.protocol.address import unmapped
 _log = logging.getLogger("penstock.node.network.detour")
 
 MAX_UNSENT_BYTES = 256 << 10
-"""In each direction."""
+"""The limit on buffered data, in each direction."""
 STALLED_S = 30.0
-"""A connection ends when one side has not taken what waits for it for so long. The server's pings cannot end it: the
+"""A connection ends when one side has not read its pending data for this long. The server's pings cannot end it: the
 end of the server's connection is not read before the client has made room."""
 
 
@@ -28,7 +28,7 @@ class _ProxyPipe(asyncio.Protocol):
 
     def __init__(self, other: asyncio.Transport | None = None) -> None:
         self._other = other
-        self._early: list[bytes] = []  # before there is another end
+        self._early: list[bytes] = []  # data that arrived before the other end existed
         self._is_lost = False
         self._own: asyncio.Transport
         self._stalled: asyncio.TimerHandle | None = None
@@ -38,7 +38,7 @@ class _ProxyPipe(asyncio.Protocol):
         self._own = cast("asyncio.Transport", transport)  # uvloop's is one without being a subclass
 
     def join(self, other: asyncio.Transport) -> None:
-        """Go on with this other end."""
+        """Connect this end to the other one."""
         self._other = other
         other.writelines(self._early)
         self._early.clear()
@@ -46,20 +46,20 @@ class _ProxyPipe(asyncio.Protocol):
             _close(other)
 
     def data_received(self, data: bytes) -> None:
-        """Pass it on."""
+        """Forward the data to the other end."""
         if self._other is None:
             self._early.append(data)
         else:
             self._other.write(data)
 
     def pause_writing(self) -> None:
-        """This end takes no more at present."""
+        """Stop reading the other end, because this one is full."""
         self._stalled = asyncio.get_running_loop().call_later(STALLED_S, self._own.abort)
         if self._other is not None and not self._other.is_closing():
             self._other.pause_reading()
 
     def resume_writing(self) -> None:
-        """It does again."""
+        """Resume reading the other end."""
         if self._stalled is not None:
             self._stalled.cancel()
         if self._other is not None and not self._other.is_closing():
@@ -160,7 +160,7 @@ SocketName = tuple[str, int] | None
 
 
 def _address(name: SocketName) -> Endpoint:
-    """`name` is None if the connection has ended."""
+    """Convert a socket's address. `name` is None if the connection has ended."""
     return Endpoint("", 0) if name is None else Endpoint(unmapped(name[0]), name[1])
 
 

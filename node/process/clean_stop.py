@@ -1,7 +1,7 @@
 """Tells whether all starts before this one ended with every append durable (rule 9).
 
 At durability `commit` that is always so. At `interval` and `os`, a clean stop writes a mark file, which the next start
-removes. A node that starts without the mark may have lost appends, and therefore loses its places in the ISRs.
+removes. A node that starts without the mark may have lost appends, and therefore is removed from the ISRs.
 """
 
 import logging
@@ -26,7 +26,7 @@ class CleanShutdownFile:
         self.all_clean = self._always or never_started or marked == start_ids[-1].hex()
 
     def registered(self) -> None:
-        """The controller accepted the registration.
+        """Note that the controller has accepted the registration.
 
         It knows about earlier starts now, and this start is clean so far.
         """

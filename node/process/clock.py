@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 Correction = Callable[[int, int], int]
 """Returns the wall time from the machine's wall time and the monotonic time."""
 _corrections: dict[asyncio.AbstractEventLoop | None, Correction] = {}
-"""By the loop of a node: a simulation has many in one process."""
+"""The correction for each node's loop. A simulation has many nodes in one process."""
 
 
 def monotonic_ms() -> int:

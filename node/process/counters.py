@@ -9,15 +9,15 @@ from time import perf_counter
 from penstock.storage.durations import DurationHistogram
 
 MAX_TOPICS = 1_000
-"""Topics that are counted by name. The traffic of all others is counted together, as OTHER_TOPICS."""
+"""How many topics are counted by name. The traffic of all others is counted together, as OTHER_TOPICS."""
 MAX_FAULTS = 1_000
-"""Of a coordinator: the latest are remembered."""
+"""How many of a coordinator's latest faults are remembered."""
 OTHER_TOPICS = "(other)"
-"""No topic can have this name."""
+"""The label for all other topics. No real topic can have this name."""
 
 
 GRPC, KAFKA = "grpc", "kafka"
-"""Protocols."""
+"""The labels of the two protocols."""
 SAME_RACK, OTHER_RACK, UNKNOWN_RACK = "same", "other", "unknown"
 """Where a consumer is, as seen from this node."""
 
@@ -43,7 +43,7 @@ class ReplicationWaitTimer:
         self._since_s = 0.0  # 0: nothing is being measured
 
     def look(self, durable_end: int, high_watermark: int) -> None:
-        """The leader's durable end or the high watermark has moved."""
+        """Update the timer after the leader's durable end or the high watermark has moved."""
         if self._since_s:
             if high_watermark < self._end:
                 return
@@ -53,7 +53,7 @@ class ReplicationWaitTimer:
             self._end, self._since_s = durable_end, perf_counter()
 
     def stop(self) -> None:
-        """The leadership has ended."""
+        """Abandon the measurement, because the leadership has ended."""
         self._since_s = 0.0
 
 
@@ -62,19 +62,19 @@ class NodeCounters:
 
     def __init__(self) -> None:
         self.topics: dict[str, TopicTrafficCounters] = {}
-        """By name."""
+        """The traffic counters by topic name."""
         self.acknowledging = DurationHistogram()
-        """From the arrival of a batch to its acknowledgement."""
+        """The time from the arrival of a batch to its acknowledgement."""
         self.replicating = DurationHistogram()
-        """From the moment in which a batch is durable on its leader until it is on all in-sync replicas."""
+        """The time from when a batch is durable on its leader until it is on all in-sync replicas."""
         self.requests: Counter[tuple[str, str]] = Counter()
-        """By protocol and call."""
+        """The number of requests, by protocol and call."""
         self.errors: Counter[tuple[str, str, str]] = Counter()
-        """By protocol, call and reason."""
+        """The number of errors, by protocol, call and reason."""
         self.running: Counter[tuple[str, str]] = Counter()
         """Requests that are not answered yet, by protocol and call."""
         self.sent_bytes = dict.fromkeys((SAME_RACK, OTHER_RACK, UNKNOWN_RACK), 0)
-        """Of the batches sent to consumers, by where these are."""
+        """The bytes of batches sent to consumers, by the locality of the consumer's rack."""
         self.restarts: Counter[str] = Counter()
         """Coordinators that were started again after an unexpected error, by the internal topic that they use."""
         self.faults: dict[tuple[str, int], deque[int]] = {}
@@ -92,5 +92,5 @@ class NodeCounters:
         self.faults.setdefault((topic, partition), deque(maxlen=MAX_FAULTS)).append(now_ms)
 
     def forget_topic(self, name: str) -> None:
-        """The topic was deleted."""
+        """Drop the counters of a deleted topic."""
         self.topics.pop(name, None)

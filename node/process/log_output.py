@@ -21,10 +21,10 @@ from penstock.protocol.printable import without_controls
 
 FOLD_S = 5.0
 ABOUT_A_PARTITION = ("partition %s", "reading partition %s")
-"""How the templates of such warnings begin."""
+"""The prefixes of the message templates of such warnings."""
 
 Later = Callable[[float, Callable[[], None]], None]
-"""Calls a function after so many seconds."""
+"""Calls a function after a delay in seconds."""
 
 
 def _in_a_thread(seconds: float, call: Callable[[], None]) -> None:
@@ -50,7 +50,7 @@ class RepeatedWarningFilter(logging.Filter):
         self._later = later
         self._lock = threading.Lock()
         self._left_out: dict[tuple[str, str], _SuppressedWarnings] = {}
-        """By logger and template, for the kinds that were written lately."""
+        """The suppressed warnings by logger and template, for the kinds that were written recently."""
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Return whether the record is written."""
@@ -150,7 +150,7 @@ class RateLimitedLogger:
     """
 
     def __init__(self, log: logging.Logger, silent_s: float | None = None) -> None:
-        """`silent_s`: another pause between two messages."""
+        """`silent_s` overrides the minimum pause between two messages."""
         self._log = log
         self._silent_s = silent_s
         self._silent_until_s = 0.0

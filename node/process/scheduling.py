@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 
 
 class PeriodicTaskRunner:
-    """The regular steps of a node, by what they do: "cannot " and that is the message when one fails."""
+    """A node's periodic steps, keyed by what they do. If one fails, the message is "cannot " plus its key."""
 
     def __init__(self, steps: Mapping[str, Callable[[int], object]]) -> None:
         self._steps = steps
@@ -40,7 +40,7 @@ class PeriodicTaskRunner:
 # Work is counted, not timed, so the same events give the same order. Loop thread only.
 
 TURN_ITEMS = 4_000
-"""Work between two turns. An item is what takes a few microseconds, such as a look at one partition."""
+"""The work that one turn may do. An item takes a few microseconds, such as a look at one partition."""
 
 
 class LoopWorkBudget:
@@ -51,7 +51,7 @@ class LoopWorkBudget:
         self._turns = asyncio.Lock()
 
     async def admit(self, items: int) -> None:
-        """Return when so much work may be done: at once if little was done lately, else in a later turn, in order."""
+        """Wait until `items` of work may be done: in this turn if it has room, or else in a later one, in order."""
         if self._items >= TURN_ITEMS:
             async with self._turns:
                 if self._items >= TURN_ITEMS:
@@ -61,6 +61,6 @@ class LoopWorkBudget:
 
 
 async def take_turn(places: asyncio.Semaphore) -> None:
-    """Wait, in order, for a place in a turn of the event loop. It is free again in the next turn."""
+    """Wait, in order, for a slot in a turn of the event loop. The slot is free again in the next turn."""
     await places.acquire()
     asyncio.get_running_loop().call_soon(places.release)

@@ -14,7 +14,7 @@ STEPS = 60
 
 
 class Traffic(NamedTuple):
-    """Counts, or rates in a second."""
+    """Counts of traffic, or their rates per second."""
 
     written_records: float = 0
     written_bytes: float = 0
@@ -33,7 +33,7 @@ class TrafficHistory:
         self._counted_ms = now_ms
         self._counts: dict[TopicTrafficCounters, Traffic] = {}
         self._steps: deque[dict[TopicTrafficCounters, Traffic] | None] = deque(maxlen=STEPS)
-        """A step has only the topics with traffic. None: the node has missed it."""
+        """The rates in each step, only of topics with traffic. None for a step that the node has missed."""
 
     def tick(self, now_ms: int) -> None:
         """End the present step if it is time."""
@@ -53,7 +53,7 @@ class TrafficHistory:
         self._steps.append({one: _rates(before, now, took_ms) for one, now, before in changed if now != before})
 
     def of(self, names: Collection[str]) -> list[Traffic | None]:
-        """Return the rates of these topics together, the latest last. Empty: some topic is counted with others."""
+        """Return the combined rates of these topics, latest last. Empty if one of them is not counted by name."""
         counted = self._counters.topics
         if OTHER_TOPICS in counted and any(name not in counted for name in names):
             return []

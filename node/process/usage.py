@@ -55,7 +55,7 @@ class StoreUsage:
     """Free space on the store's file system."""
     state: "common_pb2.StoreState.ValueType"
     retention_paused: bool
-    """Nothing is deleted by time, because the node's clock may be wrong (rule 30)."""
+    """Whether retention by time is paused, because the node's clock may be wrong (rule 30)."""
     checked_ms: int = 0
 
 

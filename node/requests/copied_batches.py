@@ -23,10 +23,10 @@ from penstock.v1 import mirror_service_pb2 as pb
 END_WAIT_S = 2.0
 """How long a request without batches waits until the end of a log is certain."""
 LOOK_S = 0.2
-"""How often it looks meanwhile, if the partition reports no progress: a change of the ISR is none."""
+"""How often that request checks again without a progress event, since a change of the ISR causes none."""
 RUN_BATCHES = 256
 RUN_BYTES = 1024 * 1024
-"""A run is the batches of one write to the store. It ends when it has so many batches or bytes."""
+"""A run is the batches of one write to the store. It ends when it has this many batches or bytes."""
 PARTITION_ITEMS, BATCH_ITEMS, ITEM_BYTES = 10, 2, 4096
 """The work of each step for a partition and for a batch, in the items of LoopWorkBudget."""
 
@@ -39,7 +39,7 @@ class CopiedBatchWriter:
         self._pace = LoopWorkBudget()
 
     async def copy(self, partitions: Sequence[twin.CopiedBatches], timeout_s: float) -> list[pb.CopiedBatchesResult]:
-        """Return the result of each partition, in order. None waits for another."""
+        """Return the result of each partition, in order. No partition waits for another."""
         deadline_s = loop_s() + timeout_s
         if len(partitions) == 1:
             return [await self._result(partitions[0], deadline_s)]

@@ -23,9 +23,9 @@ from penstock.storage import PartitionKey
 TOPIC_ID_BYTES = 16
 OFFSETS_ADVICE = ". For commits and lag, use OffsetFetch, `penstock group lag` or the metric penstock_group_lag_records"
 LEADS_POLL_S = 0.005, 0.1
-"""The first and the longest pause: a new log takes a sync or two, thousands of them seconds."""
+"""The first and the longest polling pause: a new log takes a sync or two, and thousands of them take seconds."""
 USABLE_S = 5.0
-"""What takes longer is not waited for: clients try again by themselves."""
+"""The longest wait for new partitions to become usable. After that, clients retry by themselves."""
 
 
 async def _no_barrier(timeout_s: float) -> int:
@@ -59,11 +59,11 @@ class PartitionLocator:
         self._serving = serving
         self.late_schemas = UnknownSchemaBarrier(barrier)
         self.counters = NodeCounters()
-        """Where those who use it count errors. The broker sets the node's."""
+        """The counters in which the locator's users count errors. The broker sets them to the node's."""
         self.rack = ""
-        """Of this node. The broker sets it."""
+        """This node's rack. The broker sets it."""
         self.owners = NO_OWNERS
-        """Of producer ids. The broker sets the node's."""
+        """The owners of producer ids. The broker sets them to the node's."""
 
     @property
     def image(self) -> MetadataImage:

@@ -19,7 +19,7 @@ from penstock.v1 import consumer_service_pb2_grpc as services
 UNCOMMITTED = common_pb2.ISOLATION_READ_UNCOMMITTED
 COMMITTED = common_pb2.ISOLATION_READ_COMMITTED
 QUERIES = 1_000
-"""Queries in one call."""
+"""The maximum number of queries in one call to a leader."""
 OffsetOrError = pb.FoundOffset | PenstockError
 
 

@@ -9,9 +9,9 @@ from penstock.raft.errors import OutcomeUnknown, RaftError, SubmitRefused
 
 BARRIER_S = 5.0
 CERTAIN_S = 60.0
-"""How long an answer of the metadata counts."""
+"""How long a schema counts as certainly unknown, once the latest metadata has confirmed it."""
 MAX_CERTAIN = 1000
-"""Schemas that are known to be unknown."""
+"""How many such unknown schemas are remembered."""
 _UNREACHABLE = (RaftError, SubmitRefused, OutcomeUnknown)
 _Schema = tuple[str, str]
 """Subject and id."""

@@ -1,4 +1,4 @@
-"""Tells the log of records that were deleted at a client's request, by whichever protocol."""
+"""Logs that records were deleted at a client's request, in either protocol."""
 
 import logging
 from collections.abc import Sequence
@@ -7,7 +7,7 @@ _log = logging.getLogger("penstock.node.services.trims")
 
 
 def log_trimmed(topic: str, starts: Sequence[tuple[int, int]]) -> None:
-    """One line for a request. `starts`: each partition and its log start now. `topic` is that of the first."""
+    """Log one line for a request. `starts` has each partition and its new log start. `topic` is the first one's."""
     if starts:
         partition, start = starts[0]
         others = len(starts) - 1

@@ -95,7 +95,7 @@ def check_published_schemas(
 def _has_wrong(
     topic: TopicInfo, keys: Iterable[bytes | None], values: Iterable[bytes | None], schemas: SchemaRegistryImage
 ) -> bool:
-    """Looks at each schema once, not at each record."""
+    """Return whether any record has a wrong schema. Each schema is checked once, not once per record."""
     for part, column in _checked(topic, keys, values):
         frames = {content[:FRAME_BYTES] for content in column if content is not None}
         if any(_schema_problem(frame, f"{topic.name}-{part}", schemas) for frame in frames):
@@ -143,15 +143,15 @@ def _refuse_wrong(topic: TopicInfo, keys: Column, values: Column, schemas: Schem
 # ---- Checks of what producers send
 
 RECORDS_IN_LOOP_BYTES = 256 * 1024
-"""Size of a Kafka batch up to which `admit_kafka` does not take long, though it reads the records."""
+"""The size of a Kafka batch up to which `admit_kafka` is quick, even if it reads the records."""
 UNPACKED_IN_LOOP_BYTES = 4 * RECORDS_IN_LOOP_BYTES
-"""The same after decompression."""
+"""The same limit for the size after decompression."""
 
 Schemas = Callable[[], SchemaRegistryImage]
 
 
 def no_schemas() -> SchemaRegistryImage:
-    """Without schemas, a topic that checks them takes no record."""
+    """Return an empty registry, with which a topic that checks schemas accepts no record."""
     return EMPTY_REGISTRY
 
 
@@ -415,11 +415,11 @@ def _keyless(topic: TopicInfo, index: int) -> PenstockError:
 
 # ---- Checks the batches of a backup or a mirror before a leader appends them.
 #
-# They are as logs have them: compaction may have removed records. But they belong to no producer and no transaction,
-# because the coordinators of this cluster know nothing of those of another one.
+# Restored batches are as logs have them: compaction may have removed records. But they belong to no producer and no
+# transaction, because the coordinators of this cluster know nothing of those of another one.
 
 MAX_SPAN = 2**31
-"""Offsets of a batch. Kafka's clients could not read one with more."""
+"""The most offsets that a batch may span. Kafka's clients could not read one with more."""
 _TIMES = frozenset({common_pb2.TIMESTAMP_TYPE_CREATE, common_pb2.TIMESTAMP_TYPE_APPEND})
 
 

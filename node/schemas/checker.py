@@ -18,9 +18,9 @@ from penstock.protocol.reasons import Reason
 _log = logging.getLogger("penstock.node.schemas.checker")
 
 COMMAND = ("-P", "-m", "penstock.node.schemas.checker_process")
-"""Run by this Python."""
+"""The arguments with which this Python interpreter is run."""
 MAX_WAITING = 200
-"""Tasks that may wait for the process."""
+"""How many tasks may wait for the process."""
 TASK_S = 60.0
 """Longest time for a task, also on a busy machine. Its processor time is limited by the process itself."""
 IDLE_S = 300.0
@@ -35,7 +35,7 @@ class SchemaChecker(Protocol):
         ...
 
     async def close(self) -> None:
-        """End."""
+        """Stop the checker."""
         ...
 
 

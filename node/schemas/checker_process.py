@@ -20,7 +20,7 @@ from penstock.node.schemas.checking import SchemaCheckWorker
 
 LENGTH = struct.Struct(">I")
 TASK_CPU_S = 10.0
-"""Processor time of a task. Large schemas take less than a second."""
+"""The limit on a task's processor time. Large schemas take less than a second."""
 MEMORY_BYTES = 768 * 1024 * 1024
 NICENESS = 5
 

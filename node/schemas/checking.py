@@ -35,11 +35,11 @@ def fingerprint(schema_type: int, text: str, references: Iterable[metadata.Store
 
 
 KEPT_CHARACTERS = 2 * 1024 * 1024
-"""In the texts of all parsed schemas that are kept."""
+"""The limit on the total length of the texts of all cached parsed schemas."""
 MAX_PROBLEMS = 50
-"""Of one version, in one direction."""
+"""How many problems are reported for one version, in one direction."""
 MAX_MESSAGE = 2_000
-"""Characters. A message can contain parts of a schema."""
+"""The maximum length of a message in characters. It can quote parts of a schema."""
 
 
 class SchemaCheckWorker:

@@ -34,11 +34,11 @@ class ParsedSchema:
     """A valid schema."""
 
     text: str
-    """As the registry stores and returns it."""
+    """The text that the registry stores and returns."""
     normalized: str
-    """The same for all texts that mean the same."""
+    """The canonical text, which is the same for all equivalent schemas."""
     content: object
-    """What the format compares."""
+    """The parsed form, which the format compares."""
     flaw: str = ""
     """Why it may not be registered as a new schema, though it can be read and compared. Empty: it may.
 

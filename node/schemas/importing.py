@@ -51,7 +51,7 @@ class ImportDestination(Protocol):
 
     @property
     def registry(self) -> SchemaRegistryImage:
-        """What it has now."""
+        """The registry's current contents."""
         ...
 
     async def register(self, command: metadata.RegisterSchema) -> bool:
@@ -160,16 +160,16 @@ class SchemaImporter:
                     await self._registrar.configure(
                         metadata.ConfigureSchemas(subject=name, compatibility=level), timeout_s
                     )
-                except SchemaRegistryError as error:  # the subject's versions meet the same, and report it
+                except SchemaRegistryError as error:  # the subject's versions hit this too, and report it
                     if error.refusal not in {RegistryErrorKind.INVALID_SUBJECT, RegistryErrorKind.FULL}:
                         raise
 
     async def _add_all(
         self, into: ImportDestination, request: pb.ImportSchemasRequest, timeout_s: float | None
     ) -> list[pb.ImportedVersion]:
-        """`timeout_s`: for deleting what arrives as deleted. None: nothing is changed."""
+        """Add all versions. `timeout_s` is for deleting those that arrive as deleted; with None, none is deleted."""
         outcomes: list[pb.ImportedVersion] = []
-        missing: dict[tuple[str, int], pb.ImportOutcome.ValueType] = {}  # their places may have other schemas here
+        missing: dict[tuple[str, int], pb.ImportOutcome.ValueType] = {}  # these may have other schemas here
         for version in request.versions:
             used = next((ref for ref in version.schema.references if (ref.subject, ref.version) in missing), None)
             if used is not None:
@@ -199,7 +199,7 @@ class SchemaImporter:
             except ContentConflictError as error:
                 return pb.ImportedVersion(outcome=_CONFLICT, detail=error.message)
             except SchemaRegistryError as error:
-                if error.refusal is not RegistryErrorKind.ID_TAKEN:  # that was taken meanwhile: look by what
+                if error.refusal is not RegistryErrorKind.ID_TAKEN:  # the id was taken meanwhile: check by what
                     is_full = error.refusal is RegistryErrorKind.FULL
                     outcome = _CONFLICT if is_full else _LEFT_OUT
                     return pb.ImportedVersion(outcome=outcome, detail=error.message, is_full=is_full)
@@ -292,7 +292,7 @@ class ContentConflictError(SchemaRegistryError):
 
 
 def _replaced_by(registry: SchemaRegistryImage, version: pb.SchemaVersion, last_version: int) -> list[int]:
-    """Return the versions that must leave for this one. Raises ContentConflictError if the one in its place may not."""
+    """Return the versions to remove for this one. Raises ContentConflictError if the one with its number must stay."""
     subject = registry.subjects.get(version.subject)
     present = subject.version(version.version) if subject is not None else None
     if subject is None or present is None:

@@ -12,9 +12,9 @@ from math import isfinite
 from penstock.node.schemas.format import SchemaParseError
 
 MAX_SCHEMA_BYTES = 1024 * 1024
-"""Of a schema with everything that it refers to."""
+"""The maximum size of a schema, including everything that it references."""
 MAX_NESTING = 200
-"""Objects and arrays inside each other. Python's own limit for recursion is 1000 calls."""
+"""The maximum depth of nested objects and arrays. Python's own limit for recursion is 1000 calls."""
 
 _TOKEN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?|[\[{]|[\]}]', re.DOTALL)
 
@@ -49,9 +49,9 @@ def write_json(value: object) -> str:
 
 
 def outline_of(data: bytes, most_texts: int) -> bytes | None:
-    """Return what JSON has outside of its texts, by means that take little time for any input.
+    """Return the parts of a JSON document outside its strings, in a way that is fast for any input.
 
-    None: it has more texts than that, or it is in UTF-16 or UTF-32, where a quote cannot be told by its byte.
+    Returns None if it has more than `most_texts` strings, or is in UTF-16 or UTF-32, where a byte cannot show a quote.
     """
     plain = data.replace(rb"\\", b"").replace(rb"\"", b"")
     if plain.count(b'"') > 2 * most_texts or not json.detect_encoding(data).startswith("utf-8"):

@@ -45,10 +45,10 @@ from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import schema_service_pb2 as v1
 
 ATTEMPTS = 20
-"""Checks of one schema before it fails as OVERLOADED, because its subject changes all the time."""
+"""How often a schema is checked again because its subject has changed, before it fails as OVERLOADED."""
 BARRIER_S = 5.0
 MAX_NAMED_PROBLEMS = 5
-"""In the message of a refusal."""
+"""How many problems the message of a refusal lists."""
 
 _MISSING = {
     RegistryErrorKind.UNKNOWN_SUBJECT,
@@ -67,7 +67,7 @@ Answer = TypeVar("Answer")
 
 
 class SchemaControllerClient(Protocol):
-    """What is needed of a ControllerClient."""
+    """The part of ControllerClient that the registrar needs."""
 
     async def alter_schemas(
         self, request: controller_pb2.AlterSchemasRequest, timeout_s: float
@@ -105,9 +105,9 @@ class SchemaRegistration:
     draft: SubmittedSchema
     normalize: bool = False
     schema_id: int = 0
-    """Of an import. 0: the next one."""
+    """The id that an import asks for. 0 means the next free one."""
     version: int = 0
-    """Of an import. 0: the next one."""
+    """The version number that an import asks for. 0 means the next one."""
 
 
 class IncompatibleVersionError(SchemaRegistryError):
@@ -256,7 +256,7 @@ class SchemaRegistrar:
         """Add a version to a subject, unless it has the schema. It may be repeated. Raises SchemaRegistryError."""
         check_subject(asked.subject)
         for attempt in range(ATTEMPTS):
-            with after_write(may_have_written=attempt > 0):  # STALE may be the answer to a repetition
+            with after_write(may_have_written=attempt > 0):  # STALE may be the answer to a retry
                 found = await self._propose(asked, timeout_s)
             if found is not None and asked.schema_id not in {0, found.version.schema_id}:
                 text = f"subject {asked.subject!r} has the schema with id {found.version.schema_id}"

@@ -28,9 +28,9 @@ _TRANSITIVE = {
     v1.COMPATIBILITY_FULL_TRANSITIVE,
 }
 MAX_COMPARED = 20_000
-"""Schemas in the comparisons of one task. Collecting them holds the event loop."""
+"""The maximum number of schemas in the comparisons of one task. Collecting them blocks the event loop."""
 LATEST = 0
-"""As a version: the highest one."""
+"""The version number that stands for a subject's highest version."""
 
 
 class UnresolvedSchemaReference(NamedTuple):

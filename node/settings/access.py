@@ -12,9 +12,8 @@ import re2
 #
 # Makes a user's name from the subject of its certificate, by rules as in Kafka's ssl.principal.mapping.rules.
 #
-# A rule is `DEFAULT`, or `RULE:pattern/replacement/` with an optional `L` or `U` at its end for small or capital
-# letters. The first rule whose pattern fits the whole subject decides; `$1` is its first group. Patterns are those of
-# RE2.
+# A rule is `DEFAULT`, or `RULE:pattern/replacement/` with an optional `L` or `U` at its end for lower or upper case.
+# The first rule whose pattern fits the whole subject decides; `$1` is its first group. Patterns are those of RE2.
 
 _RULE = re.compile(r"RULE:((?:[^/\\]|\\.)*)/((?:[^/\\]|\\.)*)/([LU]?)", re.DOTALL)
 _GROUP = re.compile(r"\$(\d)")
@@ -78,10 +77,10 @@ MECHANISMS = ("SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN", "OAUTHBEARER")
 
 @dataclass(frozen=True, slots=True)
 class WebTokenSettings:
-    """Whose JSON Web Tokens are accepted."""
+    """The issuer, keys and claims of the JSON Web Tokens that are accepted."""
 
     keys: Path
-    """JSON Web Key Set."""
+    """The file with the JSON Web Key Set."""
     issuer: str
     audience: str
     user_claim: str = "sub"
@@ -89,7 +88,7 @@ class WebTokenSettings:
     audience_claim: str = "aud"
     """The claim that must be or contain `audience`."""
     user_prefix: str = ""
-    """Stands before the names of these users, so that they are none of the cluster's own."""
+    """A prefix for the names of these users, so that they cannot collide with the cluster's own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,17 +96,17 @@ class AccessSettings:
     """Who may use a node."""
 
     mode: Mode = "off"
-    """`report`: everybody may do everything, but what `on` would refuse is written to the audit log."""
+    """With `report`, everybody may do everything, but what `on` would refuse is written to the audit log."""
     administrators: tuple[str, ...] = ()
     """Users that may do everything, whatever the metadata says."""
     certificate_names: tuple[str, ...] = ()
-    """Rules for the names of users with certificates. None: DEFAULT."""
+    """The rules that map certificates to user names. Empty means DEFAULT."""
     audit_log: str = ""
     """File of the audit log, relative to the data directory. Empty: audit.log, if access control is not off."""
     sasl_mechanisms: tuple[str, ...] = MECHANISMS
-    """What Kafka's clients may log in with."""
+    """The SASL mechanisms with which Kafka's clients may log in."""
     web_tokens: WebTokenSettings | None = None
-    """None: there are no JSON Web Tokens."""
+    """The settings for JSON Web Tokens, or None if they are not accepted."""
 
 
 def read_settings(

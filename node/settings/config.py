@@ -205,14 +205,14 @@ class NodeConfig:
     console_listen: Endpoint | None = None
     """Where the web console is served. None: nowhere."""
     console_advertise: Endpoint | None = None
-    """Where browsers find it, if a proxy stands before it."""
+    """The address at which browsers find the console, if a proxy is in front of it."""
     access: AccessSettings = field(default_factory=AccessSettings)
     tls: ClientTlsSettings | None = None
     """TLS of all listeners for clients. None: they have none."""
     peer_tls: PeerTlsSettings | None = None
     """TLS between nodes. None: they use none."""
     machine: str = ""
-    """Empty: the node counts as a machine of its own."""
+    """The name of the node's machine. If it is empty, the node counts as a machine of its own."""
     grpc_library: str = "nghttp2"
     listeners: Mapping[str, NamedListener] = field(default_factory=dict)
     """Further ports for clients in other networks, by name. No other listener has one of their port numbers."""
@@ -514,7 +514,7 @@ def _check_addresses(reader: _ConfigFileReader, config: NodeConfig) -> None:
 
 
 def _check_named_ports(reader: _ConfigFileReader, config: NodeConfig) -> None:
-    """The number of the port alone tells at which listener a client came in."""
+    """Check the port numbers of named listeners: the number alone tells to which listener a client connected."""
     owners: dict[int, str] = {}
     for key, address in config.listen_addresses().items():
         if owners.setdefault(address.port, key) != key and key.startswith("listeners."):

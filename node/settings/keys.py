@@ -10,7 +10,7 @@ class ConfigKey(NamedTuple):
     """A key of the configuration file. Its texts are Markdown, with links from the root of the repository."""
 
     name: str
-    """With its table, as in `listen.client`."""
+    """The key's name with its table, as in `listen.client`."""
     kind: type
     default: str
     meaning: str

@@ -19,12 +19,12 @@ from penstock.protocol.address import address_text
 
 GIB = 1024**3
 MIN_MEMORY_BYTES = GIB
-"""For each node, as the next two."""
+"""The least memory for a node. This and the next two constants are per node."""
 AMPLE_MEMORY_BYTES = 2 * GIB
-"""What the default buffers are made for. More serves as page cache."""
+"""The memory for which the default buffers are sized. More serves as page cache."""
 MIN_STORE_BYTES = GIB // 4
 STORES_PERCENT = 90
-"""Of the file system. The rest is for journals, ballast and metadata."""
+"""The stores' share of the file system. The rest is for journals, ballast and metadata."""
 MAX_PORT = 65_535
 _BUFFERS = ("tail_cache_bytes", "produce_node_bytes", "compaction_key_bytes", "store_journal_bytes")
 
@@ -37,9 +37,9 @@ class MachineLayout:
     id_step: int
     port_step: int
     memory_bytes: int | None = None
-    """None: all of this machine."""
+    """The memory to divide. None means all of this machine's."""
     disk_bytes: int | None = None
-    """None: the file's store_bytes, else STORES_PERCENT of the file system."""
+    """The disk space to divide. None means the file's store_bytes, or else STORES_PERCENT of the file system."""
 
 
 class NodeConfigFile(NamedTuple):

@@ -1,7 +1,7 @@
 """The settings of TLS: the tables [security.tls] and [security.peer_tls] of a node's configuration file.
 
 Reads no other file: the certificates are looked at when the node starts (network/tls). Their paths keep their symbolic
-links, because whoever renews certificates may replace the links.
+links, because the tool that renews certificates may replace the links.
 """
 
 from collections.abc import Mapping
@@ -18,12 +18,12 @@ class ClientTlsSettings:
     """TLS of the listeners for clients."""
 
     certificate: Path
-    """PEM, with its chain."""
+    """The PEM file with the certificate and its chain."""
     key: Path
     client_ca: Path | None = None
-    """Who signs the certificates of clients. None: no client is asked for one."""
+    """The CA that signs the certificates of clients. With None, no client is asked for one."""
     client_certificates: str | None = None
-    """Whether clients must show one. None: gRPC clients must, and others may. gRPC cannot ask without requiring."""
+    """Whether clients must present one. With None, gRPC clients must (gRPC cannot just ask), and others may."""
     plaintext: bool = False
     """Whether clients without TLS are served too."""
 
@@ -33,14 +33,14 @@ class PeerTlsSettings:
     """TLS between nodes."""
 
     certificate: Path
-    """PEM, with its chain. The node shows it as a server and as a client."""
+    """The PEM file with the certificate and its chain. The node presents it as a server and as a client."""
     key: Path
     ca: Path
-    """Who signs the certificates of nodes."""
+    """The CA that signs the certificates of nodes."""
     names: tuple[str, ...] = ()
-    """Of which a peer's certificate must have one. Empty: any certificate of `ca` is a node's."""
+    """A peer's certificate must have one of these names. If empty, any certificate of `ca` is a node's."""
     mode: str = "required"
-    """"required"; "used": peers without TLS are accepted; "accepted": and this node connects to others without it."""
+    """"required"; "used" also accepts peers without TLS; "accepted" does too, and connects to others without TLS."""
 
     @property
     def plaintext(self) -> bool:

@@ -49,7 +49,7 @@ class LateRequestFence:
     def __init__(self) -> None:
         self._heard: OrderedDict[Hashable, CoordinatorCall] = OrderedDict()
         self._refused: OrderedDict[Hashable, dict[CoordinatorCall, Hashable]] = OrderedDict()
-        """By caller: the requests that must come again, until one of its requests is taken."""
+        """For each caller, the refused requests that await a retry. Cleared when one of its requests is accepted."""
 
     def knows(self, call: CoordinatorCall) -> bool:
         """Return whether the caller has been heard in this term."""

@@ -18,12 +18,12 @@ from penstock.raft.metadata.image import MetadataImage
 SERVE_S = 10.0
 """How long a client waits until the node serves. Then it looks for another one."""
 OTHERS_S = 5.0
-"""How long after that the other nodes may take to come back."""
+"""How much longer a client then waits for the other nodes to come back."""
 POLL_S = 0.1
 
 
 class StartupGate:
-    """A gate that opens for good once the node serves and the cluster is whole. A node that goes later stops nobody."""
+    """A gate that opens for good once the node serves and the cluster is whole. Later failures do not close it."""
 
     def __init__(self, services: HandlerDependencies) -> None:
         self._services = services

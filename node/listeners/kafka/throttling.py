@@ -24,17 +24,17 @@ from penstock.node.listeners.kafka.authorization import FOR_EVERYBODY, RULES
 
 PRODUCE, FETCH = 0, 1
 PAUSE_THEMSELVES = frozenset({78, 79})
-"""ShareFetch and ShareAcknowledge. Leases would run out while their acknowledgements wait, here or in the client."""
+"""ShareFetch and ShareAcknowledge throttle themselves: leases would expire while acknowledgements are held back."""
 LONGEST_WAIT_S = 5.0
-"""Of any request but Produce: less than any client's timeout. A Fetch that would wait longer gets no records."""
+"""The longest wait of a request other than Produce, below any client's timeout. Beyond it, a Fetch gets no records."""
 TIMEOUT_SHARE = 0.75
-"""Of its `timeout_ms`, a Produce may wait. No client gives it up before that timeout; the rest is for the commit."""
+"""The share of its `timeout_ms` that a Produce may wait. No client gives up earlier; the rest is for the commit."""
 LONGEST_TIMEOUT_S = 40.0
-"""A longer `timeout_ms` counts as this: librdkafka gives up after 60 s, whatever it has asked for."""
+"""The cap on `timeout_ms`: librdkafka gives up after 60 s, whatever it has asked for."""
 PROBE_S = 0.05
-"""For the reset with which a closed socket answers a byte."""
+"""How long to wait for the TCP reset with which a closed socket answers a probe."""
 LAST_ANSWERS_S = 1.0
-"""For the client to read its responses before the connection ends."""
+"""How long the client has to read its responses before the connection ends."""
 
 
 class ThrottledRequest(Protocol):
@@ -42,7 +42,7 @@ class ThrottledRequest(Protocol):
 
     @property
     def api(self) -> KafkaApi:
-        """What was asked for."""
+        """The request's API."""
         ...
 
     @property
@@ -52,12 +52,12 @@ class ThrottledRequest(Protocol):
 
     @property
     def client_id(self) -> str:
-        """How the client calls itself."""
+        """The client id in the request's header."""
         ...
 
     @property
     def size(self) -> int:
-        """Bytes that it took on the wire."""
+        """The request's size on the wire, in bytes."""
         ...
 
     @property
@@ -82,16 +82,16 @@ class ThrottledConnection(Protocol):
         ...
 
     def shed(self) -> bool:
-        """Forget the requests that wait, if others need their memory. Return whether that was so."""
+        """Drop the waiting requests if others need their memory. Return whether they were dropped."""
         ...
 
     def probe(self) -> None:
-        """Make the client's machine say so if the client has closed the connection."""
+        """Provoke a TCP reset if the client has closed the connection."""
         ...
 
     @property
     def is_reset(self) -> bool:
-        """Whether it has said so."""
+        """Whether the client's machine has reset the connection."""
         ...
 
     def refuse(self, problem: str) -> None:
@@ -118,7 +118,7 @@ class QuotaThrottle:
 
     @property
     def is_active(self) -> bool:
-        """Whether it `is_waiting` or `is_paying`."""
+        """Whether the throttle `is_waiting` or `is_paying`."""
         return self._waiting is not None or self._paying is not None
 
     @property
@@ -157,18 +157,18 @@ class QuotaThrottle:
         return True
 
     def begin(self) -> bool:
-        """The request has begun. Return whether what it uses must be noted."""
+        """Note that the request has begun. Return whether its usage must be metered."""
         is_noted, self._granted = self._granted, False
         return is_noted
 
     def close(self) -> None:
-        """The connection has ended, and its next request will not begin."""
+        """Stop waiting, because the connection has ended and its next request will not begin."""
         for task in filter(None, (self._waiting, self._paying)):
             task.cancel()
         self._waiting, self._paying, self._granted = None, None, False
 
     def _pay_afterwards(self, meter: QuotaMeter) -> None:
-        """For a request that can neither keep its memory nor be forgotten, because its client counts it as sent."""
+        """Let a request begin and pay later. It can neither keep its memory nor be dropped, as it has acks=0."""
         if self._paying is not None:
             self._paying.cancel()
         self._paying = asyncio.create_task(self._pay(meter))
@@ -251,12 +251,12 @@ def meter_of(quotas: QuotaManager, connection: ConnectionState, client_id: str) 
 
 
 def caller_at(connection: ConnectionState, client_id: str) -> MeteredCaller:
-    """Return who is at a connection."""
+    """Return the caller that usage measurements list for a connection."""
     return caller_of(user_of(connection), client_id, KAFKA, connection.host, str(connection.id))
 
 
 def user_of(connection: ConnectionState) -> str:
-    """Return whose connection it is."""
+    """Return the name of the connection's user."""
     return ANONYMOUS_USER if connection.identity is None else connection.identity.user
 
 
@@ -278,7 +278,7 @@ async def fetch_bytes(context: RequestContext, most: int) -> int | None:
 
 
 async def pause_for_requests(context: RequestContext) -> None:
-    """Let a request of PAUSE_THEMSELVES wait that has settled nothing, or asking in vain would escape the quota."""
+    """Throttle a PAUSE_THEMSELVES request that has settled nothing, or empty requests would escape the quota."""
     quotas = context.services.quotas
     if quotas.table() and (pause_s := meter_of(quotas, context.connection, context.client_id).pause_s(REQUESTS)):
         await asyncio.sleep(min(pause_s, LONGEST_WAIT_S))
@@ -295,14 +295,14 @@ def begin(request: ThrottledRequest, context: RequestContext) -> Awaitable[Any]:
 
 
 def charge_fetched(context: RequestContext, size: int) -> None:
-    """Note the bytes of the records in a response. Nothing else counts, or asking in vain would add to a debt."""
+    """Charge the bytes of the records in a response. Nothing else counts, or empty fetches would add to a debt."""
     quotas = context.services.quotas
     if quotas.measures or quotas.table():
         meter_of(quotas, context.connection, context.client_id).charge(CONSUMED, size)
 
 
 def pause_after(request: ThrottledRequest, quotas: QuotaManager, connection: ConnectionState) -> float:
-    """Return for how many seconds a client should pause after this response. No raised quota takes that back."""
+    """Return how many seconds the client should pause after this response, even if its quota is raised meanwhile."""
     if request.api.key in PAUSE_THEMSELVES:
         return 0.0
     meter = meter_of(quotas, connection, request.client_id)

@@ -61,7 +61,7 @@ def code_for(error: PenstockError, *, by_id: bool) -> ErrorCode:
 
 
 def leader_after(code: ErrorCode, image: MetadataImage, topic_id: bytes, partition: int) -> LeaderHint | None:
-    """Return where to go after an error; None: it does not say that another node leads."""
+    """Return the leader to try after an error, or None if the error does not mean that another node leads."""
     info = image.partition(topic_id, partition) if code in _ELSEWHERE else None
     if info is None or leader_of(image, info) < 0:
         return None

@@ -74,7 +74,7 @@ only after UNKNOWN_TOPIC_OR_PARTITION."""
 END_EPOCHS_RISE_SINCE = 5
 """From this version of EndTxn on, a producer has a new epoch for each transaction (KIP-890)."""
 LAST_ADDING = 3
-"""Of AddPartitionsToTxn. Later versions are for Kafka's brokers."""
+"""The last version of AddPartitionsToTxn for clients. Later versions are for Kafka's brokers."""
 TAKEOVERS = 10
 """How often a producer tries to take an id that others take at the same time."""
 CREATE_TIMEOUT_S = 10.0
@@ -104,7 +104,7 @@ def transaction_code(api: str, error: PenstockError, *, epochs_rise: bool) -> Er
 
 
 async def init_producer_id(request: InitProducerIdRequest, context: RequestContext) -> InitProducerIdResponse:
-    """Return an unused producer id. A producer that has lost its place gets a new one, too (KIP-360)."""
+    """Return an unused producer id. A producer that must reset its sequence gets a new one, too (KIP-360)."""
     if request.transactional_id is not None:
         return await init_transactional_producer(request, context)
     try:
@@ -120,7 +120,7 @@ async def init_producer_id(request: InitProducerIdRequest, context: RequestConte
 async def init_transactional_producer(
     request: InitProducerIdRequest, context: RequestContext
 ) -> InitProducerIdResponse:
-    """Give a producer its transactional id, and end the transaction of whoever had it."""
+    """Give a producer its transactional id, and end the transaction of the id's previous holder."""
     longest_ms = context.services.config.limits.transaction_max_timeout_ms
     if problem := timeout_problem(request.transaction_timeout_ms, longest_ms):
         complaints(context.services).say(f"refused the transactional id {request.transactional_id!r:.300}: {problem}")
@@ -229,7 +229,7 @@ async def _check(api: str, transactional_id: str, producer: TransactionKey, cont
 
 
 def _hear_addition(call: CoordinatorCall, context: RequestContext) -> None:
-    """An addition from before this term may be late itself, so it does not make its producer known."""
+    """Note the connection of an Add request. One from before this term may be late, so it makes no producer known."""
     known = late_request_fence(context.services)
     if call.is_new or known.knows(call) or context.version < REPEATS_SINCE:
         known.hear(call)
@@ -289,7 +289,7 @@ _THAT_END_PRODUCERS = {
     Reason.TRANSACTION_OVER: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,  # a replaced coordinator has named it; ask again
     Reason.TRANSACTION_ABORTED: ErrorCode.ILLEGAL_GENERATION,  # they abort and go on
 }
-"""Producers that keep their epoch would give up after the codes that say these best."""
+"""Replacement codes for producers that keep their epoch, which would give up after the most accurate ones."""
 
 
 async def txn_offset_commit(request: TxnOffsetCommitRequest, context: RequestContext) -> TxnOffsetCommitResponse:
@@ -414,7 +414,7 @@ def _offsets_code(error: PenstockError, context: RequestContext) -> int:
 
 
 def _best_offsets_code(error: PenstockError, *, epochs_rise: bool) -> int:
-    """Producers know the codes of classic members only, whatever the member speaks."""
+    """Return the most accurate code. Producers only know the codes of classic members, whatever the member uses."""
     if not epochs_rise and error.reason in _THAT_END_PRODUCERS:
         return _THAT_END_PRODUCERS[error.reason]
     if error.reason in _OF_TRANSACTIONS:
@@ -423,7 +423,7 @@ def _best_offsets_code(error: PenstockError, *, epochs_rise: bool) -> int:
 
 
 def _offsets_response(request: TxnOffsetCommitRequest, codes: Mapping[tuple[str, int], int]) -> TxnOffsetCommitResponse:
-    """`codes`: by topic and partition. The others are unknown."""
+    """Build the response from `codes`, by topic and partition. Partitions without a code are reported as unknown."""
     topics = []
     for topic in request.topics:
         found = [codes.get((topic.name, one.partition_index)) for one in topic.partitions]
@@ -439,7 +439,7 @@ def _offsets_response(request: TxnOffsetCommitRequest, codes: Mapping[tuple[str,
 
 # ---- stuck producers of librdkafka
 #
-# They wait for a group coordinator which has left the cluster.
+# Some producers get stuck waiting for a group coordinator that has left the cluster.
 #
 # After AddOffsetsToTxn, librdkafka sends its offsets to the node that it remembers as the group's coordinator. From
 # 2.10 on, it stops connecting to a node that Metadata no longer lists, yet goes on waiting for it, without a timeout.
@@ -452,10 +452,10 @@ def _offsets_response(request: TxnOffsetCommitRequest, codes: Mapping[tuple[str,
 # group's coordinator registers the group with the transaction then. Loop thread only.
 
 STUCK_S = 2.0
-"""A producer that is silent for so long between its offsets and the end is taken for stuck. It must be more than the
+"""A producer that is silent for this long between AddOffsetsToTxn and EndTxn counts as stuck. It must be more than the
 second within which librdkafka does not ask again."""
 LIBRDKAFKA_VERSION = 0
-"""Of AddOffsetsToTxn: the only one that librdkafka sends. So does aiokafka."""
+"""The only version of AddOffsetsToTxn that librdkafka sends. aiokafka sends it too."""
 
 
 class _GroupCoordinatorEpoch(NamedTuple):
@@ -469,14 +469,14 @@ class _TxnOffsetCommitProgress(NamedTuple):
     """The coordinator to which a connection's producer must send offsets, and the one that it has reached last."""
 
     pending: _GroupCoordinatorEpoch | None = None
-    """Of the offsets of the open transaction, when they were added."""
+    """The coordinator for the open transaction's offsets, as of its AddOffsetsToTxn."""
     reached: _GroupCoordinatorEpoch | None = None
-    """The same of the last offsets that have arrived. The producer knows the way to this one."""
+    """The coordinator that the producer's offsets have reached last. The producer knows how to reach it."""
     has_arrived: Callable[[], bool] | None = None
-    """Whether the pending offsets have. None: that cannot be told."""
+    """Returns whether the pending offsets have arrived. None if that cannot be determined."""
 
     def now(self) -> "_TxnOffsetCommitProgress":
-        """Return it with what has happened since."""
+        """Return this progress, updated with what has happened since."""
         return (
             _TxnOffsetCommitProgress(self.pending, self.pending)
             if self.has_arrived is not None and self.has_arrived()
@@ -492,7 +492,7 @@ def offsets_added(
 ) -> None:
     """Note an AddOffsetsToTxn that was granted. `is_registered` tells whether the group is a part of the transaction.
 
-    If it is already, that says nothing about these offsets.
+    If the group is registered already, that says nothing about these offsets.
     """
     if version == LIBRDKAFKA_VERSION:
         reached = connection.state.get_or_create(_OFFSETS, _TxnOffsetCommitProgress).now().reached

@@ -22,11 +22,11 @@ _INT16 = Struct(">h")
 _INT32 = Struct(">i")
 _MAX_VARINT = 2**32 - 1
 MAX_STRING_BYTES = 2**15 - 1
-"""Of a compact string too, as in Kafka."""
+"""The maximum length of a string. As in Kafka, it applies to compact strings too."""
 ITEM_TEXT_BYTES = 256
 _ANY_ITEMS = 1 << 29
 _allowance: ContextVar[list[int] | None] = ContextVar("allowance", default=None)
-"""The items that the message which is being read may still have. An argument would slow down each reader."""
+"""How many more items the message being read may have. Passing it as an argument would slow down each reader."""
 
 
 class KafkaDecodeError(ValueError):
@@ -129,14 +129,14 @@ def put_varint(out: bytearray, value: int) -> None:
 
 
 def _misfit(size: int, frame: memoryview, at: int) -> KafkaDecodeError:
-    """Return the error for something of this size that must be there, and is not."""
+    """Return the error for a size that does not fit in the rest of the frame."""
     return KafkaDecodeError(
         "null, where a value must be" if size == -1 else f"a size of {size}, and {len(frame) - at} left"
     )
 
 
 def _fits(size: int, frame: memoryview, at: int) -> int:
-    """Return `size`, of something that must be there. Raises KafkaDecodeError."""
+    """Return `size` if it fits in the rest of the frame. Raises KafkaDecodeError."""
     if 0 <= size <= len(frame) - at:
         return size
     raise _misfit(size, frame, at)

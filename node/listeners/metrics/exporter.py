@@ -48,11 +48,11 @@ from penstock.storage.durations import DurationHistogram
 
 # ---- the pages
 #
-# The values are taken on the event loop, which owns them, and at most once a second, however many ask. Writing them
-# as text takes longer, so a thread does it, once for each of the two formats. All who ask share that page.
+# The values are taken on the event loop, which owns them, and at most once a second, however many scrapers ask. Writing
+# them as text takes longer, so a thread does it, once for each of the two formats. All scrapers share that page.
 
 FRESH_S = 1.0
-"""Values are shown again for this long."""
+"""How long collected values are reused."""
 _OPEN_METRICS = "application/openmetrics-text"
 
 Source = Callable[[], Iterable[Metric]]
@@ -87,7 +87,7 @@ class PrometheusExporter:
         self._taken_s = float("-inf")
         self._turn = asyncio.Lock()
         self._pages: dict[str, asyncio.Task[HttpPage]] = {}
-        """By format: those of the values that were taken last, and those that are being made."""
+        """The pages by format: those of the latest values, and those that are being rendered."""
 
     async def page(self, accept: str) -> HttpPage:
         """Return all metrics, in the format that the header `Accept` prefers. No name needs escaping in either."""
@@ -152,7 +152,7 @@ class MetricsDependencies:
     view: MetadataCache
     controller: Callable[[], int | None]
     term: Callable[[], int]
-    """Of the controller."""
+    """Returns the controller's term."""
     is_serving: Callable[[], bool]
     replicas: ReplicaManager
     transactions: TransactionSubsystem

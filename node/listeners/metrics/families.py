@@ -43,7 +43,7 @@ from penstock.v1.mirror_service_pb2 import MirroredTopic, MirrorStatus
 # A metric without rows is shown too, so that its name is known.
 
 Rows = Iterable[tuple[Sequence[str], float]]
-"""Values of the labels, and the value."""
+"""The rows of a metric: each has the values of its labels, and its value."""
 _LIKE_AN_ESCAPE = re.compile(r"\\(?=x[0-9a-f]{2}|u[0-9a-f]{4}|U[0-9a-f]{8})")
 
 
@@ -65,7 +65,7 @@ def _escape(code: int) -> str:
 
 
 def gauge(name: str, text: str, labels: Sequence[str], rows: Rows) -> GaugeMetricFamily:
-    """Return values that rise and fall."""
+    """Return a gauge family."""
     family = GaugeMetricFamily(name, text, labels=labels)
     for values, value in rows:
         family.add_metric([_label(one) for one in values], value)
@@ -73,7 +73,7 @@ def gauge(name: str, text: str, labels: Sequence[str], rows: Rows) -> GaugeMetri
 
 
 def counter(name: str, text: str, labels: Sequence[str], rows: Rows) -> CounterMetricFamily:
-    """Return values that only rise. `name` is without `_total`."""
+    """Return a counter family. `name` is without `_total`."""
     family = CounterMetricFamily(name, text, labels=labels)
     for values, value in rows:
         family.add_metric([_label(one) for one in values], value)
@@ -81,7 +81,7 @@ def counter(name: str, text: str, labels: Sequence[str], rows: Rows) -> CounterM
 
 
 def histogram(name: str, text: str, durations: DurationHistogram) -> HistogramMetricFamily:
-    """Return durations in seconds."""
+    """Return a histogram family of durations in seconds."""
     bounds = [*map(str, BOUNDS_S), "+Inf"]
     return HistogramMetricFamily(
         name, text, buckets=list(zip(bounds, accumulate(durations.counts), strict=True)), sum_value=durations.total_s
@@ -114,7 +114,7 @@ class ClusterMetrics:
         self._counted_image = EMPTY_IMAGE
         self._counted_as_controller = False
         self._problems: Counter[str] = Counter()
-        """Of that image, because counting takes a while where there are many partitions."""
+        """The problem counts of that image, cached because counting is slow with many partitions."""
         self.close = place.view.subscribe(self._changes.on_view)
 
     def metrics(self) -> Iterator[Metric]:
@@ -132,7 +132,7 @@ class ClusterMetrics:
         yield GaugeMetricFamily("penstock_controller_term", text, place.term())
         yield GaugeMetricFamily("penstock_metadata_version", "Of the metadata that the node has applied", image.version)
         yield from self._replicas()
-        if place.is_serving():  # otherwise the metadata may be old, and nobody knows what is true
+        if place.is_serving():  # otherwise the metadata may be outdated
             yield from self._state(image, is_controller=controller == place.node_id)
         yield from self._changes_so_far()
 
@@ -175,7 +175,7 @@ _CALL = ("protocol", "call")
 
 
 def traffic_metrics(counters: NodeCounters, commits: DurationHistogram) -> Iterator[Metric]:
-    """`commits`: how long commits of the store took."""
+    """Return the traffic metrics. `commits` has the durations of the store's commits."""
     yield from _topics(counters)
     yield from _requests(counters)
     yield histogram(
@@ -250,7 +250,7 @@ _GROUP_TOPIC = ("group", "topic")
 
 
 def group_metrics(lags: GroupLagMonitor) -> Iterator[Metric]:
-    """Members, and lag as it was measured last."""
+    """Return the groups' members, and their lag as last measured."""
     coordinated = lags.groups()
     states = Counter(map(group_state, coordinated))
     rows = [((name,), states[state]) for name, state in _GROUP_STATES.items()]
@@ -268,7 +268,7 @@ def group_metrics(lags: GroupLagMonitor) -> Iterator[Metric]:
 
 
 def transaction_metrics(unfinished: Iterable[TransactionMetadata], now_ms: int) -> Iterator[Metric]:
-    """`unfinished`: those that have not ended everywhere. `now_ms`: wall time."""
+    """Return metrics of the `unfinished` transactions, which have not ended everywhere. `now_ms` is wall time."""
     opened_ms, ending_ms = [], []
     for state in unfinished:
         if state.is_decided:
@@ -298,7 +298,7 @@ _OUTCOMES = ("done", "given_up", "purged", "vanished")
 
 
 def queue_metrics(figures: QueueFigures, cache_limit: int) -> Iterator[Metric]:
-    """Jobs as they were counted last. There may be many series, so it is for a thread."""
+    """Return the queues' jobs as last counted. There may be many series, so call it in a thread."""
     yield GaugeMetricFamily("penstock_queues", "Queues that this node coordinates", figures.queues)
     text = "Memory that the contents of jobs take, in all queues of this node"
     yield GaugeMetricFamily("penstock_queue_cache_bytes", text, figures.cached_bytes)
@@ -322,7 +322,7 @@ def queue_metrics(figures: QueueFigures, cache_limit: int) -> Iterator[Metric]:
 
 
 def tier_metrics(monitor: TierHealthMonitor, cache: TierCache) -> Iterator[Metric]:
-    """What waits for a backup, and what this node has asked of the location."""
+    """Return what waits for a backup, and this node's requests to the backup location."""
     text = "An estimate of what this node's replicas of tiered topics have, and their tiers lack"
     yield GaugeMetricFamily("penstock_tier_unsaved_bytes", text, sum(monitor.unsaved_bytes.values()))
     text = "The longest that new records of a tiered partition have waited for a backup"
@@ -335,11 +335,11 @@ def tier_metrics(monitor: TierHealthMonitor, cache: TierCache) -> Iterator[Metri
 # ---- mirrored topics, at the coordinator of their states
 
 MAX_MIRRORS = 1_000
-"""Mirrored topics that are shown: the first ones by name."""
+"""How many mirrored topics are shown, in the order of their names."""
 
 
 def mirror_metrics(topics: Sequence[MirroredTopic]) -> Iterator[Metric]:
-    """Status and lag as they were found last. There may be many series, so it is for a thread."""
+    """Return the mirrors' last known status and lag. There may be many series, so call it in a thread."""
     yield GaugeMetricFamily("penstock_mirrors", "Mirrored topics, at the one node that reports them", len(topics))
     shown, labels = [((one.name,), one) for one in topics[:MAX_MIRRORS]], ("topic",)
     rows = [((*key, MirrorStatus.Name(one.status).removeprefix("MIRROR_STATUS_").lower()), 1) for key, one in shown]
@@ -376,7 +376,7 @@ def limit_metrics(counts: Sequence[Count]) -> Iterator[Metric]:
 
 
 def certificate_metrics(files: Iterable[CertificateFiles]) -> Iterator[Metric]:
-    """Return the ends of the certificates that are in use, and why renewed ones are not."""
+    """Return when the certificates in use expire, and why renewed ones were refused."""
     states = [used.in_use() for used in files]
     refused = {(str(next(iter(state.validities))), state.refusal): 1 for state in states if state.refusal}
     yield gauge("penstock_certificate_refused", "1 while renewed files are refused", ("file", "why"), refused.items())
@@ -397,7 +397,7 @@ _STORE_STATES = {
 
 
 def store_metrics(usage: StoreUsage) -> Iterator[Metric]:
-    """How full the store is."""
+    """Return how full the store is."""
     for name, text, value in (
         (
             "store_used_bytes",
@@ -419,7 +419,7 @@ def store_metrics(usage: StoreUsage) -> Iterator[Metric]:
 
 
 def damage_metrics(scrubber: Scrubber) -> Iterator[Metric]:
-    """What checks have found, and what was done about it."""
+    """Return the damage that checks have found, and what was done about it."""
     counts, text = scrubber.repairer.counts, "When the last whole check of the store ended. 0: none has"
     yield GaugeMetricFamily("penstock_store_checked_time_seconds", text, scrubber.checked_ms / 1000)
     yield CounterMetricFamily("penstock_repairs", "Damaged ranges that were repaired", counts.repaired)
@@ -428,7 +428,7 @@ def damage_metrics(scrubber: Scrubber) -> Iterator[Metric]:
 
 
 class EventLoopLagMonitor:
-    """A monitor of how late the event loop runs what is due. All clients wait for so long."""
+    """A monitor of how late the event loop runs what is due. Every client is delayed by that much."""
 
     def __init__(self) -> None:
         self._lateness = DurationHistogram()
@@ -447,7 +447,7 @@ class EventLoopLagMonitor:
 
 
 def connection_metrics(ports: Mapping[str, int]) -> Iterator[Metric]:
-    """Return the open connections of each listener. Reads files, so it is for a thread. Only on Linux."""
+    """Return the open connections of each listener. Reads files, so call it in a thread. Only on Linux."""
     found = _system.established_by_port()
     rows = [] if found is None else [((name,), found[port]) for name, port in ports.items()]
     yield gauge("penstock_connections", "Open TCP connections of a listener", ("listener",), rows)
@@ -455,14 +455,14 @@ def connection_metrics(ports: Mapping[str, int]) -> Iterator[Metric]:
 
 # ---- the process
 #
-# The names are those of all of Prometheus's clients. Only on Linux.
+# These metrics have the standard names of Prometheus's client libraries. Only on Linux.
 #
 # Reads nothing but the files of the process itself. A service of systemd may see no others, not even /proc/stat,
 # which `prometheus_client.ProcessCollector` cannot do without.
 
 
 def process_metrics() -> Iterator[Metric]:
-    """Return processor time, memory and open files. Reads files, so it is for a thread."""
+    """Return processor time, memory and open files. Reads files, so call it in a thread."""
     figures = _system.process_figures()
     if figures is None:
         return

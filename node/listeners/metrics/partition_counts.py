@@ -29,12 +29,12 @@ class PartitionChangeCounter:
     def __init__(self, node_id: int) -> None:
         self._node_id = node_id
         self.elections = 0
-        """Leaderships that this node got."""
+        """How many leaderships this node has gained."""
         self.isr_shrinks = 0
         self.isr_expansions = 0
 
     def on_view(self, old: MetadataImage, new: MetadataImage) -> None:
-        """The metadata changed."""
+        """Count the changes between two images."""
         if old.topics is new.topics:
             return
         for topic_id, topic in new.topics.items():

@@ -17,21 +17,21 @@ from penstock.raft.metadata.image import MetadataImage, queues_index
 from penstock.v1 import queue_service_pb2 as pb
 
 MAX_QUEUES = 1_000
-"""Queues whose jobs are shown: the first ones by name."""
+"""How many queues have their jobs shown, in the order of their names."""
 ROUND_PARTITIONS = 20_000
-"""No further queue is counted in a round after so many partitions."""
+"""A round counts no further queue once it has counted this many partitions."""
 QUEUE_ITEMS, PARTITION_ITEMS, JOBS_PER_ITEM = 20, 3, 50
-"""Work for a queue: see LoopWorkBudget."""
+"""The estimated work for counting a queue, in the items of LoopWorkBudget."""
 
 
 class QueueFigures(NamedTuple):
     """What a round has found. It is never changed, so a thread may read it."""
 
     queues: int = 0
-    """All that this node coordinates."""
+    """The number of all queues that this node coordinates."""
     cached_bytes: int = 0
     shown: Sequence[pb.QueueSummary] = ()
-    """By name. Of the settings they have `max_open`."""
+    """The summaries of the queues that are shown, sorted by name. Their only setting is `max_open`."""
 
 
 class QueueCountMonitor:
@@ -41,7 +41,7 @@ class QueueCountMonitor:
         self._image = image
         self._coordinators = coordinators
         self._counted: dict[int, pb.QueueSummary] = {}
-        """By the id of the queue, the oldest first."""
+        """The latest summary of each queue, by id, oldest first."""
         self.figures = QueueFigures()
 
     async def refresh(self) -> None:

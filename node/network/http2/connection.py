@@ -18,12 +18,12 @@ from penstock import _system
 HEADERS, LAST_HEADERS, DATA, END, CLOSED, SENT, SETTINGS, PING_ACK, GOAWAY = range(9)
 """The kinds of events, as in compiled_session.c."""
 FULL_OUTPUT_BYTES = 256 << 10
-"""If `output` returns less, nothing is left."""
+"""If `output` returns less than this, nghttp2 has nothing left to send."""
 ALL_FRAMES = (1 << 31) - 1
 LINGER_S = 1.0
 """How long the peer has to take the last frames of a connection that is closed."""
 LAST_LOOK_S = 0.1
-"""Added to a wait for the peer that has run out. If this process has stood still, the answer may be there, unread."""
+"""Extra time after a wait for the peer has expired. If this process was stalled, the answer may be there, unread."""
 PING_ACK_DELAY_S = 0.1
 """How long the answer to BANDWIDTH_PING waits for other frames to travel with, if the last write was small."""
 SMALL_WRITE_BYTES = 4_096
@@ -48,22 +48,22 @@ class ConnectionLimits(NamedTuple):
     """What one end of a connection allows the other."""
 
     window_bytes: int
-    """Of each stream."""
+    """The flow control window of each stream."""
     frame_bytes: int
     header_list_bytes: int
     streams: int
-    """That a client may have open."""
+    """How many streams a client may have open."""
     greeting_s: float
-    """Until the peer's SETTINGS are there."""
+    """How long to wait for the peer's SETTINGS."""
     keepalive_s: float
-    """A ping is sent when nothing has arrived for so long."""
+    """A ping is sent when nothing has arrived for this long."""
     ping_timeout_s: float
     unacknowledged_ms: int
     """The socket's TCP_USER_TIMEOUT, where there is one."""
 
 
 class StreamListener(Protocol):
-    """Who hears what happens on a stream."""
+    """The receiver of a stream's events."""
 
     def on_headers(self, block: bytes, is_last: bool) -> None:
         """A header block has arrived."""
@@ -75,7 +75,7 @@ class StreamListener(Protocol):
         """The peer has sent all its data."""
 
     def on_sent(self) -> None:
-        """The data that was watched is with the transport."""
+        """The watched data has been handed to the transport."""
 
     def on_closed(self, code: int) -> None:
         """Both sides have ended the stream, or one has reset it."""
@@ -96,7 +96,7 @@ class Http2Connection(asyncio.Protocol, ABC):
         self.session = Session(self._events, is_server, limits[:4])
         self.streams: dict[int, StreamListener] = {}
         self.held_bytes = 0
-        """What the streams have received and not passed on. They count it themselves."""
+        """The bytes that the streams have received and not passed on. The streams update it themselves."""
         self.is_open = False
         self.gone: asyncio.Future[None] = self.loop.create_future()
         """Done when the socket is closed."""
@@ -104,8 +104,8 @@ class Http2Connection(asyncio.Protocol, ABC):
         self._is_greeted = self._is_paused = self._is_dispatching = False
         self._heard_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
-        """For the greeting, the next ping, its answer, or the end of lingering."""
-        self._written_bytes = 0  # by the last write
+        """The timer for the greeting, the next ping, its answer, or the end of lingering."""
+        self._written_bytes = 0  # the size of the last write
         self._delayed_ack: asyncio.TimerHandle | None = None
         """Set while the answer to BANDWIDTH_PING waits. It goes before whatever is written next."""
 
@@ -141,7 +141,7 @@ class Http2Connection(asyncio.Protocol, ABC):
             self.answer()
 
     def take_frames(self, data: bytes | memoryview, most: int) -> tuple[int, int]:
-        """Tell the streams of so many frames at most. Return their bytes, and the work in estimated microseconds."""
+        """Dispatch at most `most` frames. Return their bytes, and the work in estimated microseconds."""
         self._heard_s = self.loop.time()
         try:
             taken = self.session.receive(data, most)
@@ -161,7 +161,7 @@ class Http2Connection(asyncio.Protocol, ABC):
         self._is_paused = True
 
     def resume_writing(self) -> None:
-        """It has room again."""
+        """Resume sending, now that the transport has room."""
         self._is_paused = False
         self.loop.call_soon(self.answer)  # not from within the transport's own writing
 
@@ -208,7 +208,7 @@ class Http2Connection(asyncio.Protocol, ABC):
             self.transport.write(frame)
 
     def _dispatch(self) -> None:
-        """Events that come about meanwhile join the list."""
+        """Dispatch the pending events to the streams, including events that arise meanwhile."""
         self._is_dispatching = True
         try:
             for kind, number, value in self._events:

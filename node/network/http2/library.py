@@ -4,7 +4,7 @@ from penstock import _system
 from penstock.protocol.compiled import check_wanted
 
 ABI_VERSION = 14
-"""Of the binary interface in nghttp2_abi.h."""
+"""The version of libnghttp2's binary interface that nghttp2_abi.h describes."""
 
 
 class MissingLibraryError(Exception):

@@ -30,22 +30,22 @@ from penstock.protocol.reasons import Reason
 CALL_BYTES = 8 << 10
 """The memory of a call without its messages."""
 SHED_BYTES = 16 << 10
-"""A stream that holds no more is not ended for the sum of requests."""
+"""A stream that holds no more than this is never ended to free memory for requests."""
 RESPONSE_COPIES = 3
-"""A handler that waits for its client has the message too, and what it has made that of."""
+"""A response that waits for its client takes this many times its size: the handler keeps the message and its source."""
 OBJECT_BYTES = 640
 OBJECT_US = 6
-"""The memory and the work for an object of a request: those of a record of Publish."""
+"""The memory and the work for one object in a request, as estimated for a record of Publish."""
 PARSED_OBJECT_BYTES = 160
 """The part of that memory which the parser takes."""
 FEW_OBJECTS = 128
-"""A request with no more objects never waits for their memory."""
+"""A request with at most this many objects never waits for their memory."""
 MANY_OBJECTS = 2_000
-"""A request with more is heavy work."""
+"""A request with more objects than this is heavy work."""
 MESSAGE_US = 10
 UNPACKED_BYTES_PER_US = 512
 MOST_EXPANSION = 1_032
-"""No byte of deflate stands for more."""
+"""The highest compression ratio that deflate can reach."""
 
 
 class RequestParser(Protocol):
@@ -100,17 +100,17 @@ class BudgetedCall(ServedCall):
         """Called each second while the next request waits for memory."""
         self._arrival: Arrival | None = None
         self._kept_bytes = 0
-        """Of the request that the handler has. They are a part of the held bytes."""
+        """The size of the request that the handler has. It is part of the held bytes."""
         self._pools: tuple[ReservationPool, ...] = ()
-        """Where the latest request has or wants reservations."""
+        """The pools in which the latest request has or awaits reservations."""
         self._granted: asyncio.Future[None] | None = None
         self._is_counted = False
-        """Whether the memory may know of a window ahead, or of a response that waits."""
+        """Whether `CallMemory` may be counting a read-ahead window or a waiting response of this call."""
         self._is_unwinding = False
-        """The handler was cancelled and has not ended. Until then it has its response, or may still read one."""
+        """Whether the cancelled handler is still running. Until then it has its response, or may still read one."""
 
     def authenticate(self) -> None:
-        """The caller is known, and so its connection counts as authenticated."""
+        """Mark the call's connection as authenticated, now that the caller is known."""
         self._account.authenticated()
 
     def hold_metadata(self, size: int) -> None:
@@ -198,7 +198,7 @@ class BudgetedCall(ServedCall):
             self._memory.unwatch(self)
 
     def _widen(self, connection: Http2Connection, missing: int) -> None:
-        """A larger message gets no window before it has its reservation."""
+        """Widen the window. A message that exceeds the first window must have its reservation first."""
         if self._pools or not missing or self._inbox.size <= FIRST_WINDOW_BYTES:
             super()._widen(connection, missing)
 
@@ -255,7 +255,7 @@ class BudgetedCall(ServedCall):
         return granted
 
     def release_response(self) -> None:
-        """The response has left, or there is none."""
+        """Release the reservation for a response that has been sent, or will not be."""
         if not self._is_unwinding:
             self._memory.responses.release(self)
 
@@ -288,9 +288,9 @@ class BudgetedCall(ServedCall):
 
     @property
     def unreserved_bytes(self) -> int:
-        """What the call holds without a reservation, if it may be shed for that.
+        """Return the bytes that the call holds without a reservation, or 0 if it must not be shed.
 
-        Of the calls that their handlers have, only streams that hold much may, and no subscriber's.
+        Once the handler has a request, only a stream that holds much may be shed, and never a subscriber's.
         """
         size = self._held_bytes - sum(pool.reservations.get(self, 0) for pool in self._pools)
         if not self._has_read:
@@ -351,7 +351,7 @@ class BudgetedCall(ServedCall):
 
 
 def budgeted(context: object) -> BudgetedCall | None:
-    """Return the call whose context this is. None: it has no budget, as with grpcio or at the port for nodes."""
+    """Return the call of this context, or None if it has no budget, as with grpcio or at the port for nodes."""
     return context if type(context) is BudgetedCall else None
 
 
@@ -362,6 +362,6 @@ def authenticate(context: object) -> None:
 
 
 def set_aside(context: object) -> None:
-    """Let others have the reservations of a request that waits for its own client's quota."""
+    """Release the reservations of a request that waits for its own client's quota."""
     if (call := budgeted(context)) is not None:
         call.set_aside()

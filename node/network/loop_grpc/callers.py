@@ -11,7 +11,7 @@ from penstock.node.network.tls.subject import PEM_KEY
 from penstock.protocol.address import unmapped
 
 _NAMES = frozenset({"DNS", "URI", "email", "IP Address"})
-"""The kinds of alternative names that grpcio tells."""
+"""The kinds of subject alternative names that grpcio reports."""
 
 
 def address_uri(host: str, port: int) -> str:

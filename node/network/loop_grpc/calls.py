@@ -18,7 +18,7 @@ from penstock.node.network.loop_grpc.stream import MessageStream
 
 KNOWN_RESPONSES = 64
 KNOWN_RESPONSE_BYTES = 256
-"""What so many header blocks of up to this size mean is remembered."""
+"""The limits of the cache of parsed response header blocks: how many it holds, and up to which size."""
 CANCELLED = "Locally cancelled by application!"
 _BY_RESET: dict[int, grpc.StatusCode] = {
     ErrorCode.REFUSED_STREAM: Code.UNAVAILABLE,
@@ -30,7 +30,7 @@ _read_known = lru_cache(KNOWN_RESPONSES)(read_response)
 
 
 class Codec(NamedTuple):
-    """How requests become bytes, and bytes responses. None: they are bytes."""
+    """The serializer of requests and the deserializer of responses. With None, they are plain bytes."""
 
     serialize: Callable[[Any], bytes] | None
     parse: Callable[[bytes], Any] | None
@@ -68,7 +68,7 @@ class ClientCall(MessageStream):
         self._feeder = self._loop.create_task(self._feed(requests))
 
     def open(self, connection: Http2Connection) -> int:
-        """Begin the call on a connection. Return the number of its stream; 0: its time is over."""
+        """Begin the call on a connection. Return its stream id, or 0 if its deadline has passed."""
         block = self._block
         if self._deadline_s is not None:
             if (left_s := self._deadline_s - self._loop.time()) <= 0:
@@ -284,13 +284,13 @@ class ClientCall(MessageStream):
             self._loop.call_exception_handler({"message": "a callback of a call has failed", "exception": error})
 
     def _overflow_code(self) -> grpc.StatusCode:
-        """Callers take RESOURCE_EXHAUSTED for "no effect"."""
+        """Return UNAVAILABLE, because callers take RESOURCE_EXHAUSTED to mean "no effect"."""
         return Code.UNAVAILABLE
 
     # ---- the stream's events: see StreamListener
 
     def on_headers(self, block: bytes, is_last: bool) -> None:
-        """The response begins or ends."""
+        """Process the response's initial metadata or its trailers."""
         try:
             response = (_read_known if len(block) <= KNOWN_RESPONSE_BYTES else read_response)(block)
         except CallError as error:
@@ -306,7 +306,7 @@ class ClientCall(MessageStream):
             self._wake()
 
     def _on_status(self, code: grpc.StatusCode, details: str) -> None:
-        """A stream that this side has not ended would stay open."""
+        """Record the server's status. If this side has not ended the stream, it must not stay open."""
         connection = self._connection
         is_open = self._is_writing or (connection is not None and connection.session.watch_unsent(self._number))
         self._finish(code, details, ErrorCode.NO_ERROR if is_open else None)
@@ -323,5 +323,5 @@ class ClientCall(MessageStream):
             self._finish(_BY_RESET.get(code, Code.INTERNAL), f"Received RST_STREAM with error code {code}")
 
     def on_lost(self, reason: str) -> None:
-        """Nobody knows how far the call has come."""
+        """Fail the call, whose outcome is unknown now that the connection is lost."""
         self._finish(Code.UNAVAILABLE, reason)

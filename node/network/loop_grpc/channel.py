@@ -30,15 +30,15 @@ from penstock.protocol.keepalive import ChannelOptions
 State = grpc.ChannelConnectivity
 
 RESOLVE_S = 10.0
-"""Longest wait for the addresses of a name."""
+"""The longest wait for the addresses of a name."""
 RESOLVE_KNOWN_S = 0.25
-"""The same, as long as the addresses that it had before have not failed."""
+"""The longest wait for the addresses of a name whose previous addresses have not failed."""
 GREETING_S = 3.0
-"""For TLS and the server's SETTINGS, once TCP has connected. They take several turns of a loop that may be busy."""
+"""The timeout for TLS and the server's SETTINGS after TCP has connected. They take several turns of a busy loop."""
 BACKOFF_FACTOR = 1.6
 BACKOFF_JITTER = 0.2
 LAST_STREAM = (1 << 31) - 1
-"""HTTP/2 has no higher number, so further calls get a new connection."""
+"""The highest stream id of HTTP/2. Further calls get a new connection."""
 CLOSED = "Channel is closed."
 
 
@@ -54,13 +54,13 @@ class LoopChannel:
         # Each caller limits what it asks for. A limit on their sum would fail calls because of the others' responses.
         self._limits = limits_of(options)._replace(held_bytes=sys.maxsize)
         self._state = State.IDLE
-        self._changed = asyncio.Event()  # another one for each state
+        self._changed = asyncio.Event()  # replaced at each change of state
         self._failure = ""
-        self._current: _ClientConnection | None = None  # exactly while READY
+        self._current: _ClientConnection | None = None  # set exactly while READY
         self._connections: set[_ClientConnection] = set()  # also those that only finish their calls
         self._connecting: asyncio.Task[None] | None = None
         self._calls: set[ClientCall] = set()
-        self._waiting: dict[ClientCall, bool] = {}  # for a connection; and whether beyond a failed attempt
+        self._waiting: dict[ClientCall, bool] = {}  # calls that await a connection -> wait_for_ready
         self._places: list[Place] = []
         self._resolved_s = 0.0
         self.unary_unary = self.unary_stream = partial(self._method, self._call_with_request)
@@ -300,10 +300,10 @@ class _ClientConnection(Http2Connection):
         self.settled = asyncio.Event()
         """Set when the server has greeted, or will not."""
         self.refusal = ""
-        """Why it takes no calls. Empty: it does, or may."""
+        """Why the connection takes no calls. Empty if it does, or still may."""
 
     def on_new_stream(self, number: int, block: bytes, is_last: bool) -> None:
-        """The answer to a call that has ended is of no use."""
+        """Ignore the response to a call that has already ended."""
 
     def on_signal(self, kind: int) -> None:
         """The server has greeted, or goes away."""
@@ -313,7 +313,7 @@ class _ClientConnection(Http2Connection):
             self.on_ended("GOAWAY received")
 
     def on_ended(self, reason: str) -> None:
-        """Tell the channel."""
+        """Tell the channel that the connection has ended."""
         self.refusal = self.refusal or reason
         self.settled.set()
         self._retire(self)

@@ -1,7 +1,8 @@
 """Finds the addresses of a host and connects a socket, without the event loop's threads.
 
-Those are few, and a lookup cannot be cancelled: a name for which no server answers would hold up the connections to all
-other nodes. So each name has a thread of its own while it is looked up, and all who ask meanwhile share its answer.
+The loop has few threads, and a lookup cannot be cancelled: a name for which no server answers would hold up the
+connections to all other nodes. So each name has a thread of its own while it is looked up, and concurrent callers share
+its answer.
 """
 
 import asyncio
@@ -18,22 +19,22 @@ from penstock.protocol.address import Address
 
 
 class Place(NamedTuple):
-    """Where a socket can connect to."""
+    """A resolved address to which a socket can connect."""
 
     family: int
     address: Any
 
 
 _lookups: dict[Address, Future[list[Place]]] = {}
-"""Those that run: at most one for each node's address."""
+"""The running lookups: at most one for each node's address."""
 
 
 async def look_up(address: Address) -> list[Place]:
-    """Return the places of a name, in the system's order. Raises OSError, UnicodeError."""
+    """Return the resolved addresses of a name, in the system's order. Raises OSError, UnicodeError."""
     lookup = _lookups.get(address)
     if lookup is None:
         lookup = _lookups[address] = Future()
-        lookup.set_running_or_notify_cancel()  # so that one who stops waiting does not end it for the others
+        lookup.set_running_or_notify_cancel()  # so that a cancelled waiter does not cancel it for the others
         try:
             threading.Thread(target=_look_up, args=(address, lookup), name="grpc-lookup", daemon=True).start()
         except RuntimeError as error:
@@ -79,7 +80,7 @@ def _outcome(connection: socket.socket) -> int:
 
 
 async def _writable(connection: socket.socket, timeout_s: float) -> None:
-    """Return when the attempt has ended, or its time."""
+    """Wait until the connection attempt has ended or timed out."""
     loop, ended = asyncio.get_running_loop(), asyncio.Event()
     loop.add_writer(connection, ended.set)
     try:

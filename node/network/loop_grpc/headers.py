@@ -23,11 +23,11 @@ _BY_HTTP_STATUS = {
     b"404": Code.UNIMPLEMENTED,
     **dict.fromkeys((b"429", b"502", b"503", b"504"), Code.UNAVAILABLE),
 }
-"""For an answer without a status of gRPC, as a proxy gives."""
+"""The gRPC code for each HTTP status, for responses without a gRPC status, such as those of a proxy."""
 _UNITS_S = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 TIMEOUT_DIGITS = 8
 MAX_JOINED_VALUES = 16
-"""Of binary metadata in one field, with commas between them."""
+"""The maximum number of comma-separated values in one field of binary metadata."""
 _TIMEOUT = b"\ngrpc-timeout\0"
 _NO_METADATA = frozenset(
     {
@@ -79,7 +79,7 @@ class Request(NamedTuple):
     invocation_metadata: tuple[Metadatum, ...]
     encoding: bytes
     http_status: int
-    """200, or why this is no call of gRPC. MALFORMED: it is no request of HTTP/2 either."""
+    """200, or the status that says why this is not a gRPC call. MALFORMED if it is not even valid HTTP/2."""
     content_length: int | None = None
 
 
@@ -89,7 +89,7 @@ class Response(NamedTuple):
     metadata: tuple[Metadatum, ...]
     encoding: bytes
     code: grpc.StatusCode | None
-    """None: it has no status, and is the beginning of a proper response."""
+    """The status code. None if the block has none, and so begins a regular response."""
     details: str
 
 

@@ -1,13 +1,13 @@
-"""The memory that the calls of all gRPC clients of a node may take together (ADR 60).
+"""Limits the memory that the calls of all gRPC clients of a node take together (ADR 60).
 
-A client may send the first window of each call unasked. All further window is a grant of this module:
+A client may send the first flow control window of each call unasked. This module grants all further window:
 
-- A larger message gets the window for its rest when it has a reservation. It keeps that while its handler has it.
+- A larger message gets window for its rest once it has a reservation, which it keeps while its handler has it.
 - A stream may send ahead of its reader as long as the node has room.
 
-Unpacking and parsing take reservations too. A call takes the three kinds in that order, so no two calls wait for each
-other. A response of records takes one before it is read from the log. What cannot be prevented is counted, and above
-its sum calls are ended. Loop thread only.
+Decompressing and parsing take reservations too. A call takes the three kinds in that order, so calls cannot deadlock. A
+response of records takes one before it is read from the log. Data that arrives unasked is counted, and calls are ended
+when it exceeds its limit. Loop thread only.
 """
 
 import asyncio
@@ -28,45 +28,45 @@ _log = logging.getLogger("penstock.node.network.budget")
 FIRST_WINDOW_BYTES = 65_535
 """A client may assume this window before it has the node's settings (RFC 9113, 6.9.2)."""
 LEAST_REQUEST_BYTES = 64 << 20
-"""The unit of the sums for requests on a node that does not ask for more."""
+"""The base of all memory limits for requests, unless the node's settings ask for more."""
 LARGE_BYTES = 8 << 20
 """Larger messages have a pool of their own, so that one of them never holds up ordinary ones."""
 AHEAD_S = 10.0
-"""A window ahead counts for so long. A stream that has not used it by then is idle."""
+"""How long a read-ahead window is counted. A stream that has not used it by then is idle."""
 CHECK_S = 1.0
 """How often messages that are arriving are checked."""
 LEAST_BYTES_PER_CHECK = 1_024
 SLOW_CHECKS = 30
-"""A message ends when it is so many checks behind that pace."""
+"""A call is ended when its message is this many checks behind that pace."""
 UNAUTHENTICATED_SLOW_CHECKS = 5
 ENDED_PER_CHECK = 1_000
-"""More would stop the loop for long."""
+"""The most calls that one check ends. More would block the loop for too long."""
 CONTENDED_CHECKS = 20
 CONTENDED_SLOW_CHECKS = 3
-"""While others wait for its pool, a message is slow when it is so many checks behind the pace at which it would be
-whole in CONTENDED_CHECKS."""
+"""While others wait for its pool, a message is slow when it is this many checks behind the pace at which it would be
+complete in CONTENDED_CHECKS."""
 SLOW_S = 60.0
-"""A connection whose message had to make way counts as slow for so long."""
+"""How long a connection counts as slow after one of its messages had to make way."""
 STALLED_CHECKS = 4
-"""In a full pool, a response of which its connection has taken nothing for so long ends its call."""
+"""In a full pool, a call is ended if its connection has read nothing of its response for this many checks."""
 SITTING_CHECKS = 2
-"""A handler that keeps others waiting for so long has its request counted without reservations, if there is room."""
+"""A handler that keeps others waiting for this many checks loses its reservations, if its request fits without them."""
 LAST_SITTING_CHECKS = 30
-"""After so long that happens also if calls must end for it."""
+"""After this many checks the handler loses its reservations anyway, even if calls must be ended for that."""
 
 
 class Holder(Protocol):
-    """A connection."""
+    """A connection, as a holder of memory."""
 
     held_bytes: int
-    """Of its requests."""
+    """The bytes that the connection's requests take."""
     reserved_bytes: int
     asked_bytes: int
-    """Its place in the lines of the pools, which own this number."""
+    """The connection's position in the pools' fair queues. Only the pools change it."""
     slow_until_s: float
 
     def shed(self) -> None:
-        """End calls that hold half of its unreserved bytes, as far as their clients can tell what has happened."""
+        """End calls that hold half of its unreserved bytes, provided that their clients can tell the outcome."""
 
 
 class Call(Protocol):
@@ -80,10 +80,10 @@ class Call(Protocol):
 
     @property
     def unsent_bytes(self) -> int:
-        """What the client has yet to take of a response."""
+        """The bytes of a response that the client has yet to read."""
 
     def tell_waiting(self) -> None:
-        """The call still waits for a reservation."""
+        """Tell the call that it still waits for a reservation."""
 
     def set_aside(self) -> None:
         """Give all reservations back, but go on counting the request as held."""
@@ -99,7 +99,7 @@ def _is_slow(holder: Holder) -> bool:
 class ReservationPool:
     """Bytes that calls reserve. It admits while less than its limit is used, so one reservation may exceed that.
 
-    Its line is fair to connections: the one that has asked for the least goes first. Slow ones go last.
+    Its queue is fair to connections: the one that has asked for the least goes first. Slow ones go last.
     """
 
     def __init__(self, limit: int, *, is_for_requests: bool = True) -> None:
@@ -122,7 +122,7 @@ class ReservationPool:
         return granted
 
     def release(self, call: Call, left: int = 0) -> None:
-        """Give a reservation back, but for so many bytes, and admit those who wait."""
+        """Shrink a call's reservation to `left` bytes, and admit waiting calls."""
         if call in self.reservations:
             self._set(call, left)
         while self._line and self.used < self.limit:
@@ -152,23 +152,23 @@ class Arrival:
     """A message that has begun and that its client is free to finish."""
 
     patience: int
-    """In checks."""
+    """How many checks the message may fall behind."""
     missing_bytes: int
-    """At the last check."""
+    """The bytes that were missing at the last check."""
     moved_bytes: int = 0
-    """Since the last check."""
+    """The bytes that have arrived since the last check."""
     behind: float = 0.0
-    """In checks. They are counted, and not timed, so that a stall of the node is not held against its clients."""
+    """How many checks the message is behind. Checks are counted, not timed, so a stalled node blames no client."""
     behind_contended: float = 0.0
     connection_behind: float = 0.0
-    """By all messages of its connection: a client's library may finish one before it goes on with another."""
+    """The same for all messages of its connection together: a client may finish one before it continues another."""
 
 
 class CallMemory:
-    """The sums for the calls of a node's clients."""
+    """The memory limits and pools for the calls of a node's clients."""
 
     def __init__(self, request_bytes: int, response_bytes: int) -> None:
-        """`request_bytes` is the unit of all sums for requests. `response_bytes`: of those that clients do not take."""
+        """`request_bytes` is the base of all limits for requests. `response_bytes` limits unread responses."""
         self.ordinary, self.large = ReservationPool(request_bytes), ReservationPool(request_bytes // 2)
         self.unpacked, self.parsed = ReservationPool(request_bytes // 2), ReservationPool(request_bytes)
         self._pools = (self.ordinary, self.large, self.unpacked, self.parsed)
@@ -176,31 +176,31 @@ class CallMemory:
         self.heavy = HeavyWork()
         self.holders: set[Holder] = set()
         self.held_bytes = 0
-        """Of all requests that are unread or with their handlers."""
+        """The bytes of all requests that are unread or with their handlers."""
         self._most_unreserved_bytes = 4 * request_bytes
         self._most_ahead_bytes = request_bytes * 3 // 4
         self._ahead: dict[Call, tuple[int, float]] = {}
-        """The windows ahead and when each was granted, the oldest first."""
+        """The size of each read-ahead window and when it was granted, oldest first."""
         self._ahead_bytes = 0
         self._arrivals: dict[Call, Arrival] = {}
         self._finished_bytes = Counter[Holder]()
-        """What has arrived since the last check of messages that are whole by now."""
+        """For each connection, the bytes that arrived since the last check for messages that are now complete."""
         self._sitting: dict[Call, int] = {}
         """For how many checks each handler has kept others waiting."""
         self._check_timer: asyncio.TimerHandle | None = None
         self.responses = ReservationPool(response_bytes, is_for_requests=False)
         self._unsent: dict[Holder, tuple[frozenset[tuple[Call, int]], int]] = {}
-        """What each connection had yet to take at the last check, and for how many checks it has taken nothing."""
+        """For each connection: its unsent responses at the last check, and for how many checks it has read nothing."""
 
     # ---- what clients send unasked
 
     @property
     def unreserved_bytes(self) -> int:
-        """What is held beyond all reservations."""
+        """The bytes that are held beyond all reservations."""
         return self.held_bytes - sum([pool.used for pool in self._pools])
 
     def shed(self) -> None:
-        """End calls of the connections that hold the most, until the unreserved bytes are within their sum.
+        """End calls of the connections that hold the most, until the unreserved bytes are within their limit.
 
         A connection loses none while it holds less than half of an equal share.
         """
@@ -242,13 +242,13 @@ class CallMemory:
             self._check_timer = asyncio.get_running_loop().call_later(CHECK_S, self.check)
 
     def unwatch(self, call: Call) -> None:
-        """The message is whole, or waits for the node."""
+        """Stop watching a message that is complete, or that waits for the node."""
         arrival = self._arrivals.pop(call, None)
         if arrival is not None:
             self._finished_bytes[call.holder] += arrival.moved_bytes
 
     def check(self) -> None:
-        """Hold each message against its pace, and take reservations from those who keep others waiting."""
+        """Check the pace of each message, and take reservations from calls that keep others waiting."""
         self._check_timer = None
         waiting = {pool: calls for pool in self._pools if (calls := pool.waiting())}
         is_full = self.responses.used >= self.responses.limit
@@ -309,7 +309,7 @@ class CallMemory:
     # ---- responses
 
     def count_unsent(self, call: Call, size: int) -> None:
-        """Count a response that waits for its client, in place of its reservation. Far above the sum, its call ends."""
+        """Count a response that waits for its client, in place of its reservation. Far above the limit, end it."""
         pool = self.responses
         others = pool.used - pool.reservations.get(call, 0)
         is_too_much = others > 0 and size > pool.reservations.get(call, 0) and others + size > pool.limit * 3 // 2

@@ -13,7 +13,7 @@ PREFIX = struct.Struct(">BI")
 """Whether a message is compressed, and its size."""
 PREFIX_BYTES = PREFIX.size
 SMALL_BYTES = 1_024
-"""What follows a smaller piece is added to it: an object for each byte would take forty times the memory."""
+"""Data is appended to a preceding chunk smaller than this: an object per byte would take forty times the memory."""
 _WINDOW_BITS = {b"gzip": 16 + zlib.MAX_WBITS, b"deflate": zlib.MAX_WBITS}
 ENCODINGS = frozenset({b"", b"identity", *_WINDOW_BITS})
 
@@ -26,16 +26,16 @@ class Inbox:
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
         self._chunks: deque[bytes] = deque()
-        self._at = 0  # in the first chunk
-        self._parts: list[bytes] = []  # of the message that was begun
+        self._at = 0  # the read position in the first chunk
+        self._parts: list[bytes] = []  # the pieces of the message that was begun
         self.missing = -1
-        """The bytes of that message which `take` has not found yet. -1: none was begun."""
+        """How many bytes of that message `take` still lacks, or -1 if no message was begun."""
         self.size = 0
         """The size of that message."""
         self.is_compressed = False
-        """Of the message that was taken last."""
+        """Whether the message that was taken last is compressed."""
         self.unread_bytes = 0
-        """What `take` has not come to yet."""
+        """The bytes that `take` has not reached yet."""
 
     @property
     def is_empty(self) -> bool:
@@ -98,7 +98,7 @@ def _append(pieces: deque[bytes] | list[bytes], data: bytes) -> None:
 
 
 def decompress(message: bytes, encoding: bytes, max_bytes: int) -> bytes | None:
-    """Return a message as it was before. None: it is larger, and the rest was not looked at. Raises CallError."""
+    """Decompress a message. Return None, without reading on, if it exceeds `max_bytes`. Raises CallError."""
     if encoding not in _WINDOW_BITS:
         raise CallError(Code.INTERNAL, "a message is compressed, but grpc-encoding names no known compression")
     reader = zlib.decompressobj(_WINDOW_BITS[encoding])

@@ -31,11 +31,11 @@ ALWAYS = {
     "grpc.use_local_subchannel_pool": 1,
     "grpc.enable_http_proxy": 0,
 }
-"""What cannot be otherwise here."""
+"""The options whose values are fixed in this implementation."""
 PENDING_CALLS = ("grpc.server.max_pending_requests", "grpc.server.max_pending_requests_hard_limit")
-"""Above so many calls that wait for the loop, grpcio cancels some, and then all. Here they wait unread instead."""
+"""Above this many calls waiting for the loop, grpcio cancels some, and then all. Here they wait unread instead."""
 HELD_MESSAGES = 4
-"""A connection holds at most so many times the largest message, of what has arrived and is not read yet."""
+"""A connection's unread data may be at most this many times the size of the largest message."""
 
 
 class GrpcLimits(NamedTuple):

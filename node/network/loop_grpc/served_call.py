@@ -32,13 +32,13 @@ from penstock.node.network.loop_grpc.stream import MessageStream
 _log = logging.getLogger("penstock.node.network.grpc")
 
 _OK = Code.OK
-"""Looking up a member of an enum costs as much as a call."""
+"""An alias, because looking up a member of an enum costs as much as a call."""
 FindHandler = Callable[[Any], Awaitable[Any]]
 """Returns the grpc.RpcMethodHandler for grpc.HandlerCallDetails, or None."""
 
 
 class Caller(NamedTuple):
-    """Who is at the other end of a connection, in grpcio's terms."""
+    """The client at the other end of a connection, in grpcio's terms."""
 
     peer: str
     auth_context: Mapping[str, list[bytes]]
@@ -67,7 +67,7 @@ class ServedCall(MessageStream):
         super().__init__(limits)
         self._request, self._caller, self._encoding = request, caller, request.encoding
         self.task: asyncio.Task[None] | None = None
-        """Runs `serve`. None: it has not begun, has ended, or was cancelled."""
+        """The task that runs `serve`. None if it has not begun, has ended, or was cancelled."""
         self._deadline_s: float | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._handler: Any = None
@@ -208,7 +208,7 @@ class ServedCall(MessageStream):
         self._code = code
 
     def set_details(self, details: str) -> None:
-        """Set the text for it."""
+        """Set the text of the status."""
         self._details = details
 
     def set_trailing_metadata(self, metadata: Pairs) -> None:
@@ -284,7 +284,7 @@ class ServedCall(MessageStream):
             self.task = None  # a task that has not begun would keep this call, in a cycle
 
     def _overflow_code(self) -> grpc.StatusCode:
-        """Clients take RESOURCE_EXHAUSTED for "no effect"."""
+        """Return the status for an overflow, bearing in mind that clients take RESOURCE_EXHAUSTED for "no effect"."""
         return Code.UNAVAILABLE if self._has_read else Code.RESOURCE_EXHAUSTED
 
     def _may_send(self) -> bool:
@@ -293,7 +293,7 @@ class ServedCall(MessageStream):
     # ---- the stream's events: see StreamListener
 
     def on_headers(self, block: bytes, is_last: bool) -> None:
-        """Trailers of a client mean nothing but its end."""
+        """Treat a client's trailers only as the end of its requests."""
         if are_trailers(block, is_last=is_last):
             self._end_reading()
         elif (connection := self._connection) is not None:
@@ -316,6 +316,6 @@ class ServedCall(MessageStream):
             self._drop_unread()
 
     def on_lost(self, reason: str) -> None:
-        """The same as if the client had cancelled."""
+        """Treat a lost connection as a cancellation by the client."""
         del reason
         self.on_closed(ErrorCode.CANCEL)

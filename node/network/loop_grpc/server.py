@@ -37,25 +37,25 @@ from penstock.protocol.address import Address, unmapped
 from penstock.protocol.keepalive import ChannelOptions
 
 HANDLERS_PER_STREAM = 2
-"""Handlers of a connection, for each stream that it may have: those of cancelled calls need a while to end."""
+"""How many handlers a connection may have per allowed stream: those of cancelled calls take a while to end."""
 KNOWN_REQUESTS = 16
 KNOWN_REQUEST_BYTES = 1_024
 KNOWN_REQUEST_FIELDS = 32
-"""A connection remembers what so many header blocks of up to this size mean."""
+"""The limits of a connection's cache of parsed header blocks: how many it holds, and how large they may be."""
 FIELD_BYTES = 160
 """The memory for a field of a header block that was read, without its text."""
 FRAMES_AT_ONCE = 64
 UNAUTHENTICATED_FRAMES_AT_ONCE = 8
-"""After so many frames a connection asks the budget again."""
+"""How many frames a connection processes before it asks the budget again."""
 SMALL_READ_BYTES = 1_024
-"""A user's reads of up to this size have a line of their own."""
+"""An authenticated client's reads of up to this size have their own queue in the budget."""
 HEADER_BUFFER_BYTES = 192 << 10
 HEADER_EXPANSION = 32
 """The buffers for a header block grow up to this size, by at most this multiple of what has arrived."""
 WRITE_BUFFER_BYTES = 64 << 10
 """Above this, a client's responses wait where they are counted. TLS would take 512 KiB, and never shrink."""
 LEAST_CALLS = 8
-"""A connection may have so many calls, however many others have."""
+"""A connection may always have this many calls, however many the others have."""
 LAST_CALLS_S = 2.0
 """The time for calls that are on their way when a connection is told that its time to authenticate is over."""
 HANDLERS_END_S = 5.0
@@ -68,19 +68,19 @@ class ServerTls(NamedTuple):
     """The TLS of a server."""
 
     context: Callable[[], ssl.SSLContext]
-    """For the next handshake."""
+    """Returns the context for the next handshake."""
     plaintext: bool
     """Whether clients without TLS are served too."""
 
 
 class Admission(NamedTuple):
-    """What limits the connections of a server together."""
+    """The limits that all connections of a server share."""
 
     budget: NodeBudget
     is_known: Callable[[Caller], bool]
     """Whether a new connection counts as authenticated. Otherwise one of its calls must be."""
     memory: CallMemory | None = None
-    """With this, the handlers must be as BudgetedCall says. None: connections that are known have no sums."""
+    """The memory limits, which need handlers as BudgetedCall says. With None, known connections have no such limits."""
     most_calls: int = 1 << 31
     """Above this number of calls, a connection gets no more than its share of it."""
 
@@ -94,16 +94,16 @@ class LoopServer(grpc.aio.Server):
         self.connections: set[_ServerConnection] = set()
         self.handlers: set[asyncio.Task[None]] = set()
         self.context = contextvars.copy_context()
-        """Each handler starts with a copy, whatever has accepted its connection."""
+        """The context of which each handler gets a copy, regardless of what accepted its connection."""
         self.find: FindHandler = self._find
         for interceptor in reversed(interceptors):
             self.find = partial(interceptor.intercept_service, self.find)
         self.found: dict[str, Any] = {}
-        """The handlers by method. So the interceptors must answer by the method alone."""
+        """The cache of handlers by method. So an interceptor's choice may depend only on the method."""
         self.is_serving = False
         self._services: list[grpc.GenericRpcHandler] = []
         self._tls: ServerTls | None = None
-        self._sockets: list[socket.socket] = []  # that are not served yet
+        self._sockets: list[socket.socket] = []  # the sockets that are not served yet
         self._acceptors: list[ConnectionAcceptor] = []
         self._ports: list[ListeningPort] = []
         self._stopped = asyncio.Event()
@@ -269,7 +269,7 @@ class _ServerConnection(Http2Connection):
         self._begun: list[ServedCall] = []
         """The calls of this portion of frames. They have no handlers yet."""
         self._unread: bytes | memoryview = b""
-        """What waits for a later turn."""
+        """The received bytes that wait for a later turn."""
         self._is_draining = False
         self._last_calls: asyncio.TimerHandle | None = None
 
@@ -291,7 +291,7 @@ class _ServerConnection(Http2Connection):
             self.account.expect_login(partial(self.abort, "too many connections have not authenticated"), self._expire)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Make room for another one."""
+        """Free the connection's slot."""
         self._server.connections.discard(self)
         self.account.close()
         if self._last_calls is not None:
@@ -357,13 +357,13 @@ class _ServerConnection(Http2Connection):
             self.account.hold(buffers + calls + self.transport.get_write_buffer_size())
 
     def pause_writing(self) -> None:
-        """A client that has not authenticated loses its connection, or frames for it would pile up."""
+        """Disconnect an unauthenticated client that does not read, or frames for it would pile up."""
         super().pause_writing()
         if not self.account.is_authenticated:
             self.loop.call_soon(self.abort, "the client does not read, and has not authenticated")
 
     def _expire(self) -> None:
-        """Have the client go without an error. Only a stream that is being answered, as of health, may stay."""
+        """Ask the client to go away, without an error. Only a stream being answered, such as for health, may stay."""
         self.drain()
         self._last_calls = self.loop.call_later(LAST_CALLS_S, self._close_unless_answering)
 
@@ -426,7 +426,7 @@ class _ServerConnection(Http2Connection):
             call.refuse_overloaded(f"this node serves {len(server.handlers)} calls")
 
     def _start_handlers(self) -> None:
-        """A call that has ended within its portion of frames gets none."""
+        """Start the handlers of new calls. A call that has ended within its portion of frames gets none."""
         server = self._server
         for call in self._begun:
             if not call.is_over:
@@ -460,7 +460,7 @@ class _ServerConnection(Http2Connection):
         self.flush()
 
     def on_signal(self, kind: int) -> None:
-        """When the client has answered the ping, it knows that this side goes away."""
+        """Continue draining once the client has answered the ping, since it then knows that this side goes away."""
         if kind == PING_ACK and self._is_draining:
             self._is_draining = False
             self.session.goaway(b"")
@@ -487,7 +487,7 @@ class _ServerConnection(Http2Connection):
 
 
 class _OtherRequest:
-    """A request of HTTP that is no call. Its body is dropped, and then it is told so."""
+    """An HTTP request that is not a gRPC call. Its body is dropped, and then it gets an error status."""
 
     def __init__(self, connection: Http2Connection, number: int, request: Request) -> None:
         self._session, self._number, self._status = connection.session, number, request.http_status
@@ -513,10 +513,10 @@ class _OtherRequest:
         self._session.end(self._number)
 
     def on_sent(self) -> None:
-        """Nobody waits for it."""
+        """Do nothing: no writer waits for this."""
 
     def on_closed(self, code: int) -> None:
-        """It holds nothing."""
+        """Do nothing: the request holds no resources."""
 
     def on_lost(self, reason: str) -> None:
-        """It holds nothing."""
+        """Do nothing: the request holds no resources."""

@@ -17,14 +17,14 @@ from penstock.node.network.loop_grpc.messages import PREFIX, PREFIX_BYTES, Inbox
 from penstock.node.network.loop_grpc.options import GrpcLimits
 
 TURN_BYTES = 256 << 10
-"""A task that has read or written so much without waiting lets the others run."""
+"""A task that has read or written this much without waiting yields to the others."""
 MESSAGE_COST_BYTES = TURN_BYTES // 16
 """What each message counts for beyond its size."""
 LOOP_DECOMPRESS_BYTES = 256 << 10
 """Larger messages are decompressed by a thread."""
 
 _decompressor = ThreadPoolExecutor(1, "grpc-decompress")
-"""Its thread starts with the first such message."""
+"""The executor for those messages. Its thread starts with the first one."""
 
 
 class MessageStream(ABC):
@@ -49,13 +49,13 @@ class MessageStream(ABC):
     def __init__(self, limits: GrpcLimits) -> None:
         self._limits = limits
         self._connection: Http2Connection | None = None
-        """None: the stream is not open yet, or not any more."""
+        """The stream's connection, or None before it is open and after it has closed."""
         self._number = 0
         self._inbox = Inbox(limits.receive_bytes)
         self._encoding = b""
         self._has_all = False
-        """Nothing more will arrive."""
-        self._held_bytes = 0  # this stream's part of the connection's
+        """Whether all data has arrived."""
+        self._held_bytes = 0  # this stream's part of the connection's `held_bytes`
         self._reader: asyncio.Future[None] | None = None
         self._sending: asyncio.Event | None = None  # while a message waits for room
         self._ahead = limits.connection.window_bytes
@@ -74,7 +74,7 @@ class MessageStream(ABC):
         self._connection, self._number = connection, number
 
     def _detach(self) -> None:
-        """Leave the connection, and wake who waits for it."""
+        """Leave the connection, and wake the tasks that wait on this stream."""
         if self._held_bytes:
             self._hold(-self._held_bytes)
         connection, self._connection = self._connection, None
@@ -144,7 +144,7 @@ class MessageStream(ABC):
         return message
 
     def _widen(self, connection: Http2Connection, missing: int) -> None:
-        """Let the peer send the missing bytes of a message and more ahead, if it cannot or has used half of that."""
+        """Widen the window for a message's missing bytes plus read-ahead, if it is too small or half used."""
         room = connection.session.window(self._number) + self._inbox.unread_bytes
         if room < missing or room * 2 < self._ahead:
             self._renew_ahead()
@@ -211,7 +211,7 @@ class MessageStream(ABC):
         return True
 
     def _on_unsent(self, size: int) -> None:  # noqa: B027  only a server's call has a budget
-        """A message waits until the peer makes room for it."""
+        """Note that a message waits until the peer makes room for it."""
 
     @abstractmethod
     def _may_send(self) -> bool:

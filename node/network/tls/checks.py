@@ -1,7 +1,7 @@
 """Whether a node's certificates can work: a handshake in memory, and what a renewal takes from a chain.
 
 A node does not know which CAs its clients trust, nor whether a proxy shows them another certificate. So it demands of
-the one for clients only what holds for every client, and that a renewal keeps what clients may rely on.
+the certificate for clients only what every client requires, and that a renewal keeps what clients may rely on.
 """
 
 import contextlib
@@ -36,7 +36,7 @@ def roots_of(chain: Sequence[Certificate], known: Set[Element | None], now: dt.d
 
 
 def needed_of(chain: Sequence[Certificate], roots: Set[Element | None], now: dt.datetime) -> list[Certificate]:
-    """Return the first certificate, and the intermediate one that signed it. Who trusts its root needs no others."""
+    """Return the first certificate and the intermediate that signed it. A peer that trusts its root needs no more."""
     signers = [one for one in chain[1:] if one.subject == chain[0].issuer and one.subject not in roots]
     return [chain[0], *sorted(signers, key=lambda one: (one.begins <= now < one.ends, one.ends))[-1:]]
 

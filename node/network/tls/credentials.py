@@ -34,11 +34,11 @@ from penstock.protocol.text_files import FileError, read_pem
 
 # ---- certificate, key and CA, read again when their files were replaced
 #
-# Whoever needs them asks at each handshake. Files that do not fit together, or that are being written, leave the
-# former ones in use. gRPC asks on threads of its own, so everything here is thread-safe.
+# Listeners and channels fetch the credentials at each handshake. Files that do not fit together, or that are being
+# written, leave the former ones in use. gRPC asks on threads of its own, so everything here is thread-safe.
 #
-# A start refuses only what serves nobody, and warns of the rest: the clock may be wrong, and some clients check less
-# than others. A renewal is refused if it is worse than the files in use.
+# At startup, only files that no client could use are refused. Other flaws are warnings: the clock may be wrong, and
+# some clients check less than others. A renewal is refused if it is worse than the files in use.
 
 _log = logging.getLogger("penstock.node.network.tls.files")
 
@@ -57,7 +57,7 @@ class CertificatePaths(NamedTuple):
     certificate: Path
     key: Path
     ca: Path | None
-    """Who signs the certificates of the other side."""
+    """The CA that signs the certificates of the other side."""
 
 
 class CertificateValidity(NamedTuple):
@@ -71,11 +71,11 @@ class CertificateStatus(NamedTuple):
     """The validity of the certificates in use, and why newer files were refused, if they were."""
 
     validities: Mapping[Path, CertificateValidity]
-    """Of its certificate, and then of its CA."""
+    """The validity of the certificate, and then of the CA, by file."""
     refusal: str
-    """Why the files cannot be used as they are now. Empty: they can."""
+    """Why the files cannot be used as they are now. Empty if they can."""
     further: Mapping[int, CertificateValidity] | None = None
-    """Of the certificates in its chain that not every client needs, by their place in the file, from 1."""
+    """The validity of the chain's certificates that not every client needs, by position in the file, from 1."""
     flaw: str = ""
     """Why some clients or nodes refuse the certificate in use. Empty: no reason is known."""
 
@@ -88,13 +88,13 @@ class LoadedCertificates:
     key: bytes
     ca: bytes | None
     context: ssl.SSLContext
-    """For listeners of asyncio."""
+    """The context for asyncio's listeners."""
     optional: ssl.SSLContext
-    """For those of them where clients without a certificate are let in, too."""
+    """The context for asyncio's listeners that also admit clients without a certificate."""
     for_grpc: ssl.SSLContext
-    """For gRPC's server on the event loop. A client must show a certificate if it is asked for one."""
+    """The context for gRPC's server on the event loop. A client must present a certificate if it is asked for one."""
     for_channels: ssl.SSLContext
-    """For gRPC's channels on the event loop."""
+    """The context for gRPC's channels on the event loop."""
     validities: Mapping[Path, CertificateValidity]
     further: Mapping[int, CertificateValidity]
     hosts: frozenset[str]
@@ -106,7 +106,7 @@ class LoadedCertificates:
 
 
 _Signature = tuple[tuple[int, int, int], ...]
-"""Of each file, what changes when it is replaced."""
+"""A fingerprint of each file, which changes when the file is replaced."""
 
 
 class CertificateFiles:
@@ -135,18 +135,18 @@ class CertificateFiles:
         self._seen: _Signature = self._signature()
         self._identity = self._read(frozenset())
         self._offered: LoadedCertificates | None = None
-        """What the files have, if it was read and is not in use. It may be valid later."""
+        """The files' contents, if they were read but are not in use. They may become valid later."""
         self._report()
 
     @property
     def current(self) -> LoadedCertificates:
-        """What to use for the next handshake. It is the same object until the files were replaced."""
+        """Return the certificates for the next handshake. They are the same object until the files are replaced."""
         with self._lock:
             self._look()
             return self._identity
 
     def in_use(self) -> CertificateStatus:
-        """Look at the files, and say what holds for the next handshake."""
+        """Check the files, and return the status of the certificates that the next handshake uses."""
         with self._lock:
             self._look()
             if self._offered is not None:
@@ -168,7 +168,7 @@ class CertificateFiles:
         self._seen, self._offered = signature, None
         identity = self._read(self._identity.roots)
         if self._signature() != signature:
-            self._seen = ()  # written at this moment: the next handshake looks again
+            self._seen = ()  # being written: the next handshake checks again
             return
         self._consider(identity)
 
@@ -265,7 +265,7 @@ class CertificateFiles:
         return LoadedCertificates(certificate, key, ca, *contexts, *times, hosts, flaws, roots)
 
     def _try(self, own: Certificate, key: bytes) -> tuple[frozenset[str], list[str]]:
-        """Shake hands with itself. Return the hosts for which the certificate is valid, and its flaws."""
+        """Try a handshake in memory. Return the hosts for which the certificate is valid, and its flaws."""
         path = self._paths.certificate
         usages = problem_of_usage(own, "serverAuth"), self._is_peer and problem_of_usage(own, "clientAuth")
         flaws = [f"{path} {problem}" for problem in usages if problem]
@@ -315,7 +315,7 @@ def _context(paths: CertificatePaths, key: bytes, showing: ssl.VerifyMode) -> ss
 
 
 def _channel_context(paths: CertificatePaths, key: bytes) -> ssl.SSLContext:
-    """It trusts only the CA. The channel checks the server's name."""
+    """Return a channel's context, which trusts only the CA. The channel itself checks the server's name."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.options |= ssl.OP_NO_RENEGOTIATION
@@ -351,7 +351,7 @@ def _load(context: ssl.SSLContext, paths: CertificatePaths, key: bytes) -> None:
 def _validities(
     paths: CertificatePaths, chain: list[Certificate], roots: Set[Element | None], ca: bytes | None
 ) -> tuple[dict[Path, CertificateValidity], dict[int, CertificateValidity]]:
-    """Return those of the files, and those of the further certificates of the chain."""
+    """Return the validity of each file, and of the further certificates in the chain."""
     needed, authorities = needed_of(chain, roots, dt.datetime.now(dt.UTC)), read_all(ca or b"")
     of_files = {paths.certificate: CertificateValidity(max(one.begins for one in needed), min(map(end_of, needed)))}
     if paths.ca is not None and authorities:  # while a CA is replaced, the file has both
@@ -375,7 +375,7 @@ class ClientListenerTls:
         self.must_show = settings.client_certificates == "required"
         """Whether clients of asyncio's listeners must show a certificate."""
         self.admits_all = False
-        """Whether they let in clients without one nevertheless, and check `must_show` themselves."""
+        """Whether those listeners admit clients without a certificate anyway, and check `must_show` themselves."""
         showing = ssl.CERT_REQUIRED if self.must_show else ssl.CERT_OPTIONAL
         self._is_required = settings.client_ca is not None and settings.client_certificates != "none"
         paths = CertificatePaths(settings.certificate, settings.key, settings.client_ca)
@@ -384,7 +384,7 @@ class ClientListenerTls:
         """Whether clients without TLS are served too."""
 
     def admitting_all(self) -> Self:
-        """Return the same for a listener where only some requests need a certificate."""
+        """Return a copy for a listener where only some requests need a certificate."""
         admitting = copy.copy(self)
         admitting.admits_all = True
         return admitting
@@ -432,11 +432,11 @@ class InterNodeTls:
 
 
 _channel_contexts: weakref.WeakKeyDictionary[grpc.ChannelCredentials, ssl.SSLContext] = weakref.WeakKeyDictionary()
-"""Only grpcio can look into its credentials."""
+"""The equivalent context for each channel's credentials, since only grpcio can look into those."""
 
 
 def channel_context(credentials: grpc.ChannelCredentials) -> ssl.SSLContext:
-    """Return the same as a context, for credentials that `InterNodeTls.channel` has made."""
+    """Return the equivalent context for credentials that `InterNodeTls.channel` has made."""
     return _channel_contexts[credentials]
 
 

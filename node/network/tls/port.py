@@ -19,7 +19,7 @@ from penstock.protocol.connecting import tls_reason
 
 # ---- sockets
 #
-# On `[::]` they serve both families of addresses, as gRPC's do, or IPv4 where there is no other.
+# On `[::]` the sockets serve both IPv4 and IPv6, as gRPC's do, or only IPv4 where there is no IPv6.
 
 BACKLOG = 1_024
 
@@ -67,9 +67,9 @@ _log = logging.getLogger("penstock.node.network.tls.acceptor")
 
 MAX_BEGINNING = 500
 BEGUN_PER_TURN = 16
-"""A busy node has some ten turns in a second, and clients wait for 2 s."""
+"""How many connections begin per turn. A busy node has about ten turns a second, and clients wait for 2 s."""
 OPENING_S = 10.0
-"""Longest time until the client's first message is there."""
+"""The longest wait for the client's first message."""
 LEAST_OPENING_S = 3.0
 """A client has at least this time, also while others wait: its first message may be on its way."""
 ACCEPT_AGAIN_S = 0.1
@@ -92,15 +92,15 @@ class ConnectionAcceptor:
         Those with TLS wait until `budget` has room for their handshakes.
         """
         self._serve, self._budget = serve, budget
-        self._in_line: set[asyncio.Task[None]] = set()  # of the budget
+        self._in_line: set[asyncio.Task[None]] = set()  # the tasks that wait for the budget
         self._sockets = listening_sockets(endpoint)
         self._accepting: list[asyncio.Task[None]] = []
-        self._beginning: dict[asyncio.Task[None], float] = {}  # and since when
+        self._beginning: dict[asyncio.Task[None], float] = {}  # with the time when each began
         self._unstarted: set[socket.socket] = set()  # a task that is cancelled before its start closes nothing
         self._has_room = asyncio.Event()
         self._complaints = RateLimitedLogger(_log)
-        self._begun = 0  # in this turn of the loop
-        self._waiting: dict[asyncio.Task[None], tuple[asyncio.Future[None], socket.socket]] = {}  # for a later one
+        self._begun = 0  # how many have begun in this turn of the loop
+        self._waiting: dict[asyncio.Task[None], tuple[asyncio.Future[None], socket.socket]] = {}  # for a later turn
 
     def start(self) -> None:
         """Begin to accept connections."""
@@ -119,7 +119,7 @@ class ConnectionAcceptor:
             port.close()
 
     async def _accept(self, port: socket.socket) -> None:
-        """Take all that there is room for at once: the system's queue serves the oldest first."""
+        """Accept as many connections at once as there is room for: the system's backlog serves the oldest first."""
         loop = asyncio.get_running_loop()
         while True:
             try:
@@ -139,7 +139,7 @@ class ConnectionAcceptor:
             task.add_done_callback(self._end)
 
     async def _make_room(self) -> None:
-        """Wait until another connection may begin. Who waits for its turn is not closed for it."""
+        """Wait until another connection may begin. One that only waits for its turn is never closed for it."""
         while len(self._beginning) >= MAX_BEGINNING:
             oldest = next(
                 (task for task in self._beginning if task not in self._waiting and task not in self._in_line), None
@@ -153,7 +153,7 @@ class ConnectionAcceptor:
                     await self._has_room.wait()
 
     def _end(self, task: asyncio.Task[None]) -> None:
-        """A connection has begun, or will not."""
+        """Forget a connection that has begun, or never will."""
         del self._beginning[task]
         self._has_room.set()
 

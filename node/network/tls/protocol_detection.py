@@ -17,11 +17,11 @@ class DetectedProtocol(Enum):
     PLAIN = auto()
     TLS = auto()
     TLS_HTTP2 = auto()
-    """As all gRPC clients with TLS."""
+    """TLS that offers HTTP/2, as all gRPC clients with TLS do."""
 
 
 def opening_of(data: bytes) -> DetectedProtocol | None:
-    """Return how a connection begins whose first bytes are these, one at least. None: more are needed."""
+    """Return the protocol of a connection from its first bytes, of which there must be one. None if more are needed."""
     if data[0] != HANDSHAKE:
         return DetectedProtocol.PLAIN
     if len(data) < RECORD_HEADER or len(data) < RECORD_HEADER + int.from_bytes(data[3:RECORD_HEADER]):

@@ -24,12 +24,12 @@ _KEYWORDS = {
 }
 """The attributes that RFC 2253 names, by their object identifiers. Others are written as numbers."""
 _TEXTS = frozenset({0x0C, 0x13, 0x14, 0x16, 0x1B, 0x1C, 0x1E})
-"""Tags of texts. Java reads all of them as UTF-8, even those in UTF-16."""
+"""The ASN.1 tags of string types. Java reads all of them as UTF-8, even those in UTF-16."""
 _ESCAPED = frozenset(',=+<>#;"\\')
 PEM_KEY = "x509_pem_cert"
-"""Where gRPC has a client's certificate."""
+"""The key of the client's certificate in gRPC's auth context."""
 REMEMBERED = 1_000
-"""Certificates of gRPC clients whose subjects are remembered."""
+"""For how many certificates of gRPC clients the subject is cached."""
 
 
 def subject_of(der: bytes) -> str:
@@ -39,7 +39,7 @@ def subject_of(der: bytes) -> str:
 
 
 def subject_of_call(auth_context: Mapping[str, Iterable[bytes]]) -> str | None:
-    """Return whose certificate a gRPC client has shown, from `context.auth_context()`. None: it has shown none."""
+    """Return the subject of a gRPC client's certificate from `context.auth_context()`, or None if it has none."""
     for pem in auth_context.get(PEM_KEY, ()):
         return _subject_of_pem(pem)
     return None
@@ -47,12 +47,12 @@ def subject_of_call(auth_context: Mapping[str, Iterable[bytes]]) -> str | None:
 
 @lru_cache(REMEMBERED)
 def _subject_of_pem(pem: bytes) -> str:
-    """gRPC has only the certificate, and has it again in each call."""
+    """Return a certificate's subject. Cached, because gRPC provides only the certificate, anew for each call."""
     return subject_of(first_of_pem(pem))
 
 
 def subject_of_connection(transport: asyncio.BaseTransport) -> str | None:
-    """Return whose certificate the client of a connection has shown. None: it has shown none, or uses no TLS."""
+    """Return the subject of the client's certificate, or None if it has presented none or uses no TLS."""
     connection: ssl.SSLObject | None = transport.get_extra_info("ssl_object")
     der = None if connection is None else connection.getpeercert(binary_form=True)
     return None if der is None else subject_of(der)

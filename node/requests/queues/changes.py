@@ -24,7 +24,7 @@ from penstock.v1 import queue_service_pb2 as v1
 from penstock.v1.access_service_pb2 import OPERATION_WRITE, RESOURCE_TYPE_TOPIC
 
 SPREAD_S = 2.0
-"""A node that is later than this learns of a change after it was confirmed."""
+"""How long a change waits for all nodes to know it. A slower node learns of it after it was confirmed."""
 _REASONS = {
     metadata.REFUSAL_LIMIT: Reason.QUEUE_LIMIT,
     metadata.REFUSAL_NAME_TAKEN: Reason.INVALID_QUEUE_NAME,
@@ -36,7 +36,7 @@ Change = Callable[[QueueSettings], QueueSettings]
 
 
 def _note(old: QueueSettings | None, new: QueueSettings) -> None:
-    """Tell the audit log what changes. What is kept for Kafka's clients without effect may be any text."""
+    """Add the changes to the audit log, except the settings kept for Kafka without effect, which may be any text."""
     former = {} if old is None else old._asdict()
     changed = {key: value for key, value in new._asdict().items() if key != "kept" and value != former.get(key)}
     note_settings(former, changed)
@@ -62,7 +62,7 @@ class QueueChanges:
         self._coordinators = coordinators
         self._router = router
         self._creating = asyncio.Lock()
-        """So that a hundred workers which begin together make one change."""
+        """Serializes creations, so that a hundred workers which start together make one change."""
 
     async def prepare(self, name: str, timeout_s: float) -> None:
         """Check that a queue may have this name, and see to it that it has a coordinator. Raises UNSUPPORTED."""
@@ -99,7 +99,7 @@ class QueueChanges:
                 await self.prepare(name, deadline_s - loop_s())
                 await self._submit(metadata.AlterQueue(name=name, settings=settings_record(settings)), deadline_s)
             is_attempted = True
-        if not is_attempted or present.settings != settings:  # with the same ones, a refusal may be of a repetition
+        if not is_attempted or present.settings != settings:  # equal settings: a retry may have been refused
             raise PenstockError(Reason.QUEUE_EXISTS, f"queue {name!r} already exists", {"queue": name})
         return settings
 
@@ -109,7 +109,7 @@ class QueueChanges:
         """Change the settings of a queue, and return them. `change` may be called again. Raises UNKNOWN_QUEUE."""
         deadline_s, is_attempted = loop_s() + timeout_s, False
         while True:
-            with after_write(may_have_written=is_attempted):  # STALE may be the answer to a repetition
+            with after_write(may_have_written=is_attempted):  # STALE may be the answer to a retry
                 info = self._router.info(name)
                 settings = self._checked(change(info.settings), info.settings, caller)
                 _note(info.settings, settings)
@@ -137,7 +137,7 @@ class QueueChanges:
             await self._submit(metadata.AlterQueue(name=name, queue_epoch=info.queue_epoch, delete=True), deadline_s)
 
     def _checked(self, settings: QueueSettings, former: QueueSettings, caller: CallerPermissions) -> QueueSettings:
-        """Return the settings to store. The caller is noted if it sets the dead-letter topic, or if nobody is."""
+        """Return the settings to store. They record the caller if it sets the dead-letter topic, or if none is yet."""
         if settings.ordered != former.ordered:
             raise PenstockError(Reason.INVALID_ARGUMENT, "whether a queue is ordered cannot be changed: create another")
         if problem := settings_problem(settings):
@@ -151,7 +151,7 @@ class QueueChanges:
         return settings._replace(dead_letter_user=caller.identity.user, dead_letter_host=caller.identity.host)
 
     async def _submit(self, change: metadata.AlterQueue, deadline_s: float) -> bool:
-        """Return False if it was decided on metadata that was old. This node has the newer one then."""
+        """Submit a change. Return False if it was based on outdated metadata, which this node has then refreshed."""
         if loop_s() >= deadline_s:
             raise PenstockError(Reason.OUTCOME_UNKNOWN, f"queue {change.name!r} was not changed in time; try again")
         request = controller_pb2.ChangeQueueRequest(change=change)

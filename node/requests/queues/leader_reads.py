@@ -18,7 +18,7 @@ METHOD = "QueueRead"
 ANSWER_S = 10.0
 """How long a leader may take besides the wait of the request."""
 PEEK_BYTES = 1
-"""A read returns at least one batch."""
+"""Enough to read one batch, since a read always returns at least one."""
 
 
 class LeaderReads:
@@ -31,7 +31,7 @@ class LeaderReads:
         self._peers = peers
 
     async def ask(self, request: pb.QueueReadRequest) -> pb.QueueReadResponse:
-        """Ask the leader. One that is older than what was read must not answer: its log may be shorter."""
+        """Ask the leader. A leader older than the data already read must not answer: its log may be shorter."""
         topic, info = self._locator.known(request.topic_id, request.partition)
         request.leader_epoch = max(info.leader_epoch, request.last_fetched_epoch)
         if info.leader == self._node_id:
@@ -51,7 +51,7 @@ class LeaderReads:
     async def _read(self, request: pb.QueueReadRequest) -> pb.QueueReadResponse:
         partition = self._locator.leader_of(request.topic_id, request.partition)
         topic = self._locator.topic_of(request.topic_id)
-        if topic.config.restoring and not request.while_restoring:  # it is not as long yet as it will be
+        if topic.config.restoring and not request.while_restoring:  # its log is still incomplete
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"topic {topic.name!r} is being restored")
         if request.wait_ms:
             await _wait(partition, request)
@@ -107,7 +107,7 @@ async def _batches(partition: Partition, request: pb.QueueReadRequest, start: in
 
 
 async def _wait(partition: Partition, request: pb.QueueReadRequest) -> None:
-    """Wait until the log start or end is another than the asker knows. Raises an error when the leadership ends."""
+    """Wait until the log start or end differs from what the caller knows. Raises when the leadership ends."""
     progress, deadline_s = asyncio.Event(), loop_s() + request.wait_ms / 1000
     unsubscribe = partition.on_progress(progress.set)
     try:

@@ -81,7 +81,7 @@ _METHODS: Sequence[QueueMethod[Any, Any]] = (
 
 
 class QueueRouter:
-    """The way to the coordinators of queues. Timeouts are in seconds, and every coroutine raises PenstockError."""
+    """The router of calls to queue coordinators. Timeouts are in seconds, and every coroutine raises PenstockError."""
 
     def __init__(
         self,
@@ -145,7 +145,7 @@ class QueueRouter:
         return await self._forwarder.retry(once, until_s, _MOVING, Effect.IDEMPOTENT)
 
     def _put_back(self, request: WorkerRequest, answer: bytes) -> None:
-        """The caller had left when its jobs arrived, so nobody has them. If this fails, their leases run out."""
+        """Put back jobs that arrived after their caller had left. If this fails, their leases expire."""
         response = decode_response(answer)
         if response.jobs:
             task = asyncio.get_running_loop().create_task(self._settle_quietly(putting_back(request, response)))
@@ -157,7 +157,7 @@ class QueueRouter:
             await self.work(request, MOVING_S)
 
     def close(self) -> None:
-        """The node stops."""
+        """Close the router, because the node stops."""
         for task in self._putting_back:
             task.cancel()
 
@@ -176,7 +176,7 @@ class QueueRouter:
         return await self._forwarder.retry(once, loop_s() + min(MOVING_S, 0.9 * timeout_s), _MOVING, method.effect)
 
     async def _handle(self, method: QueueMethod[Any, Response], request: Any, timeout_s: float) -> Response:
-        """A call that can make finished records jobs ends with a read of each log, which stops trims (rule 82)."""
+        """Handle a call. If it can turn finished records into jobs, read each log after it, to stop trims (rule 82)."""
         at, until_s = self._coordinators.find(request.queue), loop_s() + 0.9 * timeout_s
         response, ask = await method.handler(at, request, timeout_s), at.dependencies.reader.ask
         if method in {RESET, RESTORE_STATE, ATTACH} and not getattr(request, "validate_only", False):
@@ -228,7 +228,7 @@ class QueueRouter:
             summary.coordinator = node_id
 
     def _elsewhere(self, name: str) -> Owner | None:
-        """Return the other node that coordinates a queue. None: this one does, or says why nobody does."""
+        """Return the other node that coordinates a queue, or None if this one does or must say why none does."""
         self._coordinators.check_serving()
         node_id = self.coordinator_of(name)
         if node_id in {self._node_id, NO_LEADER}:

@@ -12,7 +12,7 @@ _PLAIN = ("max_deliveries", "dead_letter_topic", "ordered", "start", "max_open")
 
 
 def ms_of(duration: Duration) -> int:
-    """Return a duration in ms, whatever its numbers are."""
+    """Convert a duration to ms, even if its fields are out of range."""
     return duration.seconds * 1000 + duration.nanos // 1_000_000
 
 
@@ -26,7 +26,7 @@ def settings_message(settings: QueueSettings) -> v1.QueueSettings:
 
 
 def changed_by(message: v1.QueueSettings, settings: QueueSettings) -> QueueSettings:
-    """Return the settings with those that a message has."""
+    """Return `settings`, overridden by the fields that the message sets."""
     given = {name: getattr(message, name) for name in _PLAIN if message.HasField(name)}  # type: ignore[arg-type]  # ours
     if message.HasField("lease"):
         given["lease_ms"] = ms_of(message.lease)

@@ -32,7 +32,7 @@ class FinishedRecordTrimmer:
     barrier: Callable[[float], Awaitable[int]]
     spawn: Callable[[Coroutine[None, None, None]], None]
     _logs: dict[Partition, tuple[TopicInfo, int]] = field(default_factory=dict)
-    """Those with committed records that are old enough, and their topics and leader epochs when the round began."""
+    """The logs with committed records that are old enough, with their topics and leader epochs at the round's start."""
     _due_ms: float = 0
 
     def tick(self, now_ms: int) -> None:
@@ -44,7 +44,7 @@ class FinishedRecordTrimmer:
                 self.spawn(self._round(topics))
 
     async def _round(self, topics: list[TopicInfo]) -> None:
-        """A first look costs no write, and often shows that nothing can go."""
+        """Run one round. It begins with a query that costs no write, and often shows that nothing can be deleted."""
         starts: dict[Partition, int] = {}
         try:
             await self._find_logs(topics)
@@ -75,7 +75,7 @@ class FinishedRecordTrimmer:
             partition.kept_for = ""
 
     async def _ask(self, *, committed: bool) -> dict[Partition, int]:
-        """Ask all queues, and return where starts can move. By committed answers they do."""
+        """Ask all queues, and return where the log starts can move. With `committed` answers, move them."""
         holds: dict[tuple[bytes, int], list[tuple[str, RecordHold]]] = {partition.key: [] for partition in self._logs}
         topic_ids, starts = sorted({topic_id for topic_id, _ in holds}), {}
         asked = (QueueHolds(queue=name, topic_ids=topic_ids, committed=committed) for name in self.locator.image.queues)

@@ -1,10 +1,10 @@
 """Avro schemas, by the specification 1.12.
 
 **What is a schema.** Names, unions, enums and defaults are checked as the specification defines them, and each error
-names its place. A schema without values is refused: a record that contains itself in each of them, or a default that
+names its location. A schema without values is refused: a record that contains itself in each of them, or a default that
 needs itself. Types come from the schema and its references, which are parsed in their order; a reference's own name
-only appears in errors. The text that is stored has the order of attributes that Avro's Java library writes, so that
-all clients register the same text. `normalized` has full names and sorted attributes as well.
+only appears in errors. The text that is stored has the order of attributes that Avro's Java library writes, so that all
+clients register the same text. `normalized` has full names and sorted attributes as well.
 
 **What is compatible.** The rules of "Schema Resolution", with aliases of types and fields. In a union, a reader takes
 the type of the very same name, or else the first that matches. An alias that makes two fields one is refused.

@@ -32,11 +32,11 @@ PROMOTIONS = {
     "string": ("bytes",),
     "bytes": ("string",),
 }
-"""What a reader may take a primitive type of the writer for."""
+"""The types to which a reader may promote each primitive type of the writer."""
 
 
 def mismatch(reader: Type, writer: Type) -> tuple[str, str] | None:
-    """Return rule and message if the types do not match. None of them is a union."""
+    """Return the rule and a message if the types do not match. Neither may be a union."""
     if reader.kind != writer.kind and reader.kind not in PROMOTIONS.get(writer.kind, ()):
         return "type_mismatch", f"The writer's {shown(writer)} cannot be read as {shown(reader)}"
     if not _names_match(reader, writer):
@@ -98,7 +98,7 @@ class UnionBranchIndex:
 
 
 def shown(type_: Type) -> str:
-    """Return how a message calls a type."""
+    """Return a type's name for messages."""
     if isinstance(type_, AvroRecord | AvroEnum | AvroFixed):
         return f"{type_.kind} {type_.name}"
     if isinstance(type_, AvroUnion):
@@ -110,10 +110,10 @@ def shown(type_: Type) -> str:
 # ---- the comparison
 
 MAX_PROBLEMS = 100
-"""The first ones are enough to see what is wrong."""
+"""How many problems are reported. The first ones are enough to see what is wrong."""
 MAX_STEPS = 300_000
-"""Fields and branches that a comparison looks at. A schema of 1 MiB has some 30 000. Only recursive types whose periods
-differ need more."""
+"""The most fields and branches that a comparison visits. A schema of 1 MiB has some 30 000. Only recursive types whose
+periods differ need more."""
 
 
 def compare(reader: Type, writer: Type) -> Sequence[CompatibilityProblem]:
@@ -166,7 +166,7 @@ class _AvroCompatibilityCheck:
             self._resolve_record(path, reader, writer)
 
     def _resolve_branch(self, path: str, reader: Type, written: Type) -> None:
-        """Resolve what is no union itself, but reader or writer is one."""
+        """Resolve one type that is not a union, where the reader's or the writer's type is one."""
         self._steps += 1
         if isinstance(reader, AvroUnion):
             if id(reader) not in self._branches:

@@ -32,7 +32,7 @@ class AvroSchemaWriter:
     def __init__(self, known: Iterable[str], normalize: bool) -> None:
         self._known = set(known)
         self._normalize = normalize
-        """With full names, and in one order what has none of its own."""
+        """Whether to write full names, and to sort attributes that have no order of their own."""
 
     def write(self, type_: Type, namespace: str = "") -> object:
         """Return the JSON value of a type that stands in a type of that namespace."""

@@ -19,7 +19,7 @@ from penstock.node.schemas.json.rules import FitsSchemaGoal, Goal, ProofObligati
 # forgotten. The search keeps its own stack, because the chain of goals may be longer than Python's recursion allows.
 
 MAX_STEPS = 100_000
-"""Goals that a comparison looks at. Schemas with hundreds of types need some thousands."""
+"""The most goals that a comparison visits. Schemas with hundreds of types need some thousands."""
 
 _Key: TypeAlias = tuple[object, ...]
 _NEVER = -1
@@ -48,9 +48,9 @@ class SchemaCompatibilityProver:
     def __init__(self, table: JsonConstraintCache) -> None:
         self._table = table
         self._refuted: set[_Key] = set()
-        self._proven: dict[_Key, int] = {}  # with `rests_on`
-        self._log: list[_Key] = []  # of what was proven
-        self._open: dict[_Key, int] = {}  # with their level
+        self._proven: dict[_Key, int] = {}  # each proven goal, with its `rests_on`
+        self._log: list[_Key] = []  # the proven goals in order
+        self._open: dict[_Key, int] = {}  # the goals being proven, with their levels
         self._steps = 0
 
     def count(self) -> None:
@@ -132,7 +132,7 @@ class SchemaCompatibilityProver:
 # ---- the comparison
 
 MAX_PROBLEMS = 100
-"""The first ones are enough to see what is wrong."""
+"""How many problems are reported. The first ones are enough to see what is wrong."""
 
 
 def compare(reader: JsonSchemaNode, writer: JsonSchemaNode) -> Sequence[CompatibilityProblem]:
@@ -186,7 +186,7 @@ class _JsonCompatibilityCheck:
                 self._add(path, need.rule, need.message)
 
     def _meant(self, alternatives: Sequence[FitsSchemaGoal]) -> Sequence[Goal]:
-        """Return the only alternative that the values can fit, as with a property that names the type. Or none."""
+        """Return the only alternative that the values can fit, if there is one, as when a property names the type."""
         if len(alternatives) > MAX_PROBLEMS:
             return ()
         possible = []

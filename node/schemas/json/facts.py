@@ -50,9 +50,9 @@ class JsonValueConstraints:
         self, parts: Sequence[JsonSchemaNode], groups: Sequence[JsonSchemaChoice], excluded: Sequence[JsonSchemaNode]
     ) -> None:
         self.parts = parts
-        """The value fits all of them. Their `all_of` and `groups` are here, too."""
+        """The schemas that the value fits. Their `all_of` and `groups` are included too."""
         self.groups = groups
-        """One of the cases of each is true."""
+        """The choices that apply to the value: one case of each is true."""
         self.excluded = excluded
 
     @cached_property
@@ -118,7 +118,7 @@ class JsonValueConstraints:
         return list(dict.fromkeys(name for part in self.parts for name in part.properties))
 
     def items(self, index: int | None) -> Sequence[JsonSchemaNode]:
-        """Return what the item at an index fits. None: each that is in no prefix."""
+        """Return the schemas that the item at an index fits. The index None stands for all items after the prefixes."""
         found = (
             part.prefix[index] if index is not None and index < len(part.prefix) else part.rest for part in self.parts
         )

@@ -37,13 +37,13 @@ class JsonSchemaNode:
 
     kinds: frozenset[str] = KINDS
     values: Mapping[Hashable, object] | None = None
-    """Of `enum` and `const`, by `identity`."""
+    """The values that `enum` and `const` allow, keyed by `identity`."""
     exact: bool = False
-    """There is one value, and the other fields describe it."""
+    """Whether only one value fits, which the other fields describe."""
 
     least: Bound | None = None
     most: Bound | None = None
-    """Of the negated value."""
+    """The upper bound, stored negated."""
     multiple_of: Fraction | None = None
 
     min_length: int = 0
@@ -53,7 +53,7 @@ class JsonSchemaNode:
 
     prefix: Sequence["JsonSchemaNode"] = ()
     rest: "JsonSchemaNode | None" = None
-    """Of items after the prefix."""
+    """The schema of the items after the prefix."""
     min_items: int = 0
     max_items: int | None = None
     unique: bool = False
@@ -62,7 +62,7 @@ class JsonSchemaNode:
 
     properties: Mapping[str, "JsonSchemaNode"] = field(default_factory=dict)
     patterns: Mapping[str, "JsonSchemaNode"] = field(default_factory=dict)
-    """By the text of the regular expression, which nobody runs."""
+    """The schemas of `patternProperties`, keyed by the text of the regular expression, which is never run."""
     additional: "JsonSchemaNode | None" = None
     names: "JsonSchemaNode | None" = None
     required: frozenset[str] = frozenset()
@@ -72,16 +72,16 @@ class JsonSchemaNode:
     dependent_schemas: Mapping[str, "JsonSchemaNode"] = field(default_factory=dict)
 
     only_combines: bool = False
-    """All it demands stands in the fields below."""
+    """Whether the node demands nothing beyond the fields below."""
     all_of: Sequence["JsonSchemaNode"] = ()
-    """Also the target of `$ref`."""
+    """The schemas of `allOf`, and the target of `$ref`."""
     groups: Sequence[JsonSchemaChoice] = ()
     excluded: Sequence["JsonSchemaNode"] = ()
-    """Of `not`."""
+    """The schemas of `not`."""
     unevaluated_items: "JsonSchemaNode | None" = None
     unevaluated_properties: "JsonSchemaNode | None" = None
     unjudged: "Mapping[str, JsonSchemaNode]" = field(default_factory=dict)
-    """By keyword: schemas whose effect depends on more than the value."""
+    """The schemas whose effect depends on more than the value, by keyword."""
 
 
 ANYTHING = JsonSchemaNode()

@@ -39,7 +39,7 @@ from penstock.protocol.schemas.json_drafts import JsonSchemaDraft, draft_of, obj
 # The schema is valid by its meta-schema: here every keyword has a value of the right form.
 
 Child = Callable[[object, str], JsonSchemaNode]
-"""Returns the node of a schema inside of this one, by schema and place."""
+"""Returns the node of a subschema, given the subschema and its path."""
 
 _LIMITS = ("minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf", "minLength", "maxLength")
 SIMPLE = frozenset((*_LIMITS, "type", "enum", "const", "pattern", "format", "required", "minItems", "maxItems"))
@@ -143,7 +143,7 @@ def _fill_combinations(node: JsonSchemaNode, schema: Mapping[str, Any], child: C
         groups.append(JsonSchemaChoice("anyOf", [JsonSchemaBranch([branch]) for branch in children("anyOf")]))
     if "oneOf" in schema:
         branches = children("oneOf")
-        # By place: two branches that say the same are one node, and no value fits exactly one of them.
+        # Exclude by index: two equal branches are one node, and no value fits exactly one of them.
         cases = [
             JsonSchemaBranch([branch], branches[:place] + branches[place + 1 :])
             for place, branch in enumerate(branches)
@@ -188,7 +188,7 @@ def exactly(value: object) -> JsonSchemaNode:
 # ---- the parser
 
 MAX_NODES = 100_000
-"""Schemas inside of a schema, with those of its references that it uses."""
+"""The maximum number of subschemas in a schema, including those that it uses of its references."""
 
 _Resolver: TypeAlias = Any  # referencing.Resolver, whose type says nothing about schemas
 
@@ -200,7 +200,7 @@ def check(schema: object, draft: JsonSchemaDraft, place: str) -> None:
     if not isinstance(schema, dict):
         raise SchemaParseError(f"{place}: a schema is an object or a boolean, not {repr(schema)[:80]}")
     try:
-        # With a `$schema` that the library has: it would fetch any other.
+        # Pass a `$schema` that the library knows: it would fetch any other.
         jsonschema_rs.meta.validate({**schema, "$schema": draft.uri})
     except jsonschema_rs.ValidationError as error:
         error = _deepest(error)
@@ -209,7 +209,7 @@ def check(schema: object, draft: JsonSchemaDraft, place: str) -> None:
 
 
 def _deepest(error: jsonschema_rs.ValidationError) -> jsonschema_rs.ValidationError:
-    """Return the error in an alternative that was left latest: the others were not meant."""
+    """Return the error of the alternative that matched furthest, which is probably the intended one."""
     while True:
         inner = [found for errors in getattr(error.kind, "context", ()) for found in errors]
         latest = max(inner, key=lambda found: len(found.instance_path), default=error)

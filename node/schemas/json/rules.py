@@ -31,13 +31,13 @@ class FitsSchemaGoal:
     target: JsonSchemaNode | JsonSchemaChoice
     facts: JsonValueConstraints
     alone: bool = False
-    """Only what the node says itself, without its `all_of`, `groups` and `excluded`."""
+    """Whether only the node's own keywords count, without its `all_of`, `groups` and `excluded`."""
     deeper: bool = False
-    """The facts are about a property or an item of the value that led to this goal."""
+    """Whether the facts are about a property or an item of the value that led to this goal."""
 
     @property
     def key(self) -> tuple[object, ...]:
-        """Equal for equal goals."""
+        """A key that is equal for equal goals."""
         return "fits", id(self.target), id(self.facts), self.alone
 
 
@@ -50,7 +50,7 @@ class UnsatisfiableGoal:
 
     @property
     def key(self) -> tuple[object, ...]:
-        """Equal for equal goals."""
+        """A key that is equal for equal goals."""
         return "impossible", id(self.facts)
 
 
@@ -64,7 +64,7 @@ class SameSchemaGoal:
 
     @property
     def key(self) -> tuple[object, ...]:
-        """Equal for equal goals."""
+        """A key that is equal for equal goals."""
         return "same", id(self.one), id(self.other)
 
 
@@ -78,9 +78,9 @@ class ProofObligation:
     ways: Sequence[Sequence[Goal]] = ()
     rule: str = ""
     message: str = ""
-    """What to say if there is none."""
+    """The message to report if no way holds."""
     path: str = ""
-    """From the value of the goal, as `.id` or `[]`."""
+    """The path relative to the goal's value, such as `.id` or `[]`."""
     because: Sequence[Goal] = ()
     """Goals whose own problems explain why there is no way."""
     meant: Sequence[FitsSchemaGoal] = ()
@@ -176,7 +176,7 @@ def _string_needs(node: JsonSchemaNode, facts: JsonValueConstraints) -> Iterator
 
 
 def kinds_shown(kinds: frozenset[str]) -> str:
-    """Return how a message calls kinds."""
+    """Return the names of kinds for messages."""
     names = set(kinds)
     if "fraction" in names:
         names = names - {"fraction", "integer"} | {"number"}
@@ -373,7 +373,7 @@ def _plain(value: object) -> tuple[object, list[JsonSchemaNode]]:
 # ---- the obligations of a goal
 
 MAX_VALUES = 1000
-"""Listed values that are looked at one by one."""
+"""How many listed values are checked one by one at most."""
 
 
 def needs(goal: Goal, table: JsonConstraintCache) -> Iterator[ProofObligation]:
@@ -482,7 +482,7 @@ def _group(
 
 
 def _aligned(target: JsonSchemaChoice, group: JsonSchemaChoice, table: JsonConstraintCache) -> Iterator[Sequence[Goal]]:
-    """Yield the way in which each case of the writer fits the reader's case at the same place."""
+    """Yield the way in which each case of the writer fits the reader's case at the same index."""
     if len(group.cases) > len(target.cases):
         return
     way: list[Goal] = []

@@ -49,7 +49,7 @@ def type_problem(reader: Field, writer: Field) -> str | None:
 
 
 def _loses_values(reader: Field, writer: Field) -> bool:
-    """A closed enum leaves out the numbers that it does not know."""
+    """Whether the reader loses values: a closed enum drops the numbers that it does not know."""
     if reader.enum_type is None or not reader.enum_type.is_closed:
         return False
     known = reader.enum_type.values_by_number
@@ -57,7 +57,7 @@ def _loses_values(reader: Field, writer: Field) -> bool:
 
 
 def type_name(field: Field) -> str:
-    """Return how a message calls the type."""
+    """Return the name of a field's type for error messages."""
     named = field.message_type or field.enum_type
     name = named.full_name if named is not None and field.type != Field.TYPE_GROUP else _NAMES[field.type]
     return f"repeated {name}" if field.is_repeated else name
@@ -98,7 +98,7 @@ def _messages(file: FileDescriptor) -> Iterator[tuple[str, Descriptor]]:
 
 
 def _inner(path: str, reader: Descriptor, writer: Descriptor) -> Iterator[tuple[str, Descriptor, Descriptor]]:
-    """Yields the messages that fields of both have in the same place."""
+    """Yield the pairs of message types that corresponding fields of reader and writer have."""
     for field in writer.fields:
         other = reader.fields_by_number.get(field.number)
         if other is not None and other.message_type is not None and field.message_type is not None:
@@ -140,7 +140,7 @@ def _required(path: str, reader: Descriptor, writer: Descriptor) -> Iterator[Com
 
 
 def _joined(path: str, reader: Descriptor, writer: Descriptor) -> Iterator[CompatibilityProblem]:
-    """Of fields in one oneof, the reader keeps only the last one."""
+    """Find fields that the reader has joined in one oneof, of which it keeps only the last one."""
     for oneof in reader.oneofs:
         fields = [field for field in oneof.fields if field.number in writer.fields_by_number]
         for one, other in combinations(fields, 2):

@@ -71,7 +71,7 @@ CONFLUENT = {
           bytes value = 2;
         }
     """,
-    # Where decimals were before.
+    # The former path of the decimal type.
     "confluent/types/decimal.proto": """
         syntax = "proto3";
         import public "confluent/type/decimal.proto";
@@ -109,11 +109,10 @@ def generated(path: str) -> FileDescriptorProto | None:
 
 
 # ---- checks
-#
-# What protoc refuses, and the library that links descriptors does not.
+# Checks for what protoc refuses but the library that links descriptors accepts.
 
 _Ranges = list[tuple[int, int]]
-"""First and last number, in order."""
+"""Ranges of numbers in ascending order, each as its first and last number."""
 
 _NOT_PACKABLE = (
     FieldDescriptorProto.TYPE_STRING,
@@ -192,9 +191,9 @@ def _check_names(name: str, reserved: Collection[str], elements: Sequence[Any]) 
 # ---- the compiler
 
 MAX_IMPORT_DEPTH = 50
-"""Files that import one another in a row."""
+"""The maximum length of a chain of imports."""
 MAX_TYPES = 20_000
-"""Messages, enums and extensions, with those of imported files."""
+"""The maximum number of messages, enums and extensions, including those of imported files."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,9 +202,9 @@ class CompiledProtoFile:
 
     file: FileDescriptorProto
     names: Mapping[str, Kind]
-    """What others see who import it: its own names, and those of its public imports."""
+    """The names that importers of the file see: its own, and those of its public imports."""
     visible: Mapping[str, Kind]
-    """What it sees itself."""
+    """The names that are visible inside the file."""
 
 
 class ProtoCompiler:

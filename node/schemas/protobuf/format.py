@@ -25,7 +25,7 @@ from penstock.node.schemas.protobuf.compiler import ProtoCompiler
 #
 # The form of a descriptor that is the same for all texts that mean the same.
 #
-# Messages keep their places, because Confluent's clients name a message by its place in the file.
+# Messages keep their order, because Confluent's clients name a message by its index in the file.
 
 
 def normal_form(file: FileDescriptorProto) -> FileDescriptorProto:
@@ -68,7 +68,8 @@ def _sort_message(message: DescriptorProto) -> None:
 def _sort_fields(message: DescriptorProto) -> None:
     """Sorts by number; the fields of a oneof stay together, at its lowest one.
 
-    Not where it would move the messages of maps and groups: a text has these in the order of their fields.
+    Fields are not sorted where that would move the messages of maps and groups: a text has these in the order of their
+    fields.
     """
     lowest: dict[int, int] = {}
     for field in message.field:
@@ -107,7 +108,7 @@ def _drop(fields: Iterable[FieldDescriptorProto]) -> None:
 
 
 def _json_name(name: str) -> str:
-    """`order_id` is `orderId`."""
+    """Return a field's default JSON name: `order_id` becomes `orderId`."""
     first, *others = name.split("_")
     return first + "".join(other[:1].upper() + other[1:] for other in others)
 
@@ -116,7 +117,7 @@ def _json_name(name: str) -> str:
 
 _BASE64 = re.compile(r"[A-Za-z0-9+/\s]+={0,2}\s*", re.ASCII)
 _NAME = "default"
-"""Of the file itself, which has no path. Confluent's clients use this name, too."""
+"""The name of the schema's own file, which has no path. Confluent's clients use this name, too."""
 
 
 @dataclass(frozen=True, slots=True)

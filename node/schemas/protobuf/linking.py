@@ -118,7 +118,7 @@ def options_class(pool: DescriptorPool, name: str) -> Any:
 
 
 def _by_holder(source: ProtoParserState, *, custom: bool) -> list[UninterpretedProtoOptions]:
-    """Several statements may set options of one element."""
+    """Group the options by their element, since several statements may set options of the same one."""
     found: dict[int, UninterpretedProtoOptions] = {}
     for options in source.options:
         wanted = [one for one in options.assignments if any(part[0] == "(" for part in one.path) == custom]

@@ -22,7 +22,7 @@ from penstock.node.schemas.protobuf.tokens import ProtoTokenizer, default_value
 # What the readers of .proto text share: the tokens, the file that grows, and what must wait until the text is read.
 
 MAX_NESTING = 32
-"""Messages in messages, and braces in the value of an option. protoc has the same limit."""
+"""The maximum nesting of messages, and of braces in the value of an option. protoc has the same limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,9 +41,9 @@ class ProtoOptionAssignment:
     """One option with its value, as in `option (a).b = 1`."""
 
     path: tuple[str, ...]
-    """Names of extensions are in parentheses."""
+    """The parts of the option's name. Names of extensions are in parentheses."""
     value: str
-    """In the text format of Protobuf, with the colon before it if it is no message."""
+    """The value in Protobuf's text format, preceded by a colon unless it is a message."""
     mark: int
 
 
@@ -155,7 +155,7 @@ def _is_word(character: str) -> bool:
 # ---- fields
 
 MAX_NUMBER = 536_870_911
-"""Of a field."""
+"""The highest field number."""
 _NUMBERS = range(1, MAX_NUMBER + 1)
 
 SCALARS = {
@@ -394,7 +394,7 @@ def _read_oneof(source: ProtoParserState, message: DescriptorProto, scope: str, 
 
 
 def _add_hidden_oneofs(message: DescriptorProto) -> None:
-    """An optional field of proto3 is the only one of a oneof that nobody sees."""
+    """Add the synthetic oneof that each optional field of proto3 has for itself."""
     optional = [field for field in message.field if field.proto3_optional]
     if not optional:
         return

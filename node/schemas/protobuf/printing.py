@@ -37,7 +37,7 @@ class ProtoOptionPrinter:
         ]
 
     def _class(self, options: Any) -> Any:
-        """Without `descriptor.proto` among the imports there are no extensions."""
+        """Return the class for these options. Without `descriptor.proto` among the imports there are no extensions."""
         name = options.DESCRIPTOR.full_name
         if name not in self._classes:
             try:
@@ -208,7 +208,7 @@ def _default(field: FieldDescriptorProto) -> str:
 # Writes messages as .proto text.
 #
 # The messages that belong to maps and groups stand among the others in the descriptor. Confluent's clients name a
-# message by its place there, so the text must have its fields at the right place among its messages.
+# message by its index there, so the text must have its fields at the right position among its messages.
 
 _Unit = list[FieldDescriptorProto]
 """What one statement defines: a field, a oneof, or extensions of one message."""
@@ -262,7 +262,7 @@ class ProtoMemberPrinter:
         return [[field for _, field in unit] for _, unit in groupby(enumerate(fields), key)]
 
     def _own(self, field: FieldDescriptorProto) -> int | None:
-        """Return the place of the message that belongs to a map or group."""
+        """Return the index of the message that belongs to a map or group."""
         prefix = f".{self._scope}." if self._scope else "."
         if field.type not in (field.TYPE_MESSAGE, field.TYPE_GROUP) or not field.type_name.startswith(prefix):
             return None
@@ -272,7 +272,7 @@ class ProtoMemberPrinter:
         return place
 
     def _find_owners(self) -> dict[int, tuple[int, int]]:
-        """Return which statement brings a message with it: the list and the place there."""
+        """Return which statement defines each map's or group's message: its list, and its index in that list."""
         owners: dict[int, tuple[int, int]] = {}
         for which, units in enumerate(self._units):
             found = [
@@ -287,7 +287,7 @@ class ProtoMemberPrinter:
         return owners
 
     def lines(self) -> Iterator[str]:
-        """Yield all lines: fields first, as far as the places of messages permit."""
+        """Yield all lines: fields first, as far as the order of the messages permits."""
         for which, units in enumerate(self._units):
             yield from self._units_until(which, len(units))
         yield from self._messages_until(len(self._messages))

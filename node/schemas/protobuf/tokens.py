@@ -22,7 +22,7 @@ _TOKEN = re.compile(
     | \Z )""",
     re.VERBOSE | re.DOTALL | re.ASCII,
 )
-"""Whatever is no token is one with all that follows, as a string without an end, so that a text is read only once.
+"""Invalid input, such as an unterminated string, forms one token with all that follows, so a text is scanned once.
 
 Groups are atomic, `(?>...)`, not possessive: in Python before 3.11.5 a possessive group loses what it has read in vain.
 """
@@ -71,7 +71,7 @@ class ProtoTokenizer:
 
     @property
     def mark(self) -> int:
-        """The place of the next token, for `error`."""
+        """The index of the next token, for `error`."""
         return self._next
 
     def take(self) -> str:
@@ -98,7 +98,7 @@ class ProtoTokenizer:
         return f"`{self.peek[:40].splitlines()[0]}`" if self.peek else "the end of the text"
 
     def error(self, message: str, mark: int | None = None) -> SchemaParseError:
-        """Return the error for a place, by default the next token."""
+        """Return an error at the token with the index `mark`, by default the next one."""
         place = self._next if mark is None else mark
         start = next(islice(_TOKEN.finditer(self._text), place, None)).start(1)
         line = self._text.count("\n", 0, start) + 1
@@ -155,7 +155,7 @@ class ProtoTokenizer:
             raise self.error(f"{what} is not UTF-8", mark) from error
 
     def list_of(self, closing: Collection[str]) -> bool:
-        """Behind an element of a list: whether another one follows. The closing token stays."""
+        """After an element of a list, return whether another one follows. The closing token is not consumed."""
         if self.accept(","):
             return True
         if self.peek not in closing:

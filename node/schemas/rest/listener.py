@@ -49,7 +49,7 @@ from penstock.protocol.errors import RETRY_AFTER, PenstockError
 #
 # Limits of the HTTP API's clients. A request waits until its client has paid for the ones before it.
 #
-# If that takes too long, it is refused with the status 429. Whoever waits or is refused is told so in a header.
+# If that takes too long, it is refused with the status 429. A client that waits or is refused is told so in a header.
 
 WRITING = frozenset({b"POST", b"PUT"})
 READING = frozenset({b"GET", b"HEAD"})
@@ -78,15 +78,15 @@ class HttpQuotaThrottle:
             await asyncio.sleep(pause_s)
 
     def received(self, size: int) -> None:
-        """Pay for the body of a request."""
+        """Charge the bytes of a request's body."""
         self._meter.charge(PRODUCED, size)
 
     def sent(self, size: int) -> None:
-        """Pay for a part of an answer."""
+        """Charge the bytes of a part of a response."""
         self._meter.charge(CONSUMED, size)
 
     async def work(self, handling: Coroutine[Any, Any, Any]) -> Any:
-        """Return the result, and pay for the time of the node."""
+        """Return the handler's result, and charge the time that it took."""
         return await (timed(handling, self._meter.charge_time) if self._meter.is_noted else handling)
 
     def headers(self, error: Mapping[str, str] = _NO_ERROR) -> Headers:
@@ -103,7 +103,7 @@ class HttpQuotaThrottle:
 _connection_log = logging.getLogger("penstock.node.schemas.rest.connection")
 
 WITH_SCHEMAS = frozenset({"subjects", "compatibility"})
-"""Only a POST to these addresses may have a large body."""
+"""Only a POST to these paths may have a large body."""
 _MEDIA_TYPE = "application/vnd.schemaregistry.v1+json"
 
 
@@ -242,7 +242,7 @@ def _listed(items: Iterator[str]) -> Iterator[bytes]:
 _log = logging.getLogger("penstock.node.schemas.rest.listener")
 
 MAX_CONNECTIONS = 500
-"""Of users. Above this number, the oldest one without a request makes room for a new one."""
+"""The maximum number of users' connections. Above it, the oldest idle one is closed to make room for a new one."""
 
 
 class SchemaRegistryListener(HttpListener):

@@ -81,7 +81,7 @@ _KNOWN = {
     42203: "Invalid compatibility level",
     42204: "Invalid mode",
 }
-"""How messages with these codes begin. Some programs for Confluent's registry look for such words, not for the code."""
+"""The prefix of the message for each code. Some clients of Confluent's registry match these words, not the code."""
 
 
 class RestError(PenstockError):
@@ -123,11 +123,11 @@ one is what some HTTP clients send if their program does not name any."""
 
 
 MAX_STRUCTURE = 128 * 1024
-"""Bytes of a body outside of its texts: brackets, commas, numbers. Parsing them holds the event loop, while texts are
-parsed quickly. 1,000 references have 60 KiB."""
+"""The maximum bytes of a body outside its strings: brackets, commas, numbers. Parsing them holds the event loop, while
+strings are parsed quickly. 1,000 references have 60 KiB."""
 MAX_TEXTS = 20_000
 MAX_FIELDS = 100
-"""Segments and parameters of an address."""
+"""The maximum number of path segments and query parameters in a URL."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,11 +136,11 @@ class RegistryRequest:
 
     method: str
     path: tuple[str, ...]
-    """The segments, unescaped."""
+    """The segments of the path, unescaped."""
     query: Mapping[str, str]
     body: Mapping[str, Any]
     accepts_more: bool = False
-    """The client ignores properties that it does not know."""
+    """Whether the client ignores properties that it does not know."""
 
     def flag(self, name: str) -> bool:
         """Return a parameter that is true or false."""
@@ -206,7 +206,7 @@ def object_of(data: bytes) -> dict[str, Any]:
 
 
 def _check_structure(data: bytes) -> None:
-    """Refuse a body of many small parts, by means that take little time for any body."""
+    """Refuse a body of too many small parts, with a check that is fast for any body."""
     outline = outline_of(data, MAX_TEXTS)
     if outline is None or len(outline) > MAX_STRUCTURE:
         raise plain(400, "the body has too many lists, objects, texts or numbers")
@@ -231,7 +231,7 @@ _TYPES = {name: number for number, name in NAMES.items()}
 
 
 def registration(request: RegistryRequest, subject: str) -> SchemaRegistration:
-    """Read a schema with what it is registered or looked for as."""
+    """Read a request's schema, with the details under which it is registered or looked up."""
     body = request.body
     for key in ("metadata", "ruleSet"):
         if body.get(key):

@@ -95,7 +95,7 @@ class RouteAccessRule(NamedTuple):
     needs: Needs = lambda _: ()
     """Returns what the caller of a request must be allowed to do."""
     is_change: bool = False
-    """Each call is written to the audit log."""
+    """Whether each call is written to the audit log."""
 
 
 def _subject(operation: int) -> Needs:
@@ -103,7 +103,7 @@ def _subject(operation: int) -> Needs:
 
 
 def _schema(operation: int, segment: int) -> Needs:
-    """For requests with a schema. Its errors can tell what is in the schemas to which it refers."""
+    """Return the needs of a request with a schema, whose errors could reveal the schemas that it references."""
 
     def needs(request: RegistryRequest) -> Iterator[RequiredPermission]:
         yield RequiredPermission(operation, SUBJECT, subject_name(request.path[segment]))
@@ -124,7 +124,7 @@ def _rules_of(request: RegistryRequest, operation: int) -> RequiredPermission:
 
 
 def _mode(request: RegistryRequest) -> Iterator[RequiredPermission]:
-    """An import chooses ids, which all subjects share."""
+    """Return the needs of a change of mode, which are higher for IMPORT: it chooses ids, which all subjects share."""
     yield _rules_of(request, ALTER_CONFIGS)
     if str(request.body.get("mode", "")).upper() == "IMPORT":
         yield RequiredPermission(ALTER_CONFIGS, CLUSTER, CLUSTER_NAME)
@@ -169,7 +169,7 @@ RULES: dict[str, dict[str, RouteAccessRule]] = {
     "mode": _MODE,
     "mode/*": _MODE,
 }
-"""By the pattern of the path, as in `routes`, and the method."""
+"""The rule of each route, by the pattern of its path, as in `routes`, and by method."""
 
 
 class RegistryAuthorizer:

@@ -402,8 +402,7 @@ def members_at(context: RequestContext, group_id: str) -> KafkaGroupMembers:
 def check_instance(
     context: RequestContext, group_id: str, member_id: str, instance_id: str | None, generation: int
 ) -> None:
-    """Raise INSTANCE_FENCED if another process has taken the place of a static member, and the errors of
-    `coordinator_at`.
+    """Raise INSTANCE_FENCED if another process has replaced a static member, and the errors of `coordinator_at`.
 
     `generation` is the one that the member sent. Without one it may have joined a moment ago, while the coordinator
     moved. Then the group does not know it yet. Without a member id, it has given up its membership and is about to join

@@ -256,7 +256,7 @@ Offsets = Mapping[GroupPartition, pb.CommittedOffset]
 
 
 async def offset_fetch(request: OffsetFetchRequest, context: RequestContext) -> OffsetFetchResponse:
-    """Return committed offsets. With `require_stable`, none that a commit in flight or a transaction may change."""
+    """Return committed offsets. `require_stable` withholds those that a pending commit or transaction may change."""
     if context.version >= GROUPS_SINCE:
         once = _groups_once(request.groups)
         groups = [await _fetch(group, context, stable=request.require_stable) for group in once]

@@ -1,4 +1,4 @@
-"""ShareGroupHeartbeat: creates the queue, lets it begin in a member's topics, and gives it all their partitions."""
+"""ShareGroupHeartbeat: creates the queue, starts it in a member's topics, and assigns all their partitions."""
 
 from penstock.node.guard.access.call_rules import GROUP, TOPIC
 from penstock.node.listeners.kafka.api import KafkaApi, RequestContext

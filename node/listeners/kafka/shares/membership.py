@@ -1,7 +1,7 @@
 """The members of the share groups that a node coordinates. Pure.
 
 Members are kept in memory only. Each gets all partitions of its topics, so nothing is ever revoked for another member,
-and a new coordinator adopts whoever names its topics. Leases do not depend on membership.
+and a new coordinator adopts any member that names its topics. Leases do not depend on membership.
 """
 
 from collections.abc import Sequence
@@ -14,26 +14,26 @@ from penstock.protocol.limits import MAX_GROUP_MEMBERS, MAX_QUEUE_TOPICS, MAX_TO
 from penstock.protocol.reasons import Reason
 
 JOINS, LEAVES = 0, -1
-"""Member epochs with a meaning of their own."""
+"""The special member epochs with which a member joins and leaves."""
 MAX_EPOCH = 2**31 - 1
 SESSION_TIMEOUT_MS = 45_000
-"""Kafka's default."""
+"""The session timeout, which is Kafka's default."""
 SWEEP_MS = 1_000
 MAX_MEMBERS = 20_000
 MAX_SUBSCRIPTIONS = 200_000
-"""Pairs of a member and a topic. Both limits are for all share groups of a node."""
+"""The maximum number of member-topic pairs. Both limits apply to all share groups of a node together."""
 
 ShareAssignment: TypeAlias = tuple[tuple[bytes, int], ...]
 """Topic ids, each with its number of partitions."""
 
 
 class ShareHeartbeat(NamedTuple):
-    """What a member says."""
+    """The contents of a member's heartbeat."""
 
     member_id: str
     epoch: int
     topics: Sequence[str] | None
-    """None: as before."""
+    """The subscribed topics, or None if they are unchanged."""
     connection_id: int
     rack: str | None = None
     client_id: str = ""
@@ -48,13 +48,13 @@ class ShareMember:
     client_id: str
     host: str
     epoch: int
-    """Rises whenever its assignment changes."""
+    """The member epoch, which rises whenever its assignment changes."""
     rack: str | None = None
     topics: tuple[str, ...] = ()
     assignment: ShareAssignment | None = None
-    """None: this coordinator has told it none."""
+    """The last assignment that this coordinator has sent to the member, or None."""
     queue_id: int = 0
-    """The queue that has begun in the topics of `assignment`."""
+    """The id of the queue that was started in the topics of `assignment`."""
     heard_ms: int = 0
     order: StaleConnectionFence = field(default_factory=StaleConnectionFence)
 
@@ -64,12 +64,12 @@ class ShareGroup:
     """A share group with members."""
 
     term: int
-    """The leader epoch of its coordinator. What was heard in an earlier one may have changed elsewhere."""
+    """The coordinator's leader epoch. State from an earlier epoch may have changed at another node."""
     epoch: int = 0
     members: dict[str, ShareMember] = field(default_factory=dict)
 
     def assign(self, member: ShareMember, assignment: ShareAssignment) -> None:
-        """Give a member its assignment, with a new epoch if it is another one."""
+        """Give a member its assignment, and a new epoch if the assignment has changed."""
         if assignment != member.assignment:
             member.assignment = assignment
             member.epoch = self.epoch = max(self.epoch, member.epoch) % MAX_EPOCH + 1
@@ -95,7 +95,7 @@ class ShareGroups:
         return self._groups.get(name)
 
     def hear(self, name: str, term: int, beat: ShareHeartbeat, now_ms: int) -> tuple[ShareGroup, ShareMember]:
-        """Take the heartbeat of a member that joins or stays. Raises PenstockError before any effect."""
+        """Process the heartbeat of a member that joins or stays. Raises PenstockError before any effect."""
         group = self.find(name, term, now_ms) or ShareGroup(term)
         member = group.members.get(beat.member_id) or self._new_member(name, group, beat)
         if not member.order.admits(beat.connection_id):
@@ -148,7 +148,7 @@ class ShareGroups:
 
 
 def check_topics(names: Sequence[str]) -> None:
-    """Raise INVALID_ARGUMENT if no member may subscribe to these."""
+    """Raise INVALID_ARGUMENT if these topic names are not a valid subscription."""
     if len(names) > MAX_QUEUE_TOPICS:
         text = f"the member names {len(names)} topics, the limit is {MAX_QUEUE_TOPICS}"
         raise PenstockError(Reason.INVALID_ARGUMENT, text)

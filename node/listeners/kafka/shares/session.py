@@ -20,7 +20,7 @@ from penstock.node.listeners.kafka.errors import ErrorCode
 from penstock.protocol.limits import MAX_QUEUE_PARTITIONS, MAX_WORKER_NAME, UNSETTLED_REASON
 
 OPENS, CLOSES = 0, -1
-"""Session epochs with a meaning of their own."""
+"""The special session epochs that open and close a session."""
 MAX_EPOCH = 2**31 - 1
 MAX_SESSIONS = 10_000
 MAX_PARTITIONS = 500_000
@@ -28,11 +28,11 @@ MAX_LEASES = 500_000
 """These three are for all sessions of a node. A partition or a lease takes about 200 bytes."""
 MAX_SESSION_PARTITIONS = MAX_QUEUE_PARTITIONS
 MAX_SESSION_LEASES = 10_000
-"""Above this number, or the node's, a session forgets its oldest leases."""
+"""Above this number, or the node's MAX_LEASES, a session forgets its oldest leases."""
 IDLE_MS = 600_000
-"""A session is dropped when it was not used for so long, and the leases that it has sent have run out."""
+"""A session is dropped when it has been unused for this long, and the leases that it has sent have expired."""
 EVICTABLE_MS = 60_000
-"""A session that was not used for so long makes room for a new one in a full node."""
+"""In a full node, a session that has been unused for this long is evicted for a new one."""
 SWEEP_MS = 10_000
 
 JobPlace: TypeAlias = tuple[bytes, int, int]
@@ -40,14 +40,14 @@ JobPlace: TypeAlias = tuple[bytes, int, int]
 
 
 class SessionKey(NamedTuple):
-    """Whose session it is."""
+    """The queue, member and user to which a session belongs."""
 
     queue: str
     member_id: str
     user: str
 
     def worker(self, client_id: str) -> str:
-        """Return what the queue calls the member. It is the same at every node."""
+        """Return the member's worker name in the queue. It is the same at every node."""
         name = ("" if self.user == ANONYMOUS_USER else f"{self.user}/") + f"{client_id}-{self.member_id}"
         if len(name) <= MAX_WORKER_NAME:
             return name
@@ -61,11 +61,11 @@ class SessionRequest(NamedTuple):
     key: SessionKey
     epoch: int
     queue_id: int
-    """0: this node knows no such queue."""
+    """The queue's id, or 0 if this node knows no such queue."""
     connection_id: int
     is_fetch: bool
     has_fetched: bool
-    """Whether its connection is one on which the client fetches."""
+    """Whether the client has fetched on the request's connection."""
     added: Collection[TopicPartition] = ()
     forgotten: Collection[TopicPartition] = ()
 
@@ -84,9 +84,9 @@ class ShareSession:
     def __init__(self) -> None:
         self.queue_id = 0
         self.epoch = OPENS
-        """That the next request must have."""
+        """The epoch that the next request must have."""
         self.openings = 0
-        """Rises when it is opened anew or ends. Then nobody takes the answer to an earlier fetch."""
+        """Rises when the session is reopened or ends. The client then ignores responses to earlier fetches."""
         self.partitions: set[TopicPartition] = set()
         self.leases: OrderedDict[JobPlace, bytes] = OrderedDict()
         """The numbers of the leases that were sent and not acknowledged, oldest first."""
@@ -102,7 +102,7 @@ class ShareSession:
         return order.admits(request.connection_id)
 
     def supersede(self) -> None:
-        """The client waits for no earlier answer."""
+        """End any waiting fetch, because the client no longer awaits earlier responses."""
         self.openings += 1
         if self.end_wait is not None:
             self.end_wait()
@@ -114,7 +114,7 @@ class ShareSessions:
 
     def __init__(self) -> None:
         self._sessions: OrderedDict[SessionKey, ShareSession] = OrderedDict()
-        """The one that was used last is the last."""
+        """The sessions, least recently used first."""
         self._partitions = 0
         self._leases = 0
         self._swept_ms = 0
@@ -128,7 +128,7 @@ class ShareSessions:
         if now_ms - self._swept_ms >= SWEEP_MS:
             self._sweep(now_ms)
         session = self._sessions.get(request.key)
-        if session is not None and session.queue_id not in {0, request.queue_id}:  # it was deleted (rule 58)
+        if session is not None and session.queue_id not in {0, request.queue_id}:  # the queue was deleted (rule 58)
             self._drop(request.key)
             session = None
         if session is not None and not session.admits(request):
@@ -148,7 +148,7 @@ class ShareSessions:
         return session
 
     def _open(self, request: SessionRequest, session: ShareSession | None, now_ms: int) -> ShareSession:
-        """A session that is opened anew keeps its leases: the client may still acknowledge them."""
+        """Open a session. A reopened one keeps its leases: the client may still acknowledge them."""
         if session is None:
             if len(self._sessions) >= MAX_SESSIONS and not self._evict(now_ms):
                 text = f"this node has {MAX_SESSIONS} share sessions, the limit"
@@ -176,7 +176,7 @@ class ShareSessions:
         raise SessionError(ErrorCode.SHARE_SESSION_LIMIT_REACHED, text)
 
     def note_sent(self, session: ShareSession, jobs: Iterable[Job], lease: bytes, lease_ms: int) -> None:
-        """These jobs are sent to the member."""
+        """Record the leases of jobs that are sent to the member."""
         leases, before = session.leases, len(session.leases)
         for job in jobs:
             place = job[:3]
@@ -200,8 +200,9 @@ class ShareSessions:
     def close(self, key: SessionKey) -> list[Settlement]:
         """End a session, and return the releases of what it has not acknowledged.
 
-        Only in partitions that it still has: Java's client closes a session whose partitions have all moved, and does
-        not ask whether its program still works. The deliveries count, since the program may have failed at one.
+        Only jobs in partitions that the session still has are released: Java's client closes a session whose partitions
+        have all moved, and does not ask whether its program still works. The deliveries count, since the program may
+        have failed at one.
         """
         session = self._drop(key)
         return [

@@ -1,4 +1,4 @@
-"""The settings of a queue by the names that Kafka has for those of a share group. Pure."""
+"""Converts a queue's settings to and from Kafka's names for share group settings. Pure."""
 
 import re
 from collections.abc import Iterable
@@ -9,16 +9,16 @@ from penstock.raft.metadata.queues import QueueSettings, settings_problem
 from penstock.v1.queue_service_pb2 import QUEUE_START_BY_DURATION, QUEUE_START_EARLIEST, QUEUE_START_LATEST
 
 SHARE_DEFAULTS = QueueSettings(start=QUEUE_START_LATEST)
-"""Of a queue that one of Kafka's clients creates."""
+"""The default settings of a queue that a Kafka client creates."""
 LEASE, DELIVERIES = "share.record.lock.duration.ms", "share.delivery.count.limit"
 START, ISOLATION = "share.auto.offset.reset", "share.isolation.level"
 DEAD_LETTERS = "errors.deadletterqueue.topic.name"
-"""KIP-1191."""
+"""The setting for the dead-letter topic (KIP-1191)."""
 NUMBERS = frozenset({LEASE, DELIVERIES})
-"""The others are strings."""
+"""The numeric settings. The others are strings."""
 COMMITTED = "read_committed"
 _KEPT = ("share.", "errors.deadletterqueue.")
-"""How the names of the settings begin that are kept without effect."""
+"""The name prefixes of settings that are stored but have no effect."""
 _STARTS: dict[str, int] = {"earliest": QUEUE_START_EARLIEST, "latest": QUEUE_START_LATEST}
 _DURATION = re.compile(
     r"by_duration:P(?=.)(?:(\d{1,12})D)?(?:T(?=.)(?:(\d{1,12})H)?(?:(\d{1,12})M)?(?:(\d{1,15}(?:\.\d{1,9})?)S)?)?",
@@ -41,7 +41,7 @@ def values_of(settings: QueueSettings) -> dict[str, str]:
 
 
 def _duration_text(duration_ms: int) -> str:
-    """As Java prints one."""
+    """Format a duration as Java does."""
     hours, minutes, rest_ms = duration_ms // 3_600_000, duration_ms // 60_000 % 60, duration_ms % 60_000
     parts = (f"{amount:g}{unit}" for amount, unit in ((minutes, "M"), (rest_ms / 1000, "S")) if amount)
     return "PT" + ((f"{hours}H" if hours else "") + "".join(parts) or "0S")
@@ -64,7 +64,7 @@ def _with(settings: QueueSettings, name: str, value: str | None) -> QueueSetting
         return settings._replace(lease_ms=int(value)) if name == LEASE else settings._replace(max_deliveries=int(value))
     if value is not None and name == START:
         return _with_start(settings, value)
-    if name == DEAD_LETTERS:  # who names it again lends it their rights from now on
+    if name == DEAD_LETTERS:  # dead letters are then written with this caller's ACLs
         return settings._replace(dead_letter_topic=value or "", dead_letter_user="")
     if name == ISOLATION:
         if (value or "").lower() != COMMITTED:
