@@ -406,7 +406,7 @@ class HttpBodyConnection(HttpConnection):
 
     async def _admit(self) -> None:
         """Admit a client that may use the port, before its request is served. Raises NoRoomError."""
-        if not self._listener.give_place(self):
+        if not self._listener.give_slot(self):
             raise NoRoomError("connections")
         self._is_late = False
         if not self._account.is_authenticated:
@@ -523,7 +523,7 @@ class HttpPageConnection(HttpConnection):
             self._account.since_s = loop_s()  # the budget ends the oldest first, and a scrape is not old
             method = head.method
             page = await self._page(head)
-            self._is_kept = isinstance(self._http.next_event(), h11.EndOfMessage) and self._listener.give_place(self)
+            self._is_kept = isinstance(self._http.next_event(), h11.EndOfMessage) and self._listener.give_slot(self)
         except h11.RemoteProtocolError as error:
             page, self._is_kept = HttpPage(error.error_status_hint, f"{not_valid(error)}\n".encode()), False
         await self._send(page, is_last=self._is_late or not self._is_kept, has_body=method != b"HEAD")
@@ -575,7 +575,7 @@ def everybody(host: str, connected: Iterable[str]) -> float:
 class HttpLimits(NamedTuple):
     """Who may connect to a port, and how many."""
 
-    places: int
+    slots: int
     """The number of slots for logged-in connections. The others are limited by the budget, so they keep nobody out."""
     budget: NodeBudget | None = None
     """The node's budget. With None, the port has its own."""
@@ -595,7 +595,7 @@ class HttpListener:
         self.budget = limits.budget or NodeBudget()
         self.memory = _memories.setdefault(self.budget, HttpMemory())
         self._connections: dict[asyncio.Task[None], HttpConnection] = {}
-        self._placed: dict[HttpConnection, None] = {}
+        self._slot_holders: dict[HttpConnection, None] = {}
         """The connections that have a slot, oldest first."""
         self._port: ListeningPort | None = None
 
@@ -625,7 +625,7 @@ class HttpListener:
         """Serve a new connection, or end it."""
         limits = self.limits
         pause_s = limits.admit(connection.host, (other.host for other in self._connections.values()))
-        if pause_s is None or (limits.is_open and not self.give_place(connection)):
+        if pause_s is None or (limits.is_open and not self.give_slot(connection)):
             connection.on_ended()
             return
         connection.task = asyncio.get_running_loop().create_task(connection.run(pause_s))
@@ -634,18 +634,18 @@ class HttpListener:
         if not limits.is_open:
             connection.expect_login()
 
-    def give_place(self, connection: HttpConnection) -> bool:
+    def give_slot(self, connection: HttpConnection) -> bool:
         """Try to give a connection a slot. If necessary, the oldest idle or else stalled one is ended for it."""
-        if connection not in self._placed and len(self._placed) >= self.limits.places:
-            if unused := next((one for one in self._placed if one.is_idle), None):
+        if connection not in self._slot_holders and len(self._slot_holders) >= self.limits.slots:
+            if unused := next((one for one in self._slot_holders if one.is_idle), None):
                 unused.close()
-            elif stalled := next((one for one in self._placed if one.is_stalled()), None):
+            elif stalled := next((one for one in self._slot_holders if one.is_stalled()), None):
                 stalled.abort()
             else:
                 return False
-        self._placed[connection] = None
+        self._slot_holders[connection] = None
         return True
 
     def leave(self, connection: HttpConnection) -> None:
         """Free a connection's slot."""
-        self._placed.pop(connection, None)
+        self._slot_holders.pop(connection, None)

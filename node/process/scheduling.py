@@ -60,7 +60,7 @@ class LoopWorkBudget:
         self._items += items
 
 
-async def take_turn(places: asyncio.Semaphore) -> None:
+async def take_turn(slots: asyncio.Semaphore) -> None:
     """Wait, in order, for a slot in a turn of the event loop. The slot is free again in the next turn."""
-    await places.acquire()
-    asyncio.get_running_loop().call_soon(places.release)
+    await slots.acquire()
+    asyncio.get_running_loop().call_soon(slots.release)

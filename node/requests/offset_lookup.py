@@ -129,15 +129,18 @@ class LeaderOffsetFetcher:
             except PenstockError as error:
                 answers[at] = error
         calls = [
-            (leader, places[at : at + QUERIES])
-            for leader, places in by_leader.items()
-            for at in range(0, len(places), QUERIES)
+            (leader, indexes[at : at + QUERIES])
+            for leader, indexes in by_leader.items()
+            for at in range(0, len(indexes), QUERIES)
         ]
         results = await asyncio.gather(
-            *(self._ask_node(leader, [queries[at] for at in places], timeout_s, isolation) for leader, places in calls)
+            *(
+                self._ask_node(leader, [queries[at] for at in indexes], timeout_s, isolation)
+                for leader, indexes in calls
+            )
         )
-        for (_, places), found in zip(calls, results, strict=True):
-            for at, answer in zip(places, found, strict=True):
+        for (_, indexes), found in zip(calls, results, strict=True):
+            for at, answer in zip(indexes, found, strict=True):
                 answers[at] = answer
         return answers
 

@@ -121,7 +121,7 @@ def _schema_problem(frame: bytes, subject: str, schemas: SchemaRegistryImage) ->
     schema = schemas.schemas.get(schema_id)
     if schema is None:
         return f"has the schema id {schema_id}, which is unknown"
-    if not any(place.subject == subject for place in schema.places):
+    if not any(version.subject == subject for version in schema.places):
         return f"has the schema id {schema_id}, which is not of the subject {subject!r}"
     return None
 
@@ -425,15 +425,15 @@ _TIMES = frozenset({common_pb2.TIMESTAMP_TYPE_CREATE, common_pb2.TIMESTAMP_TYPE_
 
 def admit_restored(stored: twin.StoredBatch) -> LogBatch:
     """Return a batch as it will be in the log, except for its leader epoch. Raises INVALID_BATCH."""
-    payload, place = stored.kafka_batch or stored.batch, f"the batch at offset {stored.base_offset}"
+    payload, where = stored.kafka_batch or stored.batch, f"the batch at offset {stored.base_offset}"
     try:
         header = check_payload(payload)
     except (InvalidBatchError, DecodeError) as error:
-        raise PenstockError(Reason.INVALID_BATCH, f"{place}: {error}") from error
+        raise PenstockError(Reason.INVALID_BATCH, f"{where}: {error}") from error
     kind = stored.timestamp_type or common_pb2.TIMESTAMP_TYPE_CREATE
     problem = _restore_problem(stored, header, len(payload), kind)
     if problem:
-        raise PenstockError(Reason.INVALID_BATCH, f"{place}: {problem}")
+        raise PenstockError(Reason.INVALID_BATCH, f"{where}: {problem}")
     return LogBatch(stored.base_offset, stored.last_offset, 0, stored.append_time_ms, header, payload, kind)
 
 

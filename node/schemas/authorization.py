@@ -11,7 +11,7 @@ from penstock.v1.access_service_pb2 import OPERATION_DESCRIBE, OPERATION_READ, R
 
 def check_schema(rights: CallerPermissions, schema: SchemaInfo) -> None:
     """Raise ACCESS_DENIED unless the caller may read a subject that has the schema. The error does not name them."""
-    subjects = dict.fromkeys(place.subject for place in schema.places)
+    subjects = dict.fromkeys(version.subject for version in schema.places)
     if not rights.permits_one(OPERATION_READ, RESOURCE_TYPE_SUBJECT, subjects):
         text = f"user {rights.identity.user!r} may not READ any subject that has schema {schema.schema_id}"
         raise PenstockError(
@@ -33,4 +33,4 @@ def listed(rights: CallerPermissions, subject: str) -> bool:
 
 def readable_places(rights: CallerPermissions, schema: SchemaInfo) -> Iterator[SubjectAndVersion]:
     """Yield the versions with a schema whose subjects the caller may read."""
-    return (place for place in schema.places if readable(rights, place.subject))
+    return (version for version in schema.places if readable(rights, version.subject))

@@ -68,31 +68,31 @@ class SchemaCheckWorker:
             answer.former.CopyFrom(_stored(task, parsed.former))
         if task.serialize:
             answer.serialized = _serialized(parsed)
-        for place in range(len(task.comparisons)):
-            answer.problems.extend(self._compare(format_, parsed, place, task))
+        for index in range(len(task.comparisons)):
+            answer.problems.extend(self._compare(format_, parsed, index, task))
             if len(answer.problems) >= MAX_PROBLEMS:
                 break
         return answer
 
     def _compare(
-        self, format_: SchemaFormat, parsed: ParsedSchema, place: int, task: pb.SchemaTask
+        self, format_: SchemaFormat, parsed: ParsedSchema, index: int, task: pb.SchemaTask
     ) -> Iterator[pb.SchemaProblem]:
-        comparison = task.comparisons[place]
+        comparison = task.comparisons[index]
         if comparison.type != task.type:
             text = f"the version is {NAMES[comparison.type]}, the new schema {NAMES[task.type]}"
-            yield pb.SchemaProblem(comparison=place, rule="schema_type_changed", message=text)
+            yield pb.SchemaProblem(comparison=index, rule="schema_type_changed", message=text)
             return
         try:
             text = _text(task.texts[comparison.schema_id])
             other = self._parse(task.type, text, _references(comparison.used, task.texts))
         except SchemaParseError as error:
             text = f"the version cannot be read: {error}"
-            yield pb.SchemaProblem(comparison=place, rule="unreadable_version", message=text[:MAX_MESSAGE])
+            yield pb.SchemaProblem(comparison=index, rule="unreadable_version", message=text[:MAX_MESSAGE])
             return
         for forward, wanted in ((False, comparison.backward), (True, comparison.forward)):
             reader, writer = (other, parsed) if forward else (parsed, other)
             for problem in format_.problems(reader, writer)[:MAX_PROBLEMS] if wanted else ():
-                yield _problem(place, problem, forward=forward)
+                yield _problem(index, problem, forward=forward)
 
     def _parse(self, schema_type: int, text: str, references: Sequence[ReferencedSchema]) -> ParsedSchema:
         key = (schema_type, text, tuple(references))
@@ -133,9 +133,9 @@ def _text(stored: pb.CompressedText) -> str:
     return decompress(stored.text, COMPRESSION_ZSTD, stored.text_bytes).decode()
 
 
-def _problem(place: int, problem: CompatibilityProblem, *, forward: bool) -> pb.SchemaProblem:
+def _problem(index: int, problem: CompatibilityProblem, *, forward: bool) -> pb.SchemaProblem:
     return pb.SchemaProblem(
-        comparison=place,
+        comparison=index,
         forward=forward,
         path=problem.path[:MAX_MESSAGE],
         rule=problem.rule,

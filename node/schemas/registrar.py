@@ -93,8 +93,8 @@ class VersionIncompatibility(NamedTuple):
     message: str
 
     def __str__(self) -> str:
-        place = f"{self.path}: " if self.path else ""
-        return f"version {self.version}: {place}{self.message} ({self.rule})"
+        prefix = f"{self.path}: " if self.path else ""
+        return f"version {self.version}: {prefix}{self.message} ({self.rule})"
 
 
 @dataclass(frozen=True, slots=True)

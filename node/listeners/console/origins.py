@@ -49,11 +49,13 @@ class OriginPolicy:
 
     def _is_own(self, origin: str, host: str) -> bool:
         """Whether a page is the console's. A proxy may change the host."""
-        scheme, _, place = origin.lower().partition("://")
-        if place and place == host.lower():
+        scheme, _, authority = origin.lower().partition("://")
+        if authority and authority == host.lower():
             return True
-        port = place[:MAX_HOST].rpartition(":")[2]
-        return self.advertised == Endpoint(_name_of(place), int(port) if port.isdecimal() else _PORTS.get(scheme, 0))
+        port = authority[:MAX_HOST].rpartition(":")[2]
+        return self.advertised == Endpoint(
+            _name_of(authority), int(port) if port.isdecimal() else _PORTS.get(scheme, 0)
+        )
 
 
 def _name_of(host: str) -> str:

@@ -308,15 +308,15 @@ class ConsoleService:
         for number in chosen:
             partition_of_topic(topic, number)
         times = [bound.timestamp_ms for bound in (request.since, request.until) if bound.HasField("timestamp_ms")]
-        places = [EARLIEST, LATEST, *({"timestamp_ms": timestamp_ms} for timestamp_ms in times)]
-        queries = [query_of(topic.topic_id, number, **place) for number in chosen for place in places]
+        positions = [EARLIEST, LATEST, *({"timestamp_ms": timestamp_ms} for timestamp_ms in times)]
+        queries = [query_of(topic.topic_id, number, **position) for number in chosen for position in positions]
         if len(chosen) <= MAX_PATIENT:
             found = await self._parts.leaders.find(queries, LOOKUP_S, COMMITTED)
         else:
             found = await self._ask(queries)
         spans, unread = [], []
         for at, number in enumerate(chosen):
-            answers = found[len(places) * at : len(places) * (at + 1)]
+            answers = found[len(positions) * at : len(positions) * (at + 1)]
             error = next((answer for answer in answers if isinstance(answer, PenstockError)), None)
             if error is not None:
                 unread.append(pb.UnreadPartition(partition=number, error=to_status(error)))

@@ -171,7 +171,7 @@ async def add_partitions(request: AddPartitionsToTxnRequest, context: RequestCon
     producer = TransactionKey(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch)
     codes = {(topic.name, one): _refusal(topic.name, one, context) for topic in topics for one in topic.partitions}
     if context.permissions.permits(TRANSACTIONAL_ID, transactional_id) and any(codes.values()):
-        codes = {place: code or ErrorCode.OPERATION_NOT_ATTEMPTED for place, code in codes.items()}
+        codes = {key: code or ErrorCode.OPERATION_NOT_ATTEMPTED for key, code in codes.items()}
     else:
         codes = dict.fromkeys(codes, await _check("AddPartitionsToTxn", transactional_id, producer, context))
     results = [
@@ -294,14 +294,14 @@ _THAT_END_PRODUCERS = {
 
 async def txn_offset_commit(request: TxnOffsetCommitRequest, context: RequestContext) -> TxnOffsetCommitResponse:
     """Stage the offsets. They are committed with the transaction, or not at all."""
-    places = {(topic.name, one.partition_index) for topic in request.topics for one in topic.partitions}
+    keys = {(topic.name, one.partition_index) for topic in request.topics for one in topic.partitions}
     names = {topic.name for topic in request.topics if context.permissions.permits(TOPIC, topic.name)}
-    denied = {place: int(ErrorCode.TOPIC_AUTHORIZATION_FAILED) for place in places if place[0] not in names}
-    known = {place for place in places - denied.keys() if _is_known(*place, context)}
+    denied = {key: int(ErrorCode.TOPIC_AUTHORIZATION_FAILED) for key in keys if key[0] not in names}
+    known = {key for key in keys - denied.keys() if _is_known(*key, context)}
     try:
         context.permissions.check(TRANSACTIONAL_ID, request.transactional_id)
         context.permissions.check(GROUP, request.group_id)
-        if places == denied.keys():
+        if keys == denied.keys():
             return _offsets_response(request, denied)
         if not request.member_id:
             await context.services.groups.coordinators.ensure_topic(request.group_id, FIND_TIMEOUT_S)
@@ -309,7 +309,7 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, context: RequestCon
         coordinator = coordinator_at(context, request.group_id)
         results = (await coordinator.stage(staging, beside_members=True)).results if known else ()
     except PenstockError as error:
-        return _offsets_response(request, denied | dict.fromkeys(places, _offsets_code(error, context)))
+        return _offsets_response(request, denied | dict.fromkeys(keys, _offsets_code(error, context)))
     codes = iter(
         [
             _offsets_code(from_status(result.error), context) if result.HasField("error") else ErrorCode.NONE

@@ -108,36 +108,36 @@ class ClusterMetricsSource:
 class ClusterMetrics:
     """The metrics of the node's role and its partitions. Changes are counted from its creation on."""
 
-    def __init__(self, place: ClusterMetricsSource) -> None:
-        self._place = place
-        self._changes = PartitionChangeCounter(place.node_id)
+    def __init__(self, source: ClusterMetricsSource) -> None:
+        self._source = source
+        self._changes = PartitionChangeCounter(source.node_id)
         self._counted_image = EMPTY_IMAGE
         self._counted_as_controller = False
         self._problems: Counter[str] = Counter()
         """The problem counts of that image, cached because counting is slow with many partitions."""
-        self.close = place.view.subscribe(self._changes.on_view)
+        self.close = source.view.subscribe(self._changes.on_view)
 
     def metrics(self) -> Iterator[Metric]:
         """Return the present values."""
-        place, image = self._place, self._place.view.image
-        controller = place.controller()
-        info = (place.cluster_id, str(place.node_id), place.rack, __version__)
+        source, image = self._source, self._source.view.image
+        controller = source.controller()
+        info = (source.cluster_id, str(source.node_id), source.rack, __version__)
         yield gauge("penstock_node_info", "Always 1", ("cluster_id", "node_id", "rack", "version"), [(info, 1)])
-        yield GaugeMetricFamily("penstock_serving", "1 while the node serves clients", place.is_serving())
-        yield GaugeMetricFamily("penstock_controller", "1 if this node is the controller", controller == place.node_id)
+        yield GaugeMetricFamily("penstock_serving", "1 while the node serves clients", source.is_serving())
+        yield GaugeMetricFamily("penstock_controller", "1 if this node is the controller", controller == source.node_id)
         yield GaugeMetricFamily(
             "penstock_controller_known", "1 if this node knows a controller", controller is not None
         )
         text = "Of the controller. It rises with each election of one"
-        yield GaugeMetricFamily("penstock_controller_term", text, place.term())
+        yield GaugeMetricFamily("penstock_controller_term", text, source.term())
         yield GaugeMetricFamily("penstock_metadata_version", "Of the metadata that the node has applied", image.version)
         yield from self._replicas()
-        if place.is_serving():  # otherwise the metadata may be outdated
-            yield from self._state(image, is_controller=controller == place.node_id)
+        if source.is_serving():  # otherwise the metadata may be outdated
+            yield from self._state(image, is_controller=controller == source.node_id)
         yield from self._changes_so_far()
 
     def _replicas(self) -> Iterator[Metric]:
-        roles = Counter(partition.role.value for partition in self._place.partitions())
+        roles = Counter(partition.role.value for partition in self._source.partitions())
         text = "Replicas on this node. Idle ones wait for a leader"
         names = {"leader": "leading", "follower": "following", "idle": "idle", "entering": "entering"}
         yield gauge("penstock_replicas", text, ("role",), [((name,), roles[role]) for name, role in names.items()])
@@ -157,7 +157,7 @@ class ClusterMetrics:
     def _problems_of(self, image: MetadataImage, *, is_controller: bool) -> Counter[str]:
         if self._counted_image is not image or self._counted_as_controller is not is_controller:
             self._counted_image, self._counted_as_controller = image, is_controller
-            self._problems = problem_counts(image, self._place.node_id, is_controller=is_controller)
+            self._problems = problem_counts(image, self._source.node_id, is_controller=is_controller)
         return self._problems
 
     def _changes_so_far(self) -> Iterator[Metric]:

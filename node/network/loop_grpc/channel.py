@@ -20,7 +20,7 @@ from penstock.node.network.addresses import address_of
 from penstock.node.network.http2.connection import GOAWAY, SETTINGS, ConnectionLimits, Http2Connection
 from penstock.node.network.loop_grpc.callers import address_uri
 from penstock.node.network.loop_grpc.calls import ClientCall, Codec
-from penstock.node.network.loop_grpc.dialing import Place, connect, look_up
+from penstock.node.network.loop_grpc.dialing import ResolvedAddress, connect, look_up
 from penstock.node.network.loop_grpc.headers import Code, Pairs, metadata_block, request_block
 from penstock.node.network.loop_grpc.options import limits_of
 from penstock.node.network.tls.names import is_valid_for
@@ -61,7 +61,7 @@ class LoopChannel:
         self._connecting: asyncio.Task[None] | None = None
         self._calls: set[ClientCall] = set()
         self._waiting: dict[ClientCall, bool] = {}  # calls that await a connection -> wait_for_ready
-        self._places: list[Place] = []
+        self._targets: list[ResolvedAddress] = []
         self._resolved_s = 0.0
         self.unary_unary = self.unary_stream = partial(self._method, self._call_with_request)
         self.stream_unary = self.stream_stream = partial(self._method, self._call_with_stream)
@@ -190,36 +190,36 @@ class LoopChannel:
     async def _attempt(self, connect_s: float) -> "_ClientConnection":
         """Try each address in turn. Raises _ConnectError, with the failure of one that answered if there is any."""
         last = ""
-        for place in await self._resolve():
+        for target in await self._resolve():
             try:
-                return await self._greet(await connect(place, connect_s))
+                return await self._greet(await connect(target, connect_s))
             except OSError as error:
-                last = last or f"{address_uri(*place.address[:2])}: Failed to connect to remote host: {error.strerror}"
+                last = last or f"{address_uri(*target.address[:2])}: Failed to connect to remote host: {error.strerror}"
             except _ConnectError as error:
-                last = f"{address_uri(*place.address[:2])}: {error}"
+                last = f"{address_uri(*target.address[:2])}: {error}"
         raise _ConnectError(f"failed to connect to all addresses; last error: UNKNOWN: {last}")
 
-    async def _resolve(self) -> list[Place]:
+    async def _resolve(self) -> list[ResolvedAddress]:
         """Return where to connect. A name is looked up by a thread. Raises _ConnectError.
 
         If that fails, its former addresses stay in use, as in grpcio: nodes outlast their name servers.
         """
         loop, (host, port) = asyncio.get_running_loop(), self._address
         if "%" not in host and (literal := address_of(host)) is not None:
-            return [Place(socket.AF_INET6 if ":" in literal else socket.AF_INET, (literal, port))]
-        if not self._places or loop.time() - self._resolved_s >= self._limits.resolve_again_s:
-            is_known = self._places and self._state is not State.TRANSIENT_FAILURE
+            return [ResolvedAddress(socket.AF_INET6 if ":" in literal else socket.AF_INET, (literal, port))]
+        if not self._targets or loop.time() - self._resolved_s >= self._limits.resolve_again_s:
+            is_known = self._targets and self._state is not State.TRANSIENT_FAILURE
             try:
                 async with asyncio.timeout(RESOLVE_KNOWN_S if is_known else RESOLVE_S):
-                    self._places = await look_up(self._address)
+                    self._targets = await look_up(self._address)
             except (OSError, UnicodeError) as error:
-                if self._places:
-                    return self._places
+                if self._targets:
+                    return self._targets
                 raise _ConnectError(
                     f"DNS resolution failed for {self._address}: {str(error) or 'timed out'}"
                 ) from error
             self._resolved_s = loop.time()
-        return self._places
+        return self._targets
 
     async def _greet(self, connected: socket.socket) -> "_ClientConnection":
         """Begin TLS and HTTP/2, and wait for the server's SETTINGS. Raises _ConnectError."""

@@ -18,18 +18,18 @@ from penstock.node.process.clock import wait_with_timeout
 from penstock.protocol.address import Address
 
 
-class Place(NamedTuple):
+class ResolvedAddress(NamedTuple):
     """A resolved address to which a socket can connect."""
 
     family: int
     address: Any
 
 
-_lookups: dict[Address, Future[list[Place]]] = {}
+_lookups: dict[Address, Future[list[ResolvedAddress]]] = {}
 """The running lookups: at most one for each node's address."""
 
 
-async def look_up(address: Address) -> list[Place]:
+async def look_up(address: Address) -> list[ResolvedAddress]:
     """Return the resolved addresses of a name, in the system's order. Raises OSError, UnicodeError."""
     lookup = _lookups.get(address)
     if lookup is None:
@@ -43,7 +43,7 @@ async def look_up(address: Address) -> list[Place]:
     return await asyncio.wrap_future(lookup)
 
 
-def _look_up(address: Address, lookup: Future[list[Place]]) -> None:
+def _look_up(address: Address, lookup: Future[list[ResolvedAddress]]) -> None:
     try:
         try:
             found = socket.getaddrinfo(*address, type=socket.SOCK_STREAM)
@@ -52,15 +52,15 @@ def _look_up(address: Address, lookup: Future[list[Place]]) -> None:
     except (OSError, UnicodeError) as error:
         lookup.set_exception(error)
     else:
-        lookup.set_result(list(dict.fromkeys(Place(family, place) for family, _, _, _, place in found)))
+        lookup.set_result(list(dict.fromkeys(ResolvedAddress(family, sockaddr) for family, _, _, _, sockaddr in found)))
 
 
-async def connect(place: Place, timeout_s: float) -> socket.socket:
+async def connect(target: ResolvedAddress, timeout_s: float) -> socket.socket:
     """Return a connected socket that does not block. Raises OSError."""
     with contextlib.ExitStack() as unconnected:
-        connection = unconnected.enter_context(socket.socket(place.family))
+        connection = unconnected.enter_context(socket.socket(target.family))
         connection.settimeout(0)
-        result = connection.connect_ex(place.address)
+        result = connection.connect_ex(target.address)
         if result == errno.EINPROGRESS:
             await _writable(connection, timeout_s)
             result = connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) or _outcome(connection)

@@ -126,9 +126,9 @@ class ReservationPool:
         if call in self.reservations:
             self._set(call, left)
         while self._line and self.used < self.limit:
-            _, place, _, size, waiter, granted = heapq.heappop(self._line)
+            _, asked_bytes, _, size, waiter, granted = heapq.heappop(self._line)
             if not granted.done():
-                self._served_bytes = max(self._served_bytes, place - size)
+                self._served_bytes = max(self._served_bytes, asked_bytes - size)
                 self._set(waiter, size)
                 granted.set_result(None)
 

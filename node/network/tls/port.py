@@ -32,10 +32,10 @@ def listening_sockets(address: Address) -> list[socket.socket]:
     found = socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     ports: list[socket.socket] = []
     try:
-        for family, place in dict.fromkeys((family, place) for family, _, _, _, place in found):
+        for family, sockaddr in dict.fromkeys((family, sockaddr) for family, _, _, _, sockaddr in found):
             if family == socket.AF_INET6 and len(found) > 1 and not _has_ipv6():
                 continue  # `localhost` has this address even where IPv6 is turned off
-            ports.append(socket.create_server(place, family=family, backlog=BACKLOG, dualstack_ipv6=has_both))
+            ports.append(socket.create_server(sockaddr, family=family, backlog=BACKLOG, dualstack_ipv6=has_both))
             ports[-1].settimeout(0)
     except OSError:
         for port in ports:

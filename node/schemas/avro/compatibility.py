@@ -68,7 +68,7 @@ class UnionBranchIndex:
     """The branches of a reader's union, to be found by name: a union may have thousands."""
 
     def __init__(self, union: AvroUnion) -> None:
-        self._places = {id(branch): place for place, branch in enumerate(union.branches)}
+        self._indexes = {id(branch): index for index, branch in enumerate(union.branches)}
         self._unnamed = [branch for branch in union.branches if isinstance(branch, AvroPrimitive | AvroArrayOrMap)]
         self._named: dict[str, list[Type]] = {}
         for branch in union.branches:
@@ -87,7 +87,7 @@ class UnionBranchIndex:
             )
             if (found := next(same, None)) is not None:
                 return found
-        return min(matching, key=lambda branch: self._places[id(branch)], default=None)
+        return min(matching, key=lambda branch: self._indexes[id(branch)], default=None)
 
     def _candidates(self, writer: Type) -> Iterator[Type]:
         if isinstance(writer, AvroRecord | AvroEnum | AvroFixed):

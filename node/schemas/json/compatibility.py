@@ -8,7 +8,7 @@ from typing import TypeAlias
 from penstock.node.schemas.format import CompatibilityProblem
 from penstock.node.schemas.json.facts import JsonConstraintCache
 from penstock.node.schemas.json.nodes import JsonSchemaNode
-from penstock.node.schemas.json.rules import FitsSchemaGoal, Goal, ProofObligation, UnsatisfiableGoal, needs
+from penstock.node.schemas.json.rules import FitsSchemaGoal, Goal, NoSuchValueGoal, ProofObligation, needs
 
 # ---- the prover
 #
@@ -192,6 +192,6 @@ class _JsonCompatibilityCheck:
         possible = []
         for goal in alternatives:
             both = self._table.extend(goal.facts, [goal.target] if isinstance(goal.target, JsonSchemaNode) else ())
-            if len(alternatives) == 1 or not self._prover.holds(UnsatisfiableGoal(both)):
+            if len(alternatives) == 1 or not self._prover.holds(NoSuchValueGoal(both)):
                 possible.append(goal)
         return possible if len(possible) == 1 else ()

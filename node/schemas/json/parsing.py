@@ -145,8 +145,8 @@ def _fill_combinations(node: JsonSchemaNode, schema: Mapping[str, Any], child: C
         branches = children("oneOf")
         # Exclude by index: two equal branches are one node, and no value fits exactly one of them.
         cases = [
-            JsonSchemaBranch([branch], branches[:place] + branches[place + 1 :])
-            for place, branch in enumerate(branches)
+            JsonSchemaBranch([branch], branches[:index] + branches[index + 1 :])
+            for index, branch in enumerate(branches)
         ]
         groups.append(JsonSchemaChoice("oneOf", cases))
     if "if" in schema:
@@ -193,19 +193,19 @@ MAX_NODES = 100_000
 _Resolver: TypeAlias = Any  # referencing.Resolver, whose type says nothing about schemas
 
 
-def check(schema: object, draft: JsonSchemaDraft, place: str) -> None:
+def check(schema: object, draft: JsonSchemaDraft, path: str) -> None:
     """Raise SchemaParseError if a schema breaks a rule of its draft's meta-schema."""
     if isinstance(schema, bool):
         return
     if not isinstance(schema, dict):
-        raise SchemaParseError(f"{place}: a schema is an object or a boolean, not {repr(schema)[:80]}")
+        raise SchemaParseError(f"{path}: a schema is an object or a boolean, not {repr(schema)[:80]}")
     try:
         # Pass a `$schema` that the library knows: it would fetch any other.
         jsonschema_rs.meta.validate({**schema, "$schema": draft.uri})
     except jsonschema_rs.ValidationError as error:
         error = _deepest(error)
         inner = "/".join(map(str, error.instance_path))
-        raise SchemaParseError(f"{place}{'/' if inner else ''}{inner}: {error.message[:200]}") from None
+        raise SchemaParseError(f"{path}{'/' if inner else ''}{inner}: {error.message[:200]}") from None
 
 
 def _deepest(error: jsonschema_rs.ValidationError) -> jsonschema_rs.ValidationError:
@@ -261,11 +261,11 @@ class JsonSchemaParser:
         draft = self._drafts.get(id(schema), self._draft)
         return specification_with(draft.uri).create_resource(schema)
 
-    def _node(self, schema: object, resolver: _Resolver, place: str) -> JsonSchemaNode:
+    def _node(self, schema: object, resolver: _Resolver, path: str) -> JsonSchemaNode:
         if isinstance(schema, bool):
             return ANYTHING if schema else NOTHING
         if not isinstance(schema, dict):
-            raise SchemaParseError(f"{place}: a schema is an object or a boolean, not {repr(schema)[:80]}")
+            raise SchemaParseError(f"{path}: a schema is an object or a boolean, not {repr(schema)[:80]}")
         if id(schema) not in self._nodes:
             draft = self._drafts.get(id(schema), self._draft)
             demands = {keyword: value for keyword, value in schema.items() if keyword in draft.keywords}
@@ -275,50 +275,50 @@ class JsonSchemaParser:
             if len(self._nodes) == MAX_NODES:
                 raise SchemaParseError(f"The schema uses more than {MAX_NODES} schemas")
             self._nodes[id(schema)] = JsonSchemaNode()
-            self._queue.append((self._nodes[id(schema)], schema, resolver, place))
+            self._queue.append((self._nodes[id(schema)], schema, resolver, path))
         return self._nodes[id(schema)]
 
-    def _fill(self, node: JsonSchemaNode, schema: Mapping[str, Any], resolver: _Resolver, place: str) -> None:
+    def _fill(self, node: JsonSchemaNode, schema: Mapping[str, Any], resolver: _Resolver, path: str) -> None:
         draft = self._drafts.get(id(schema), self._draft)
         if ("$id" in schema or "id" in schema) and schema is not self._schema:
             resolver = resolver.in_subresource(self._resource(schema))
 
         def child(inner: object, keyword: str) -> JsonSchemaNode:
-            return self._node(inner, resolver, f"{place}/{keyword}")
+            return self._node(inner, resolver, f"{path}/{keyword}")
 
         for keyword in ("definitions", "$defs"):
             if keyword in schema and keyword in draft.keywords:
                 for name, inner in schema[keyword].items():
                     child(inner, f"{keyword}/{name}")
         if "$ref" in schema:
-            node.all_of = [self._target(schema["$ref"], draft, resolver, place)]
+            node.all_of = [self._target(schema["$ref"], draft, resolver, path)]
             if draft.ref_stands_alone:
                 node.only_combines = True
                 return
-        self._fill_dynamic(node, schema, resolver, place)
+        self._fill_dynamic(node, schema, resolver, path)
         fill(node, {keyword: value for keyword, value in schema.items() if keyword in draft.keywords}, child)
 
-    def _target(self, ref: str, draft: JsonSchemaDraft, resolver: _Resolver, place: str) -> JsonSchemaNode:
+    def _target(self, ref: str, draft: JsonSchemaDraft, resolver: _Resolver, path: str) -> JsonSchemaNode:
         try:
             found = resolver.lookup(ref)
         except Unresolvable:
             raise SchemaParseError(
-                f"{place}: the `$ref` {ref[:200]!r} leads to no schema here or in a reference"
+                f"{path}: the `$ref` {ref[:200]!r} leads to no schema here or in a reference"
             ) from None
         steps = ref.partition("#")[2].split("/")
         is_definition = len(steps) == 3 and steps[1] in ("definitions", "$defs") and steps[1] in draft.keywords
         if len(steps) > 1 and not is_definition and id(found.contents) not in self._checked:
             self._checked.add(id(found.contents))
-            check(found.contents, self._drafts.get(id(found.contents), self._draft), f"{place} ({ref[:200]})")
+            check(found.contents, self._drafts.get(id(found.contents), self._draft), f"{path} ({ref[:200]})")
         return self._node(found.contents, found.resolver, ref[:200])
 
-    def _fill_dynamic(self, node: JsonSchemaNode, schema: Mapping[str, Any], resolver: _Resolver, place: str) -> None:
+    def _fill_dynamic(self, node: JsonSchemaNode, schema: Mapping[str, Any], resolver: _Resolver, path: str) -> None:
         """Add what a dynamic reference leads to. If several schemas have its anchor, it depends on who refers to it."""
         for keyword in ("$dynamicRef", "$recursiveRef"):
             draft = self._drafts.get(id(schema), self._draft)
             if keyword not in schema or keyword not in draft.keywords:
                 continue
-            target = self._target(schema[keyword], draft, resolver, place)
+            target = self._target(schema[keyword], draft, resolver, path)
             node.all_of = [*node.all_of, target]
             if self._anchors is None:
                 self._anchors = Counter(_anchors(self._documents))
@@ -330,7 +330,7 @@ class JsonSchemaParser:
 def _simple(demands: str) -> JsonSchemaNode:
     """Return the node of a schema that has no others in it. The same for the same demands, in all schemas."""
     node = JsonSchemaNode()
-    fill(node, json.loads(demands), lambda _schema, _place: ANYTHING)
+    fill(node, json.loads(demands), lambda _schema, _path: ANYTHING)
     return node
 
 

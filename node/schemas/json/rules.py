@@ -42,7 +42,7 @@ class FitsSchemaGoal:
 
 
 @dataclass(frozen=True, eq=False, slots=True)
-class UnsatisfiableGoal:
+class NoSuchValueGoal:
     """The claim that no value has these facts."""
 
     facts: JsonValueConstraints
@@ -68,7 +68,7 @@ class SameSchemaGoal:
         return "same", id(self.one), id(self.other)
 
 
-Goal: TypeAlias = FitsSchemaGoal | UnsatisfiableGoal | SameSchemaGoal
+Goal: TypeAlias = FitsSchemaGoal | NoSuchValueGoal | SameSchemaGoal
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -304,7 +304,7 @@ def _inner(target: JsonSchemaNode, facts: JsonValueConstraints, path: str, what:
         )
         if path in ("{}", "[]"):
             rule, message = f"closed_for_{what}", f"The writer may write any other {what}, the reader takes none"
-        yield ProofObligation([[UnsatisfiableGoal(facts, deeper=True)]], rule, message, path)
+        yield ProofObligation([[NoSuchValueGoal(facts, deeper=True)]], rule, message, path)
         return
     goal = FitsSchemaGoal(target, facts, deeper=True)
     if facts.parts:
@@ -322,12 +322,12 @@ def _dependent_needs(
         if not names <= given.required:
             missing = ", ".join(sorted(names - given.required))
             message = f"With this property, the reader requires {missing}, too; the writer may leave it out"
-            yield ProofObligation([[UnsatisfiableGoal(given)]], "dependent_required_added", message, f".{name}")
+            yield ProofObligation([[NoSuchValueGoal(given)]], "dependent_required_added", message, f".{name}")
     for name, target in node.dependent_schemas.items():
         given = table.extend(facts, [table.requiring(frozenset((name,)))])
         message = "With this property, the reader demands more of the object than the writer"
         yield ProofObligation(
-            [[FitsSchemaGoal(target, given)], [UnsatisfiableGoal(given)]],
+            [[FitsSchemaGoal(target, given)], [NoSuchValueGoal(given)]],
             "dependent_schema_narrowed",
             message,
             f".{name}",
@@ -380,7 +380,7 @@ def needs(goal: Goal, table: JsonConstraintCache) -> Iterator[ProofObligation]:
     """Yield what must all be shown for a goal."""
     if isinstance(goal, SameSchemaGoal):
         yield from same_needs(goal.one, goal.other)
-    elif isinstance(goal, UnsatisfiableGoal):
+    elif isinstance(goal, NoSuchValueGoal):
         yield from _impossible(goal.facts, table)
     elif not goal.facts.kinds:
         return
@@ -406,7 +406,7 @@ def _node(target: JsonSchemaNode, facts: JsonValueConstraints, table: JsonConstr
                 yield descend(FitsSchemaGoal(group, facts))
         for excluded in member.excluded:
             message = "The reader's `not` excludes what the writer may write"
-            yield ProofObligation([[UnsatisfiableGoal(table.extend(facts, [excluded]))]], "not_extended", message)
+            yield ProofObligation([[NoSuchValueGoal(table.extend(facts, [excluded]))]], "not_extended", message)
         if member.unjudged:
             keywords = " and ".join(member.unjudged)
             ways = [
@@ -431,7 +431,7 @@ def _alone(
     if facts.groups:
         for case in table.cases(facts):
             goal = FitsSchemaGoal(target, case, alone=True)
-            yield ProofObligation([[goal], [UnsatisfiableGoal(case)]], because=[goal])
+            yield ProofObligation([[goal], [NoSuchValueGoal(case)]], because=[goal])
     elif facts.values is not None and not facts.is_exact and _worth_listing(direct, facts):
         for value in table.each_value(facts):
             yield descend(FitsSchemaGoal(target, value, alone=True))
@@ -451,7 +451,7 @@ def _group(
         for case in target.cases:
             given = table.extend(facts, case.fits[:-1], case.fails)
             goal = FitsSchemaGoal(case.fits[-1], given)
-            yield ProofObligation([[goal], [UnsatisfiableGoal(given)]], because=[goal])
+            yield ProofObligation([[goal], [NoSuchValueGoal(given)]], because=[goal])
         return
     ways: list[Sequence[Goal]] = []
     for group in facts.groups:
@@ -473,7 +473,7 @@ def _group(
         elif len(facts.kinds) > 1:
             ways.append([FitsSchemaGoal(target, kind) for kind in table.each_kind(facts)])
     if facts.excluded:
-        ways.append([UnsatisfiableGoal(facts)])
+        ways.append([NoSuchValueGoal(facts)])
     several = " or several" if target.keyword == "oneOf" else ""
     message = f"The writer's {kinds_shown(facts.kinds)} may fit none{several} of the reader's `{target.keyword}`"
     yield ProofObligation(
@@ -492,13 +492,13 @@ def _aligned(target: JsonSchemaChoice, group: JsonSchemaChoice, table: JsonConst
             way.append(FitsSchemaGoal(theirs.fits[0], table.of(ours.fits)))
     if target.keyword == "oneOf":
         for added in target.cases[len(group.cases) :]:
-            way += [UnsatisfiableGoal(table.of([*added.fits, *theirs.fits])) for theirs in group.cases]
+            way += [NoSuchValueGoal(table.of([*added.fits, *theirs.fits])) for theirs in group.cases]
     yield way
 
 
 def _none_of(case: JsonSchemaBranch, facts: JsonValueConstraints, table: JsonConstraintCache) -> Iterator[Goal]:
     for other in case.fails:
-        yield UnsatisfiableGoal(table.extend(facts, [other]))
+        yield NoSuchValueGoal(table.extend(facts, [other]))
 
 
 def _kinds(node: JsonSchemaNode) -> frozenset[str]:
@@ -514,12 +514,12 @@ def _impossible(facts: JsonValueConstraints, table: JsonConstraintCache) -> Iter
         return
     ways: list[Sequence[Goal]] = [[FitsSchemaGoal(node, facts)] for node in facts.excluded]
     if facts.groups:
-        ways.append([UnsatisfiableGoal(case) for case in table.cases(facts)])
+        ways.append([NoSuchValueGoal(case) for case in table.cases(facts)])
     if facts.values is not None and not facts.is_exact:
         if len(facts.values) <= MAX_VALUES:
-            ways.append([UnsatisfiableGoal(value) for value in table.each_value(facts)])
+            ways.append([NoSuchValueGoal(value) for value in table.each_value(facts)])
     elif len(facts.kinds) > 1:
-        ways.append([UnsatisfiableGoal(kind) for kind in table.each_kind(facts)])
+        ways.append([NoSuchValueGoal(kind) for kind in table.each_kind(facts)])
     else:
         ways += _contradictions(next(iter(facts.kinds)), facts, table)
     yield ProofObligation(ways)
@@ -534,7 +534,7 @@ def _contradictions(kind: str, facts: JsonValueConstraints, table: JsonConstrain
         if facts.most_properties is not None and facts.most_properties < facts.least_properties:
             yield []
         for name in sorted(facts.required):
-            yield [UnsatisfiableGoal(table.property(facts, name), deeper=True)]
+            yield [NoSuchValueGoal(table.property(facts, name), deeper=True)]
     elif kind == "string":
         if longest is not None and longest < facts.at_least("min_length"):
             yield []
@@ -547,7 +547,7 @@ def _no_array(facts: JsonValueConstraints, table: JsonConstraintCache) -> Iterat
     if facts.most_items is not None and facts.most_items < least:
         yield []
     for index in range(min(least, 1 + max(len(part.prefix) for part in facts.parts))):
-        yield [UnsatisfiableGoal(table.of(facts.items(index)), deeper=True)]
+        yield [NoSuchValueGoal(table.of(facts.items(index)), deeper=True)]
 
 
 def _no_number(facts: JsonValueConstraints) -> bool:

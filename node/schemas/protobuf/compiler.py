@@ -176,8 +176,8 @@ def _ranges(name: str, ranges: _Ranges) -> _Ranges:
 
 def _check_numbers(name: str, ranges: _Ranges, elements: Sequence[Any]) -> None:
     for element in elements if ranges else ():
-        place = bisect_right(ranges, (element.number, 2**31)) - 1
-        if place >= 0 and element.number <= ranges[place][1]:
+        index = bisect_right(ranges, (element.number, 2**31)) - 1
+        if index >= 0 and element.number <= ranges[index][1]:
             raise SchemaParseError(f"`{name}.{element.name}` has the number {element.number}, which is reserved")
 
 
@@ -251,8 +251,8 @@ class ProtoCompiler:
 
     def _exported(self, file: FileDescriptorProto, own: dict[str, Kind]) -> dict[str, Kind]:
         exported: dict[str, Kind] = {}
-        for place in file.public_dependency:
-            exported.update(self._done[file.dependency[place]].names)
+        for index in file.public_dependency:
+            exported.update(self._done[file.dependency[index]].names)
         return exported | own
 
     def _import(self, path: str) -> CompiledProtoFile:

@@ -42,12 +42,12 @@ def normal_form(file: FileDescriptorProto) -> FileDescriptorProto:
 
 
 def _sort_imports(file: FileDescriptorProto) -> None:
-    public = {file.dependency[place] for place in file.public_dependency}
-    weak = {file.dependency[place] for place in file.weak_dependency}
+    public = {file.dependency[index] for index in file.public_dependency}
+    weak = {file.dependency[index] for index in file.weak_dependency}
     paths = sorted(file.dependency)
     file.dependency[:] = paths
-    file.public_dependency[:] = [place for place, path in enumerate(paths) if path in public]
-    file.weak_dependency[:] = [place for place, path in enumerate(paths) if path in weak]
+    file.public_dependency[:] = [index for index, path in enumerate(paths) if path in public]
+    file.weak_dependency[:] = [index for index, path in enumerate(paths) if path in weak]
 
 
 def _sort_reserved(element: Any) -> None:
@@ -79,11 +79,11 @@ def _sort_fields(message: DescriptorProto) -> None:
     def order(field: FieldDescriptorProto) -> tuple[int, int]:
         return lowest[field.oneof_index] if field.HasField("oneof_index") else field.number, field.number
 
-    own = {nested.name: place for place, nested in enumerate(message.nested_type) if nested.options.map_entry}
+    own = {nested.name: index for index, nested in enumerate(message.nested_type) if nested.options.map_entry}
     own |= {field.type_name.rpartition(".")[2]: -1 for field in message.field if field.type == field.TYPE_GROUP}
     names = (field.type_name.rpartition(".")[2] for field in sorted(message.field, key=order))
-    places = [own[name] for name in names if name in own]
-    if all(one < other for one, other in pairwise(places)):
+    indexes = [own[name] for name in names if name in own]
+    if all(one < other for one, other in pairwise(indexes)):
         message.field.sort(key=order)
 
 

@@ -245,7 +245,7 @@ class ProtoMemberPrinter:
         self._depth = depth
         self._oneofs = holder.oneof_decl if isinstance(holder, DescriptorProto) else ()
         self._messages = holder.nested_type if isinstance(holder, DescriptorProto) else holder.message_type
-        self._places = {message.name: place for place, message in enumerate(self._messages)}
+        self._message_indexes = {message.name: index for index, message in enumerate(self._messages)}
         fields = holder.field if isinstance(holder, DescriptorProto) else ()
         self._units = (self._together(fields), self._together(holder.extension))
         self._owners = self._find_owners()
@@ -254,10 +254,10 @@ class ProtoMemberPrinter:
 
     def _together(self, fields: Sequence[FieldDescriptorProto]) -> list[_Unit]:
         def key(numbered: tuple[int, FieldDescriptorProto]) -> Hashable:
-            place, field = numbered
+            index, field = numbered
             if field.extendee:
-                return field.extendee if self._own(field) is None else place
-            return f"oneof {field.oneof_index}" if _in_visible_oneof(field) else place
+                return field.extendee if self._own(field) is None else index
+            return f"oneof {field.oneof_index}" if _in_visible_oneof(field) else index
 
         return [[field for _, field in unit] for _, unit in groupby(enumerate(fields), key)]
 
@@ -266,24 +266,24 @@ class ProtoMemberPrinter:
         prefix = f".{self._scope}." if self._scope else "."
         if field.type not in (field.TYPE_MESSAGE, field.TYPE_GROUP) or not field.type_name.startswith(prefix):
             return None
-        place = self._places.get(field.type_name[len(prefix) :])
-        if place is None or (field.type == field.TYPE_MESSAGE and not self._messages[place].options.map_entry):
+        index = self._message_indexes.get(field.type_name[len(prefix) :])
+        if index is None or (field.type == field.TYPE_MESSAGE and not self._messages[index].options.map_entry):
             return None
-        return place
+        return index
 
     def _find_owners(self) -> dict[int, tuple[int, int]]:
         """Return which statement defines each map's or group's message: its list, and its index in that list."""
         owners: dict[int, tuple[int, int]] = {}
         for which, units in enumerate(self._units):
             found = [
-                (place, index)
+                (message_index, index)
                 for index, unit in enumerate(units)
-                for place in map(self._own, unit)
-                if place is not None
+                for message_index in map(self._own, unit)
+                if message_index is not None
             ]
             if any(one[0] >= other[0] for one, other in pairwise(found)):
                 raise SchemaParseError("The messages of maps and groups are not in the order of the fields")
-            owners.update((place, (which, index)) for place, index in found)
+            owners.update((message_index, (which, index)) for message_index, index in found)
         return owners
 
     def lines(self) -> Iterator[str]:
@@ -296,19 +296,19 @@ class ProtoMemberPrinter:
         while self._next[which] < end:
             unit = self._units[which][self._next[which]]
             self._next[which] += 1
-            places = [place for place in map(self._own, unit) if place is not None]
-            if places:
-                yield from self._messages_until(places[0])
+            message_indexes = [message_index for message_index in map(self._own, unit) if message_index is not None]
+            if message_indexes:
+                yield from self._messages_until(message_indexes[0])
             yield from self._unit(unit)
 
     def _messages_until(self, end: int) -> Iterator[str]:
         while self._written < end:
-            place = self._written
+            message_index = self._written
             self._written += 1
-            if place not in self._owners:
-                yield from message_lines(self._elements, self._messages[place], self._scope, self._depth + 1)
+            if message_index not in self._owners:
+                yield from message_lines(self._elements, self._messages[message_index], self._scope, self._depth + 1)
             else:
-                which, index = self._owners[place]
+                which, index = self._owners[message_index]
                 yield from self._units_until(which, index + 1)
 
     def _unit(self, unit: _Unit) -> Iterator[str]:
@@ -323,8 +323,8 @@ class ProtoMemberPrinter:
             yield from lines
 
     def _field(self, field: FieldDescriptorProto) -> Iterator[str]:
-        place = self._own(field)
-        message = None if place is None else self._messages[place]
+        message_index = self._own(field)
+        message = None if message_index is None else self._messages[message_index]
         if message is not None and field.type == field.TYPE_GROUP:
             head = self._elements.group(field, message)
             yield from block(head, _body(self._elements, message, self._scope, self._depth + 1))
@@ -367,6 +367,6 @@ def _syntax(file: FileDescriptorProto) -> str:
 def _head(file: FileDescriptorProto) -> Iterator[str]:
     if file.package:
         yield f"package {'.'.join(map(name, file.package.split('.')))};"
-    for place, path in enumerate(file.dependency):
-        kind = "public " if place in file.public_dependency else "weak " if place in file.weak_dependency else ""
+    for index, path in enumerate(file.dependency):
+        kind = "public " if index in file.public_dependency else "weak " if index in file.weak_dependency else ""
         yield f"import {kind}{quoted(path)};"

@@ -99,8 +99,8 @@ class ProtoTokenizer:
 
     def error(self, message: str, mark: int | None = None) -> SchemaParseError:
         """Return an error at the token with the index `mark`, by default the next one."""
-        place = self._next if mark is None else mark
-        start = next(islice(_TOKEN.finditer(self._text), place, None)).start(1)
+        index = self._next if mark is None else mark
+        start = next(islice(_TOKEN.finditer(self._text), index, None)).start(1)
         line = self._text.count("\n", 0, start) + 1
         column = start - self._text.rfind("\n", 0, start)
         return SchemaParseError(f"Line {line}, column {column}: {message}")

@@ -195,7 +195,7 @@ class SubjectHandlers:
         found = await self._version(request, include_deleted=True)
         registry, deleted = self._registrar.registry, request.flag("deleted")
         referring = registry.referring(subject_name(request.path[1]), {found.version.version})
-        ids = (schema.schema_id for schema in referring if any(_places(registry, schema, deleted=deleted)))
+        ids = (schema.schema_id for schema in referring if any(_visible_versions(registry, schema, deleted=deleted)))
         return sorted(ids)[request.page()]
 
     async def delete_version(self, request: RegistryRequest) -> Any:
@@ -263,13 +263,17 @@ class SubjectHandlers:
 
     async def schema_subjects(self, request: RegistryRequest) -> Any:
         """List the subjects that have a schema."""
-        places = _places(self._registrar.registry, await self._by_id(request), deleted=request.flag("deleted"))
-        return sorted({subject for subject, _ in places})[request.page()]
+        versions = _visible_versions(
+            self._registrar.registry, await self._by_id(request), deleted=request.flag("deleted")
+        )
+        return sorted({subject for subject, _ in versions})[request.page()]
 
     async def schema_versions(self, request: RegistryRequest) -> Any:
         """List the versions that have a schema."""
-        places = _places(self._registrar.registry, await self._by_id(request), deleted=request.flag("deleted"))
-        return [{"subject": subject, "version": number} for subject, number in places][request.page()]
+        versions = _visible_versions(
+            self._registrar.registry, await self._by_id(request), deleted=request.flag("deleted")
+        )
+        return [{"subject": subject, "version": number} for subject, number in versions][request.page()]
 
     async def _by_id(self, request: RegistryRequest) -> SchemaInfo:
         text = request.path[2]
@@ -308,7 +312,7 @@ def _shown(subject: SubjectInfo, request: RegistryRequest) -> tuple[SubjectVersi
     return subject.versions if request.flag("deleted") else subject.live
 
 
-def _places(registry: SchemaRegistryImage, schema: SchemaInfo, *, deleted: bool) -> Iterator[tuple[str, int]]:
+def _visible_versions(registry: SchemaRegistryImage, schema: SchemaInfo, *, deleted: bool) -> Iterator[tuple[str, int]]:
     """Yield the versions with a schema that the caller may see."""
     rights = PERMISSIONS.get()
     for subject, number in schema.places:

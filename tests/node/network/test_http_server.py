@@ -176,7 +176,7 @@ async def test_a_scraper_keeps_its_connection_without_a_login(ports: Ports) -> N
 
 
 async def test_only_users_take_the_places_of_a_port(ports: Ports) -> None:
-    ports.console.limits = ports.console.limits._replace(places=1)
+    ports.console.limits = ports.console.limits._replace(slots=1)
     for _ in range(3):
         Wire(ports.console, b"GET /")
     assert await status(ports.call("DescribeTopic", is_deaf=True)) == 200

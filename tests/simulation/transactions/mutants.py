@@ -234,7 +234,7 @@ def _trusts_connections(self: TransactionEpochStamper, *arguments: Any) -> None:
 
 
 def _came_before(self: RefusedBatchTracker, arrival: BatchArrival) -> bool:
-    return arrival.base_sequence in self._refused.get(arrival.place, {})
+    return arrival.base_sequence in self._refused.get(arrival.producer, {})
 
 
 def _hears_all(self: LateRequestFence, *arguments: Any, **options: Any) -> None:

@@ -222,13 +222,13 @@ def _outcome(error: PenstockError | None) -> _PartitionChangeResult:
     return _PartitionChangeResult() if error is None else _PartitionChangeResult(code_of(error), error.message)
 
 
-def _found(image: MetadataImage, place: _RequestedPartition) -> PartitionInfo | None:
-    return image.partition(image.topic_ids.get(place.topic, b""), place.partition)
+def _found(image: MetadataImage, key: _RequestedPartition) -> PartitionInfo | None:
+    return image.partition(image.topic_ids.get(key.topic, b""), key.partition)
 
 
-def _missing(place: _RequestedPartition) -> _PartitionChangeResult:
+def _missing(key: _RequestedPartition) -> _PartitionChangeResult:
     return _PartitionChangeResult(
-        ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {place.partition} of {place.topic!r}"
+        ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {key.partition} of {key.topic!r}"
     )
 
 
@@ -248,25 +248,23 @@ async def elect_leaders(request: ElectLeadersRequest, context: RequestContext) -
     outcomes: dict[_RequestedPartition, _PartitionChangeResult]
     try:
         with context.permissions.changing(CLUSTER, CLUSTER_NAME):
-            outcomes = {place: _without_election(image, place, request.election_type) for place in asked}
-            await _elect(
-                [place for place in asked if outcomes[place].code is ErrorCode.NONE], outcomes, request, context
-            )
+            outcomes = {key: _without_election(image, key, request.election_type) for key in asked}
+            await _elect([key for key in asked if outcomes[key].code is ErrorCode.NONE], outcomes, request, context)
     except PenstockError as error:
         failed = _outcome(error)
         return ElectLeadersResponse(0, failed.code, _results(dict.fromkeys(asked if named else (), failed)))
     return ElectLeadersResponse(0, ErrorCode.NONE, _results(outcomes))
 
 
-def _without_election(image: MetadataImage, place: _RequestedPartition, kind: int) -> _PartitionChangeResult:
+def _without_election(image: MetadataImage, key: _RequestedPartition, kind: int) -> _PartitionChangeResult:
     """Return the outcome if there is no election to hold, else NONE."""
-    info = _found(image, place)
+    info = _found(image, key)
     if info is None:
-        return _missing(place)
+        return _missing(key)
     is_led = info.leader == info.replicas[0] if kind == PREFERRED else info.leader != NO_LEADER
     if is_led:
         return _PartitionChangeResult(
-            ErrorCode.ELECTION_NOT_NEEDED, f"node {info.leader} leads partition {place.partition}"
+            ErrorCode.ELECTION_NOT_NEEDED, f"node {info.leader} leads partition {key.partition}"
         )
     if kind == PREFERRED:
         return _PartitionChangeResult()
@@ -275,28 +273,28 @@ def _without_election(image: MetadataImage, place: _RequestedPartition, kind: in
 
 
 async def _elect(
-    places: Sequence[_RequestedPartition],
+    keys: Sequence[_RequestedPartition],
     outcomes: dict[_RequestedPartition, _PartitionChangeResult],
     request: ElectLeadersRequest,
     context: RequestContext,
 ) -> None:
-    if not places:
+    if not keys:
         return
     ids = context.services.image.topic_ids
-    asked = [common.TopicPartition(topic_id=ids[place.topic], partition=place.partition) for place in places]
+    asked = [common.TopicPartition(topic_id=ids[key.topic], partition=key.partition) for key in keys]
     answer = await elect_preferred_leaders(context.services.controller, asked, controller_timeout_s(request.timeout_ms))
     await wait_for_metadata(context, answer.metadata_version)
-    for place, error in zip(places, answer.errors, strict=True):
+    for key, error in zip(keys, answer.errors, strict=True):
         outcome = _outcome(error)
         if outcome.code is ErrorCode.LEADER_NOT_AVAILABLE:
             outcome = outcome._replace(code=ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE)
-        outcomes[place] = outcome
+        outcomes[key] = outcome
 
 
 def _results(outcomes: dict[_RequestedPartition, _PartitionChangeResult]) -> list[ReplicaElectionResult]:
     topics: dict[str, list[PartitionResult]] = {}
-    for place, outcome in outcomes.items():
-        topics.setdefault(place.topic, []).append(PartitionResult(place.partition, *outcome))
+    for key, outcome in outcomes.items():
+        topics.setdefault(key.topic, []).append(PartitionResult(key.partition, *outcome))
     return [ReplicaElectionResult(name, results) for name, results in topics.items()]
 
 
@@ -314,35 +312,35 @@ async def alter_reassignments(
         for one in topic.partitions
     }
     may_resize = request.allow_replication_factor_change
-    outcomes = {place: _refusal(image, place, one, may_resize=may_resize) for place, one in asked.items()}
-    places = [place for place, outcome in outcomes.items() if outcome.code is ErrorCode.NONE]
+    outcomes = {key: _refusal(image, key, one, may_resize=may_resize) for key, one in asked.items()}
+    keys = [key for key, outcome in outcomes.items() if outcome.code is ErrorCode.NONE]
     try:
         with context.permissions.changing(CLUSTER, CLUSTER_NAME):
-            answer = await _reassign(places, asked, controller_timeout_s(request.timeout_ms), context)
+            answer = await _reassign(keys, asked, controller_timeout_s(request.timeout_ms), context)
     except PenstockError as error:
         return AlterPartitionReassignmentsResponse(0, may_resize, *_outcome(error))
     await wait_for_metadata(context, answer.metadata_version)
-    for place, problem in zip(places, answer.errors, strict=True):
+    for key, problem in zip(keys, answer.errors, strict=True):
         outcome = _outcome(problem)
         if problem is not None and problem.reason is Reason.INVALID_ARGUMENT:
             outcome = outcome._replace(code=ErrorCode.INVALID_REPLICA_ASSIGNMENT)
-        outcomes[place] = outcome
+        outcomes[key] = outcome
     topics: dict[str, list[ReassignablePartitionResponse]] = {}
-    for place, outcome in outcomes.items():
-        topics.setdefault(place.topic, []).append(ReassignablePartitionResponse(place.partition, *outcome))
+    for key, outcome in outcomes.items():
+        topics.setdefault(key.topic, []).append(ReassignablePartitionResponse(key.partition, *outcome))
     responses = [ReassignableTopicResponse(name, partitions) for name, partitions in topics.items()]
     return AlterPartitionReassignmentsResponse(0, may_resize, ErrorCode.NONE, None, responses)
 
 
 def _refusal(
-    image: MetadataImage, place: _RequestedPartition, asked: ReassignablePartition, *, may_resize: bool
+    image: MetadataImage, key: _RequestedPartition, asked: ReassignablePartition, *, may_resize: bool
 ) -> _PartitionChangeResult:
-    info = _found(image, place)
+    info = _found(image, key)
     if info is None:
-        return _missing(place)
+        return _missing(key)
     if asked.replicas is None and not info.target:
         return _PartitionChangeResult(
-            ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, f"partition {place.partition} is not being moved"
+            ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, f"partition {key.partition} is not being moved"
         )
     present = len(info.target or info.replicas)
     if asked.replicas is not None and len(asked.replicas) != present and not may_resize:
@@ -352,7 +350,7 @@ def _refusal(
 
 
 async def _reassign(
-    places: Sequence[_RequestedPartition],
+    keys: Sequence[_RequestedPartition],
     asked: dict[_RequestedPartition, ReassignablePartition],
     timeout_s: float,
     context: RequestContext,
@@ -360,12 +358,12 @@ async def _reassign(
     image = context.services.image
     wanted = [
         pb.PartitionReassignment(
-            topic_id=image.topic_ids[place.topic],
-            partition=place.partition,
-            replicas=[max(0, node) for node in asked[place].replicas or ()],
-            cancel=asked[place].replicas is None,
+            topic_id=image.topic_ids[key.topic],
+            partition=key.partition,
+            replicas=[max(0, node) for node in asked[key].replicas or ()],
+            cancel=asked[key].replicas is None,
         )
-        for place in places
+        for key in keys
     ]
     return await reassign(context.services.controller, image, wanted, timeout_s)
 

@@ -43,16 +43,16 @@ async def _find(key: str, kind: int, context: RequestContext, deadline: float) -
         if kind == GROUP:
             context.permissions.check(RESOURCE_GROUP, key)
             await services.groups.coordinators.ensure_topic(key, deadline - loop_s())
-            place = services.image.offsets_partition(key)
+            partition = services.image.offsets_partition(key)
         elif kind == TRANSACTION:
             context.permissions.check(TRANSACTIONAL_ID, key)
             await services.transactions.coordinators.ensure_topic(key, deadline - loop_s())
-            place = _transactions_partition(services.image, key)
+            partition = _transactions_partition(services.image, key)
         else:
             return _refused(key, ErrorCode.INVALID_REQUEST, f"type {kind} is neither a group nor a transactional id")
     except PenstockError as error:
         return _refused(key, expected("FindCoordinator", error, group_code(error)), error.message)
-    node = None if place is None else context.advertised.nodes.get(place.leader)
+    node = None if partition is None else context.advertised.nodes.get(partition.leader)
     if node is None:
         return _refused(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, "there is no coordinator at the moment")
     if node.kafka_address is None:

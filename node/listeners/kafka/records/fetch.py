@@ -120,7 +120,7 @@ class _DelayedFetch:
         ends = self._watch()
         connection.on_next = self._changed.set
         try:
-            await self._read([place for place in self._wanted if not self.found[place].records])
+            await self._read([key for key in self._wanted if not self.found[key].records])
             while not self._is_enough() and not connection.queued and (left := deadline - loop_s()) > 0:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(min(left, LOOK_S) if self._bytes else left):
@@ -155,20 +155,20 @@ class _DelayedFetch:
     def _watch(self) -> list[Any]:
         """Subscribe to new records in the partitions. Return the functions that unsubscribe."""
         ends = []
-        for place in self._wanted:
+        for key in self._wanted:
             with contextlib.suppress(PenstockError):
-                ends.append(self._partition(place).on_progress(partial(self._on_progress, place)))
+                ends.append(self._partition(key).on_progress(partial(self._on_progress, key)))
         return ends
 
-    def _on_progress(self, place: FetchPartitionKey) -> None:
-        self._ready[place] = None
+    def _on_progress(self, key: FetchPartitionKey) -> None:
+        self._ready[key] = None
         self._changed.set()
 
-    def _partition(self, place: FetchPartitionKey) -> Partition:
-        topic = topic_of(self._context, place.topic)
+    def _partition(self, key: FetchPartitionKey) -> Partition:
+        topic = topic_of(self._context, key.topic)
         locator = self._services.locator
         find = locator.replica_of if self._locality == SAME_RACK else locator.leader_of
-        return find(topic.topic_id, place.partition)
+        return find(topic.topic_id, key.partition)
 
     def _nearer(self, leading: Partition, request: PartitionReadRequest) -> int | None:
         """Return the follower in the consumer's rack to which this leader sends it, if any (rules 90, 91)."""
@@ -187,26 +187,26 @@ class _DelayedFetch:
             return None
         return followers[(connection_id + leading.key.partition) % len(followers)]
 
-    async def _read(self, places: Iterable[FetchPartitionKey]) -> None:
+    async def _read(self, keys: Iterable[FetchPartitionKey]) -> None:
         """Read what these partitions have now, as far as there is room."""
-        for place in places:
-            former = self.found.get(place)
+        for key in keys:
+            former = self.found.get(key)
             if former is not None and former.error_code:
                 continue
             if former is not None:  # there may be more by now
                 self._bytes -= sum(map(len, former.records or ()))
             try:
-                self.found[place] = await self._read_one(place, self._wanted[place])
+                self.found[key] = await self._read_one(key, self._wanted[key])
             except PenstockError as error:
                 self._is_urgent = True
-                self.found[place] = self._refused(place, error)
+                self.found[key] = self._refused(key, error)
             self._responses.hold(self, self._bytes)
 
-    async def _read_one(self, place: FetchPartitionKey, wanted: FetchPartition) -> PartitionData:
-        leading = self._partition(place)
+    async def _read_one(self, key: FetchPartitionKey, wanted: FetchPartition) -> PartitionData:
+        leading = self._partition(key)
         epoch, last_epoch = wanted.current_leader_epoch, wanted.last_fetched_epoch
         if epoch > leading.leader_epoch:
-            return PartitionData(place.partition, ErrorCode.UNKNOWN_LEADER_EPOCH, -1)
+            return PartitionData(key.partition, ErrorCode.UNKNOWN_LEADER_EPOCH, -1)
         request = PartitionReadRequest(
             wanted.fetch_offset,
             min(max(1, wanted.partition_max_bytes), max(1, self._room - self._bytes)),
@@ -216,10 +216,10 @@ class _DelayedFetch:
             from_follower=self._locality == SAME_RACK,
             reader=("kafka", self._context.connection.id),
         )
-        if place not in self.found and (follower := self._nearer(leading, request)) is not None:
+        if key not in self.found and (follower := self._nearer(leading, request)) is not None:
             self._is_urgent = True
             ends = leading.high_watermark, leading.last_stable_offset, leading.log_start_offset
-            return PartitionData(place.partition, ErrorCode.NONE, *ends, preferred_read_replica=follower)
+            return PartitionData(key.partition, ErrorCode.NONE, *ends, preferred_read_replica=follower)
         buffers: list[bytes] = []
         records = 0
         if self._may_read and (self._bytes < self._room or not self._bytes):
@@ -230,9 +230,9 @@ class _DelayedFetch:
         if self._bytes and self._bytes + size > self._room:  # one batch alone is sent even if it is too large (KIP-74)
             buffers, records, size = [], 0, 0
         self._bytes += size
-        self._sent[place] = (leading.traffic, records, size)
+        self._sent[key] = (leading.traffic, records, size)
         return PartitionData(
-            place.partition,
+            key.partition,
             ErrorCode.NONE,
             leading.high_watermark,
             leading.last_stable_offset,
@@ -272,19 +272,19 @@ class _DelayedFetch:
             request = request._replace(offset=last.last_offset + 1, last_fetched_epoch=None)
         return buffers, records
 
-    def _refused(self, place: FetchPartitionKey, error: PenstockError) -> PartitionData:
+    def _refused(self, key: FetchPartitionKey, error: PenstockError) -> PartitionData:
         code = expected("Fetch", error, code_for(error, by_id=self._by_id))
-        data = PartitionData(place.partition, code, -1, aborted_transactions=None)
+        data = PartitionData(key.partition, code, -1, aborted_transactions=None)
         if error.reason is Reason.DIVERGED and self._context.version >= DIVERGENCE_SINCE:
             end = EpochEndOffset(int(error.metadata["leader_epoch"]), int(error.metadata["end_offset"]))
             return data._replace(error_code=ErrorCode.NONE, diverging_epoch=end)
         image = self._context.advertised
-        topic_id = place.topic if isinstance(place.topic, bytes) else image.topic_ids.get(place.topic, b"")
-        leader = leader_after(code, image, topic_id, place.partition)
+        topic_id = key.topic if isinstance(key.topic, bytes) else image.topic_ids.get(key.topic, b"")
+        leader = leader_after(code, image, topic_id, key.partition)
         if leader is None:
             return data
         self.leaders.add(leader)
-        if leader.node_id != self._services.config.node_id and self._must_name(leader, self._wanted[place]):
+        if leader.node_id != self._services.config.node_id and self._must_name(leader, self._wanted[key]):
             self.has_sent_back = True
             return data._replace(error_code=ErrorCode.NONE, preferred_read_replica=leader.node_id)
         return data._replace(current_leader=LeaderIdAndEpoch(*leader))
@@ -351,8 +351,8 @@ def _new_id(context: RequestContext) -> int:
 
 def _topics(found: dict[FetchPartitionKey, PartitionData]) -> list[FetchableTopicResponse]:
     topics: dict[bytes | str, list[PartitionData]] = {}
-    for place, data in found.items():
-        topics.setdefault(place.topic, []).append(data)
+    for key, data in found.items():
+        topics.setdefault(key.topic, []).append(data)
     return [
         FetchableTopicResponse(topic_id=topic, partitions=data)
         if isinstance(topic, bytes)

@@ -58,9 +58,9 @@ class FetchSession:
 
     def update(self, changed: dict[FetchPartitionKey, FetchPartition], forgotten: Iterable[FetchPartitionKey]) -> None:
         """Apply a request's changes to the session's partitions."""
-        for place in forgotten:
-            self.wanted.pop(place, None)
-            self._shown.pop(place, None)
+        for key in forgotten:
+            self.wanted.pop(key, None)
+            self._shown.pop(key, None)
         self.wanted.update(changed)
         self.epoch = 1 if self.epoch == _MAX_EPOCH else self.epoch + 1
 
@@ -70,17 +70,17 @@ class FetchSession:
         Partitions with records are read last the next time, so that each gets its turn.
         """
         changes = {}
-        for place, data in found.items():
+        for key, data in found.items():
             shown = _ReportedOffsets(data.high_watermark, data.last_stable_offset, data.log_start_offset)
             if data.records:
-                self.wanted[place] = self.wanted.pop(place)
+                self.wanted[key] = self.wanted.pop(key)
             must_act = data.diverging_epoch.end_offset >= 0 or data.preferred_read_replica >= 0
-            if data.records or data.error_code or must_act or self._shown.get(place) != shown:
-                changes[place] = data
+            if data.records or data.error_code or must_act or self._shown.get(key) != shown:
+                changes[key] = data
             if data.error_code:
-                self._shown.pop(place, None)  # report the partition again after the error
+                self._shown.pop(key, None)  # report the partition again after the error
             else:
-                self._shown[place] = shown
+                self._shown[key] = shown
         return changes
 
 

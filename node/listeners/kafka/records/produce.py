@@ -64,7 +64,7 @@ _UNANSWERED = PartitionProduceResponse()
 Answer = asyncio.Future[ProduceResponse | None]
 
 
-class _Place(NamedTuple):
+class _ResultSlot(NamedTuple):
     """The slot in the response for the result of one partition."""
 
     results: list[PartitionProduceResponse]
@@ -76,7 +76,7 @@ class _Place(NamedTuple):
 class _ProducedPartitionBatch(NamedTuple):
     """The records that a Produce request has for one partition."""
 
-    place: _Place
+    slot: _ResultSlot
     topic: TopicInfo
     records: memoryview
     arrival: BatchArrival | None
@@ -119,7 +119,7 @@ class _DelayedProduce:
         else:
             for at, batch in enumerate(batches):
                 try:
-                    leading = self._locator.leader_of(batch.topic.topic_id, batch.place.partition)
+                    leading = self._locator.leader_of(batch.topic.topic_id, batch.slot.partition)
                     if not batch.topic.config.reads_records:
                         header, payload = admit_kafka(batch.records, batch.topic, self._now_ms)
                     elif admitted := self._admit_quickly(batch):
@@ -156,7 +156,7 @@ class _DelayedProduce:
     def _takes_long(self, batch: _ProducedPartitionBatch) -> bool:
         if self._context.permissions.caller.is_open:
             return False
-        producer_id = NO_PRODUCER if batch.arrival is None else batch.arrival.place.producer_id
+        producer_id = NO_PRODUCER if batch.arrival is None else batch.arrival.producer.producer_id
         is_transactional = bool(self._request.transactional_id)
         return not self._locator.owners.knows(producer_id, transactional=is_transactional)
 
@@ -170,13 +170,13 @@ class _DelayedProduce:
             self._left += len(results)
             topic = self._topic_or_error(name)
             for position, (partition, records) in enumerate(asked.partition_data):
-                place = new(_Place, (results, position, partition))
+                slot = new(_ResultSlot, (results, position, partition))
                 arrival = arrival_of(name, partition, records or _EMPTY, context.connection.id)
                 if isinstance(topic, PenstockError):
                     self._note(arrival)
-                    self._refuse(place, topic)
+                    self._refuse(slot, topic)
                 else:
-                    found.append(new(_ProducedPartitionBatch, (place, topic, records or _EMPTY, arrival)))
+                    found.append(new(_ProducedPartitionBatch, (slot, topic, records or _EMPTY, arrival)))
         return found
 
     def _topic_or_error(self, name: str | bytes) -> TopicInfo | PenstockError:
@@ -200,7 +200,7 @@ class _DelayedProduce:
             self._context.connection.is_held = False
 
     def _leading(self, batch: _ProducedPartitionBatch) -> Partition:
-        return self._locator.leader_of(batch.topic.topic_id, batch.place.partition)
+        return self._locator.leader_of(batch.topic.topic_id, batch.slot.partition)
 
     async def _admit_in_thread(self, batch: _ProducedPartitionBatch) -> tuple[BatchHeader, bytes]:
         async with self._context.connection.limits.unpacking:
@@ -225,8 +225,8 @@ class _DelayedProduce:
                 self._request.transactional_id or "", leading, header, payload, batch.arrival
             )
         except DuplicateBatchError:
-            duplicate = PartitionProduceResponse(batch.place.partition, ErrorCode.DUPLICATE_SEQUENCE_NUMBER, -1)
-            self._settle(batch.place, duplicate)
+            duplicate = PartitionProduceResponse(batch.slot.partition, ErrorCode.DUPLICATE_SEQUENCE_NUMBER, -1)
+            self._settle(batch.slot, duplicate)
         else:
             self._append(batch, self._leading(batch), *stamped, continues=True)
 
@@ -248,19 +248,19 @@ class _DelayedProduce:
             self._locator.owners.check_known(permissions.caller, header.producer_id)
         acks, kind = ACKS[self._request.acks], batch.topic.config.timestamp_type
         fields = (header, payload, acks, self._now_ms, self._deadline_ms, None, None, kind, False, continues)
-        request, done = new(AppendRequest, fields), partial(self._done, batch.place, batch.topic)
+        request, done = new(AppendRequest, fields), partial(self._done, batch.slot, batch.topic)
         if batch.arrival is None:
             leading.append_batch(request, done)
         else:
             self._arrivals.append(batch.arrival, leading, request, done)
 
-    def _done(self, place: _Place, topic: TopicInfo, outcome: AppendResult | PenstockError) -> None:
+    def _done(self, slot: _ResultSlot, topic: TopicInfo, outcome: AppendResult | PenstockError) -> None:
         if isinstance(outcome, PenstockError):
-            self._refuse(place, outcome, topic.topic_id)
+            self._refuse(slot, outcome, topic.topic_id)
             return
         time_ms = outcome.append_time_ms if topic.config.timestamp_type == common.TIMESTAMP_TYPE_APPEND else NO_TIME
         fields = (
-            place.partition,
+            slot.partition,
             _NO_ERROR,
             outcome.base_offset,
             time_ms,
@@ -269,18 +269,18 @@ class _DelayedProduce:
             None,
             _NO_HINT,
         )
-        self._settle(place, new(PartitionProduceResponse, fields))
+        self._settle(slot, new(PartitionProduceResponse, fields))
 
     def _turn_away(self, batch: _ProducedPartitionBatch, error: PenstockError) -> None:
         """Refuse a batch that was not appended."""
         self._note(batch.arrival)
-        self._refuse(batch.place, error, batch.topic.topic_id)
+        self._refuse(batch.slot, error, batch.topic.topic_id)
 
     def _note(self, arrival: BatchArrival | None) -> None:
         if arrival is not None:
             self._arrivals.refuse(arrival)
 
-    def _refuse(self, place: _Place, error: PenstockError, topic_id: bytes = b"") -> None:
+    def _refuse(self, slot: _ResultSlot, error: PenstockError, topic_id: bytes = b"") -> None:
         error = self._locator.late_schemas.answer(error)
         code = code_for(error, by_id=self._context.version >= IDS_SINCE)
         if error.reason is Reason.INVALID_ARGUMENT:
@@ -298,7 +298,7 @@ class _DelayedProduce:
         if error.reason.outcome is Outcome.UNKNOWN:  # the batch may be in the log: the client sends the same one again
             code = ErrorCode.REQUEST_TIMED_OUT
         code = expected("Produce", error, code)
-        index = place.partition
+        index = slot.partition
         leader = leader_after(code, self._context.advertised, topic_id, index)
         known = _NO_HINT
         if leader is not None:
@@ -310,10 +310,10 @@ class _DelayedProduce:
         result = PartitionProduceResponse(
             index, code, -1, record_errors=at_fault, error_message=in_kafkas_words(error), current_leader=known
         )
-        self._settle(place, result)
+        self._settle(slot, result)
 
-    def _settle(self, place: _Place, result: PartitionProduceResponse) -> None:
-        place.results[place.position] = result
+    def _settle(self, slot: _ResultSlot, result: PartitionProduceResponse) -> None:
+        slot.results[slot.position] = result
         self._left -= 1
         if not self._left:
             self._finish()

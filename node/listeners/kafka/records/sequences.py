@@ -48,7 +48,7 @@ class ProducerPartition(NamedTuple):
 class BatchArrival(NamedTuple):
     """One arrival of a batch: its producer, sequence and connection. Later connections have higher numbers."""
 
-    place: ProducerPartition
+    producer: ProducerPartition
     base_sequence: int
     connection: int
 
@@ -82,7 +82,7 @@ class RefusedBatchTracker:
 
     def is_next(self, arrival: BatchArrival) -> bool:
         """Whether the batch was refused on this connection, and none before it has come since then."""
-        refused = self._refused.get(arrival.place, {})
+        refused = self._refused.get(arrival.producer, {})
         if refused.get(arrival.base_sequence) != arrival.connection:
             return False
         sequences = list(refused)
@@ -91,12 +91,12 @@ class RefusedBatchTracker:
 
     def refuse(self, arrival: BatchArrival) -> None:
         """Record that the batch was refused."""
-        refused = self._refused.pop(arrival.place, {})
+        refused = self._refused.pop(arrival.producer, {})
         refused.pop(arrival.base_sequence, None)
         refused[arrival.base_sequence] = arrival.connection
         if len(refused) > REFUSED_BATCHES:
             del refused[next(iter(refused))]
-        self._refused[arrival.place] = refused
+        self._refused[arrival.producer] = refused
         if len(self._refused) > REMEMBERED:
             del self._refused[next(iter(self._refused))]
 
@@ -115,7 +115,7 @@ class RefusedBatchTracker:
                 raise come_again(error.message) from error
             else:
                 raise
-        self._refused.pop(arrival.place, None)
+        self._refused.pop(arrival.producer, None)
 
 
 _REFUSED = StateKey[RefusedBatchTracker]()

@@ -16,7 +16,7 @@ from penstock.node.coordinators.queue.messages import (
     WorkerResponse,
 )
 from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.shares.session import JobPlace
+from penstock.node.listeners.kafka.shares.session import JobPosition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_SETTLEMENTS
 from penstock.protocol.reasons import Reason
@@ -39,9 +39,11 @@ class Refusal(NamedTuple):
 NO_REFUSAL = Refusal(ErrorCode.NONE, None)
 
 
-def actions_of(place: TopicPartition, ranges: Sequence[AcknowledgedRange], room: int) -> list[tuple[JobPlace, int]]:
+def actions_of(
+    partition: TopicPartition, ranges: Sequence[AcknowledgedRange], room: int
+) -> list[tuple[JobPosition, int]]:
     """Return each acknowledged job of a partition with its action, at most `room`. Raises INVALID_ARGUMENT."""
-    found: list[tuple[JobPlace, int]] = []
+    found: list[tuple[JobPosition, int]] = []
     former = -1
     for first, last, types in ranges:
         count = last - first + 1
@@ -54,7 +56,7 @@ def actions_of(place: TopicPartition, ranges: Sequence[AcknowledgedRange], room:
         if unknown := set(types) - ACTIONS.keys():
             raise _invalid(f"{min(unknown)} is no type of acknowledgement")
         actions = [ACTIONS[kind] for kind in types] * (count // len(types))
-        found += (((*place, first + at), action) for at, action in enumerate(actions))
+        found += (((*partition, first + at), action) for at, action in enumerate(actions))
         former = last
     return found
 

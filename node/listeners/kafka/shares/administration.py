@@ -28,8 +28,10 @@ def listed_here(context: RequestContext) -> Iterator[str]:
     """Yield the queues that this node lists. Each is listed by one node: clients ask all."""
     services = context.services
     for name in sorted(services.image.queues):
-        place = services.image.offsets_partition(name)
-        if services.config.node_id == (services.queues.router.coordinator_of(name) if place is None else place.leader):
+        partition = services.image.offsets_partition(name)
+        if services.config.node_id == (
+            services.queues.router.coordinator_of(name) if partition is None else partition.leader
+        ):
             yield name
 
 

@@ -142,15 +142,15 @@ class ShareExchange:
 
     def _settlements(self) -> list[Settlement]:
         settlements: list[Settlement] = []
-        for place, ranges in self._request.named.items():
+        for partition, ranges in self._request.named.items():
             if not ranges:
                 continue
             try:
-                topic_of(self._context, place[0])
-                self._services.locator.known(*place)
-                actions = actions_of(place, ranges, MAX_SETTLEMENTS - len(settlements))
+                topic_of(self._context, partition[0])
+                self._services.locator.known(*partition)
+                actions = actions_of(partition, ranges, MAX_SETTLEMENTS - len(settlements))
             except PenstockError as error:
-                self.acknowledge_refusals[place] = _acknowledge_refusal(error)
+                self.acknowledge_refusals[partition] = _acknowledge_refusal(error)
             else:
                 settlements += self._sessions.numbered(self._session, actions)
         return settlements
@@ -193,15 +193,15 @@ class ShareExchange:
     def _led(self) -> tuple[TopicPartition, ...]:
         """Return the session's partitions that the member may read here, and refuse the others."""
         led = []
-        for place in sorted(self._session.partitions):
+        for partition in sorted(self._session.partitions):
             try:
-                topic_of(self._context, place[0])
-                self._services.locator.leader_of(*place)
+                topic_of(self._context, partition[0])
+                self._services.locator.leader_of(*partition)
             except PenstockError as error:
                 code = expected("ShareFetch", error, code_for(error, by_id=True))
-                self.fetch_refusals[place] = Refusal(code, error.message)
+                self.fetch_refusals[partition] = Refusal(code, error.message)
             else:
-                led.append(place)
+                led.append(partition)
         return tuple(led)
 
     def _allowance(self, max_bytes: int) -> tuple[float, int]:

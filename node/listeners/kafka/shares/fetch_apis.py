@@ -97,15 +97,15 @@ def _fetched(request: ShareRequest, exchange: ShareExchange, image: MetadataImag
     for job in sorted(exchange.jobs, key=lambda job: job.offset):
         jobs.setdefault(job[:2], []).append(job)
     found, leaders = {}, set()
-    for place in {**request.named, **exchange.fetch_refusals, **jobs}:
-        refusal, own = exchange.fetch_refusals.get(place, NO_REFUSAL), jobs.get(place, ())
-        leader, topic = leader_after(refusal.code, image, *place), image.topics.get(place[0])
+    for partition in {**request.named, **exchange.fetch_refusals, **jobs}:
+        refusal, own = exchange.fetch_refusals.get(partition, NO_REFUSAL), jobs.get(partition, ())
+        leader, topic = leader_after(refusal.code, image, *partition), image.topics.get(partition[0])
         leaders |= {leader} if leader else set()
         append_time = topic is not None and topic.config.timestamp_type == TIMESTAMP_TYPE_APPEND
-        found[place] = fetching.PartitionData(
-            place[1],
+        found[partition] = fetching.PartitionData(
+            partition[1],
             *refusal,
-            *exchange.acknowledge_refusals.get(place, NO_REFUSAL),
+            *exchange.acknowledge_refusals.get(partition, NO_REFUSAL),
             fetching.LeaderIdAndEpoch(*(leader or _NO_LEADER)),
             record_batches(own, append_time=append_time),
             acquired_ranges(own),

@@ -35,7 +35,7 @@ EVICTABLE_MS = 60_000
 """In a full node, a session that has been unused for this long is evicted for a new one."""
 SWEEP_MS = 10_000
 
-JobPlace: TypeAlias = tuple[bytes, int, int]
+JobPosition: TypeAlias = tuple[bytes, int, int]
 """Topic id, partition, offset."""
 
 
@@ -88,7 +88,7 @@ class ShareSession:
         self.openings = 0
         """Rises when the session is reopened or ends. The client then ignores responses to earlier fetches."""
         self.partitions: set[TopicPartition] = set()
-        self.leases: OrderedDict[JobPlace, bytes] = OrderedDict()
+        self.leases: OrderedDict[JobPosition, bytes] = OrderedDict()
         """The numbers of the leases that were sent and not acknowledged, oldest first."""
         self.used_ms = 0
         self.lease_ms = 0
@@ -179,21 +179,21 @@ class ShareSessions:
         """Record the leases of jobs that are sent to the member."""
         leases, before = session.leases, len(session.leases)
         for job in jobs:
-            place = job[:3]
-            leases[place] = lease
-            leases.move_to_end(place)
+            position = job[:3]
+            leases[position] = lease
+            leases.move_to_end(position)
         for _ in range(len(leases) - min(MAX_SESSION_LEASES, MAX_LEASES - self._leases + before)):
             leases.popitem(last=False)
         self._leases += len(leases) - before
         session.lease_ms = lease_ms
 
-    def numbered(self, session: ShareSession, acknowledged: Sequence[tuple[JobPlace, int]]) -> list[Settlement]:
+    def numbered(self, session: ShareSession, acknowledged: Sequence[tuple[JobPosition, int]]) -> list[Settlement]:
         """Return the settlements for jobs and their actions, and forget the leases that they end."""
         leases, before = session.leases, len(session.leases)
         settlements = []
-        for place, action in acknowledged:
-            lease = leases.get(place, b"") if action == EXTEND else leases.pop(place, b"")
-            settlements.append(Settlement(*place, lease, action, by_member=True))
+        for position, action in acknowledged:
+            lease = leases.get(position, b"") if action == EXTEND else leases.pop(position, b"")
+            settlements.append(Settlement(*position, lease, action, by_member=True))
         self._leases -= before - len(leases)
         return settlements
 
@@ -206,9 +206,9 @@ class ShareSessions:
         """
         session = self._drop(key)
         return [
-            Settlement(*place, lease, AGAIN, reason=UNSETTLED_REASON, by_member=True)
-            for place, lease in session.leases.items()
-            if place[:2] in session.partitions
+            Settlement(*position, lease, AGAIN, reason=UNSETTLED_REASON, by_member=True)
+            for position, lease in session.leases.items()
+            if position[:2] in session.partitions
         ]
 
     def _evict(self, now_ms: int) -> bool:
