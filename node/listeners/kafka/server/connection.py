@@ -15,6 +15,7 @@ import logging
 import socket
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from enum import Enum, auto
 from functools import partial
 from typing import Any, NamedTuple, cast
 
@@ -98,6 +99,22 @@ LONG_POLLS = FETCHES | {11, 14}
 """The fetches, JoinGroup and SyncGroup, which wait for as long as their clients wish."""
 LONG_POLL_BYTES = 128 << 10
 """A long poll above this size is large. A waiting connection may not keep this much of a full pool for long."""
+
+
+class _Phase(Enum):
+    """The phase of a connection's life. OPEN leads to CLOSED, directly or through ABORTED or DRAINING."""
+
+    OPEN = auto()
+    ABORTED = auto()
+    """The node has aborted the transport, and waits for `connection_lost`."""
+    DRAINING = auto()
+    """The transport is lost, but Produce requests with acks=0 may still have to begin."""
+    CLOSED = auto()
+    """The connection has not been accepted, has ended, or was passed on to gRPC."""
+
+
+_OPEN, _ABORTED, _DRAINING, _CLOSED = _Phase.OPEN, _Phase.ABORTED, _Phase.DRAINING, _Phase.CLOSED
+"""Aliases, because looking up a member of an enum costs as much as a call."""
 
 
 class KafkaListenerState:
@@ -188,9 +205,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._held = 0  # the bytes held for requests that are not parsed yet
         self._may_write = True
         self._may_read = True
-        self._is_open = False
-        self._is_lost = False  # but still open: requests without acknowledgements have yet to begin
-        self._is_aborted = False
+        self._phase = _CLOSED
         self._has_shed = False
         self._is_in_line = False  # its next request is not parsed until the loop has time for it
         self.is_stranger = False
@@ -208,7 +223,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._blocked_s = 0.0  # when the client was last seen to take responses, while some wait
         self._unread = 0  # how many bytes waited then
 
-    # ---- of asyncio
+    # ---- asyncio's callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Count the connection, or refuse it."""
@@ -240,7 +255,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         stream.set_write_buffer_limits(1, 0)  # a response keeps all its memory until its last byte is sent
         shared.connections[self.info.id] = self
         shared.services.quotas.connected.add(self)
-        self._is_open = True
+        self._phase = _OPEN
         if shared.authenticator.must_log_in(self.info):
             self.is_stranger, self._frames.limit = True, frames.MAX_STRANGER_BYTES
             self._account.expect_login(self.abort, partial(self.refuse, "it has not logged in in time"))
@@ -265,7 +280,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._send_times.received(nbytes, now_s - self._resumed_s)
         self._frames.received(nbytes)
         self._take_all()
-        if self.is_stranger and self._is_open:
+        if self.is_stranger and self._phase is not _CLOSED:
             self._stranger_bytes += nbytes
             if self._stranger_bytes > STRANGER_BYTES:
                 self.refuse(f"it has sent {self._stranger_bytes} bytes without a login")
@@ -295,11 +310,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel this client's work. Appended batches stay, and Produce requests with acks=0 are still processed."""
         del exc
-        may_go_on = self._is_open and not self._is_aborted and not self.is_stranger
+        may_go_on = self._phase is _OPEN and not self.is_stranger
         self._pieces.clear()
         self._release_responses()
         if may_go_on and (self._frames.is_behind or any(map(_is_unacknowledged, self._waiting))):
-            self._is_lost, self._may_write = True, True
+            self._phase, self._may_write = _DRAINING, True
             self._shared.memory.leave(self)
             if self._waiting and not _is_unacknowledged(self._waiting[0]):
                 self._throttle.close()
@@ -308,7 +323,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._end()
 
     def _end(self) -> None:
-        self._is_open = self._is_lost = False
+        self._phase = _CLOSED
         self._forget()
         self._admission.close()
         self._throttle.close()
@@ -337,7 +352,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 if not self._take(frame):
                     self._is_in_line = True
                     self._frames.put_back(frame)
-                if not self._is_open or self._is_aborted:
+                if self._phase is _CLOSED or self._phase is _ABORTED:
                     return
                 may_take = bool(self._frames.untaken) and self._may_take()
         except frames.GrpcPrefaceError:
@@ -348,7 +363,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             return
         held, self._held = self._held, self._frames.keep()
         if held or self._held:
-            if not self._is_lost:
+            if self._phase is not _DRAINING:
                 self._low_watermark.expect(self._frames.missing_bytes)
             self._count(self._held - held, self._held - held)
         if not self._held:
@@ -456,13 +471,13 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Continue after something that the connection waited for has happened."""
         self._begin_next()
         self._go_on()
-        if self._is_lost and not self._running and not self._waiting and not self._is_in_line:
+        if self._phase is _DRAINING and not self._running and not self._waiting and not self._is_in_line:
             self._end()
 
     def _begin_next(self) -> None:
         waiting = self._waiting
-        while waiting and self._is_open:
-            if self._is_lost and not _is_unacknowledged(waiting[0]):
+        while waiting and self._phase is not _CLOSED:
+            if self._phase is _DRAINING and not _is_unacknowledged(waiting[0]):
                 self._count(-waiting.popleft().weight)
             elif self._may_begin(waiting[0].api, waiting[0].size, waiting[0]):
                 self._begin(waiting.popleft())
@@ -505,7 +520,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     # ---- responses
 
     def _answered(self, pending: _PendingResponse, future: "asyncio.Future[Any]") -> None:
-        if future.cancelled() or not self._is_open:
+        if future.cancelled() or self._phase is _CLOSED:
             return
         request = pending.request
         if request.api.key == throttling.PRODUCE:
@@ -526,7 +541,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._pause, self.info.rest_s = self._loop.call_later(self.info.rest_s, self._resume), 0.0
             self.check_room()
         self._deliver()
-        if self._bytes or not self._may_read or self._is_lost:  # else nothing waits for this answer
+        if self._bytes or not self._may_read or self._phase is _DRAINING:  # else nothing waits for this answer
             self._proceed()
 
     def _follow_login(self) -> None:
@@ -577,7 +592,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         sent, so large ones would wait unseen. And its buffer never shrinks, so the other pieces wait here.
         """
         unsent, self._unsent = self._unsent, []
-        if unsent and self._is_open and not self._is_lost and not self._is_aborted:
+        if unsent and self._phase is _OPEN:
             if self._has_probed:
                 unsent[0], self._has_probed = unsent[0][1:], False
             if self.info.is_encrypted:
@@ -625,14 +640,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _go_on(self) -> None:
         """Parse the requests that have already arrived, then resume reading if there is room."""
-        if self._is_open and self._frames.is_behind and not self._is_aborted and self._may_take():
+        if self._frames.is_behind and self._phase in (_OPEN, _DRAINING) and self._may_take():
             self._take_all()
         else:
             self.check_room()
 
     def check_room(self) -> None:
         """Pause or resume reading, as the limits require."""
-        if not self._is_open or self._is_lost or self.is_stranger:
+        if self._phase is _CLOSED or self._phase is _DRAINING or self.is_stranger:
             return
         has_room = self._may_go_on()
         if has_room and self._bytes:
@@ -758,10 +773,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.abort()
 
     def _pass_on(self) -> None:
-        if self.info.on_close or self._running or self._waiting or self._is_lost or self in self._shared.blocked:
+        is_used = self.info.on_close or self._running or self._waiting or self in self._shared.blocked
+        if is_used or self._phase is _DRAINING:
             self.refuse("it continued with gRPC")
             return
-        self._is_open = False
+        self._phase = _CLOSED
         self._forget()
         self._transport.set_write_buffer_limits(MAX_UNSENT_BYTES)
         self._shared.pass_on(self._transport, self._frames.rest())
@@ -806,10 +822,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def abort(self) -> None:
         """End the connection at once."""
-        if self._is_lost:
+        if self._phase is _DRAINING:
             self._end()
         else:
-            self._is_aborted = True
+            if self._phase is _OPEN:
+                self._phase = _ABORTED
             self._release_responses()
             self._transport.abort()
 

@@ -41,7 +41,7 @@ async def sent(server: Server, data: bytes) -> AsyncIterator[SimpleNamespace]:
 
 
 async def has_ended(client: SimpleNamespace) -> None:
-    await until(lambda: not client.served._is_open)
+    await until(lambda: client.served._phase is connection._CLOSED)
 
 
 @pytest.fixture
@@ -117,7 +117,7 @@ async def test_a_request_waits_unparsed_for_a_turn_with_room_and_outlasts_its_co
         await until(lambda: turn.line)
         assert (begun, client.served._may_read) == ([], False)
         client.served._transport.abort()
-        await until(lambda: client.served._is_lost)
+        await until(lambda: client.served._phase is connection._DRAINING)
         turn._renew()
         await has_ended(client)
     assert begun == [0, 0, 0]
@@ -156,7 +156,7 @@ async def test_a_request_must_arrive_at_some_pace(server, arriving_s, silent_s, 
         served.used_s -= silent_s
         served._resumed_s = served.used_s
         listener.close_idle(server.shared)
-        assert served._is_aborted == ends
+        assert served._phase is (connection._ABORTED if ends else connection._OPEN)
 
 
 @pytest.fixture
@@ -189,7 +189,7 @@ async def test_when_memory_for_responses_is_short_only_who_takes_nothing_is_drop
         await slow.reader.readexactly(12 << 20)
         silent.served._unread = 0  # what the sockets' buffers have taken meanwhile is no progress
         listener.close_unread(shared, now_s + 100 * STALLED_S)
-        assert (silent.served._is_aborted, slow.served._is_aborted) == (True, False)
+        assert (silent.served._phase, slow.served._phase) == (connection._ABORTED, connection._OPEN)
 
 
 @pytest.fixture
