@@ -33,7 +33,7 @@ def is_same_host(one: str, other: str) -> bool:
     return (address_of(one) or one) == (address_of(other) or other)
 
 
-# ---- of connections that the node passes on to its gRPC server (see proxy.py)
+# ---- the origins of connections that the node passes on to its gRPC server (see proxy.py)
 # The gRPC server sees such a connection come from the node itself. Without this table, an ACL for 127.0.0.1 would apply
 # to every proxied client, and an ACL that denies another address would apply to none of them.
 

@@ -1,4 +1,4 @@
-// Opens the page that the address names, and knows who looks at it.
+// Opens the page that the address names, and tracks the logged-in user.
 
 import { call } from "./lib/api.js";
 import { fill, h, notify } from "./lib/dom.js";

@@ -6,7 +6,7 @@ import { Cursor, plain } from "./varint.js";
 const MAX_ITEMS = 100_000; // of lists, maps and records together: an item may need no byte at all
 const PRIMITIVE = new Set(["null", "boolean", "int", "long", "float", "double", "bytes", "string"]);
 
-/** Return a function that reads a value from some place on. `others`: schemas with types that the schema uses. */
+/** Return a function that reads a value from a given position on. `others`: schemas with types that the schema uses. */
 export function avroReader(schema, others) {
   const names = new Map();
   for (const one of [...others, schema]) define(one, "", names);

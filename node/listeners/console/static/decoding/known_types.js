@@ -61,7 +61,7 @@ const SCALARS = { double: 1, float: 2, int64: 3, uint64: 4, int32: 5, bool: 8, s
 const [MESSAGE, ENUM] = [11, 14];
 const ZEROS = { BoolValue: false, StringValue: "", BytesValue: "" };
 const camel = (path) => path.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
-/** How Protobuf's JSON shows those that are no plain objects in it. */
+/** The JSON form of the types that Protobuf's JSON does not show as plain objects. */
 const FORMS = {
   Struct: (found) => found.fields ?? {},
   ListValue: (found) => found.values ?? [],

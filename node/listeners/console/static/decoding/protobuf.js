@@ -33,7 +33,7 @@ function parts(data, names) {
   return found;
 }
 
-/** Return a function that reads a message from some place on. `files`: descriptors, that of the message first. */
+/** Return a function that reads a message from a given position on. `files`: descriptors, that of the message first. */
 export function protobufReader(files) {
   const types = knownTypes();
   const roots = files.map((file) => defineFile(file, types));
@@ -98,7 +98,7 @@ function message(cursor, type, types, depth) {
   return type.form ? type.form(found) : found;
 }
 
-/** Return the values of a field. Numbers of a list may come together. */
+/** Return the values of a field. Repeated numbers may be packed. */
 function unpacked(field, wire, value) {
   const isPacked = field.isList && wire === BYTES && ![9, MESSAGE, 12].includes(field.type);
   if (!isPacked) return [value];

@@ -9,7 +9,7 @@ export class Cursor {
     this.view = new DataView(data.buffer, data.byteOffset, data.byteLength);
   }
 
-  /** Return the place of the next bytes, and go behind them. */
+  /** Return the position of the next bytes, and skip them. */
   skip(size) {
     if (size < 0 || this.at + size > this.end) throw new Error("the data ends too early");
     const at = this.at;
@@ -39,7 +39,7 @@ export class Cursor {
   }
 }
 
-/** Return a number as JavaScript counts, where that is exact. */
+/** Convert a BigInt to a Number, if that is exact. */
 export function plain(number) {
   return number >= Number.MIN_SAFE_INTEGER && number <= Number.MAX_SAFE_INTEGER ? Number(number) : number;
 }

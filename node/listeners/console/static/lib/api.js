@@ -1,6 +1,6 @@
 // Calls the node. Each call is an operation of its gRPC API, or of the console's own, with JSON.
 
-/** What the node answers instead of a result. `status`: of HTTP; 0: there was no answer. */
+/** An error from the node. `status` is the HTTP status, or 0 if there was no answer. */
 export class CallError extends Error {
   constructor(status, reason, message) {
     super(message);
@@ -29,7 +29,7 @@ export async function call(name, request = {}, signal = undefined) {
   throw new CallError(response.status, answer.reason ?? "", answer.message ?? `The node answered ${response.status}.`);
 }
 
-/** Whether an error only says that somebody has gone to another page. */
+/** Whether an error only says that the user has gone to another page. */
 export function isAbort(error) {
   return error.name === "AbortError";
 }

@@ -42,7 +42,7 @@ export function fromHex(text) {
   return Uint8Array.from(digits.match(/../g) ?? [], (pair) => parseInt(pair, 16));
 }
 
-/** Return 16 bytes a line: place, digits and characters. */
+/** Return 16 bytes a line: offset, digits and characters. */
 export function hexDump(data) {
   const lines = [];
   for (let at = 0; at < data.length; at += 16) {

@@ -36,7 +36,7 @@ export function fill(element, ...children) {
   add(element, ...children);
 }
 
-/** Tell something that needs no answer. Screen readers say it. */
+/** Show a notification, which screen readers announce. */
 export function notify(text, isError = false) {
   const notice = document.getElementById("notice");
   fill(notice, h("p", { class: isError ? "error" : "" }, text));

@@ -40,7 +40,7 @@ export function time(ms) {
   return new Date(ms - date.getTimezoneOffset() * 60_000).toISOString().replace("T", " ").replace("Z", "");
 }
 
-/** For the tooltip of a time. */
+/** Return the tooltip of a time. */
 export function timeTitle(ms) {
   const date = new Date(ms);
   if (Number.isNaN(date.getTime())) return "";

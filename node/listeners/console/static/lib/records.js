@@ -1,4 +1,4 @@
-// Records as the pages use them, and in the forms in which people take them along.
+// Records as the pages use them, and in the forms in which users copy or download them.
 
 import { call } from "./api.js";
 import { textOf, toBase64 } from "./bytes.js";

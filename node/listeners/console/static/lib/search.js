@@ -7,7 +7,7 @@ import { sum } from "./measures.js";
 const ASKED = 50;
 
 export class Search {
-  /** `request`: of ReadRecords. */
+  /** `request` is a ReadRecords request. */
   constructor(request) {
     this.request = request;
     this.spans = null; // what is left; null: it has not begun
@@ -19,7 +19,7 @@ export class Search {
     return this.spans !== null && !this.spans.length;
   }
 
-  /** Records that are left, at most. */
+  /** An upper bound on the records that are left to search. */
   get left() {
     return sum((this.spans ?? []).map((span) => Number(span.end) - Number(span.start)));
   }

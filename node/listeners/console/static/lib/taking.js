@@ -1,4 +1,4 @@
-// Taking things along: the clipboard, and files.
+// Copying to the clipboard, and downloading files.
 
 import { notify } from "./dom.js";
 

@@ -1,4 +1,4 @@
-// What the pages have in common: loading, errors, and repeating while somebody looks.
+// What the pages have in common: loading, errors, and refreshing while the page is visible.
 
 import { add, fill, h } from "./dom.js";
 import { isAbort } from "./api.js";
@@ -27,7 +27,7 @@ export function failure(error, retry) {
   );
 }
 
-/** Do something now and then, until the signal ends it. It rests while the page is hidden, and after errors. */
+/** Repeat some work until the signal ends it. It pauses while the page is hidden, and after errors. */
 export async function repeat(work, everyMs, signal) {
   while (!signal.aborted) {
     if (!document.hidden) {

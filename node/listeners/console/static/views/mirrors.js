@@ -10,7 +10,7 @@ import { badge, guarded, heading, refreshed, repeat } from "../lib/view.js";
 const EVERY_MS = 3_000;
 const MS_PER_TOPIC = 5; // long lists are loaded less often
 
-/** By status, the worst first: [text, kind, what to do]. */
+/** How each status is shown, the worst first: [text, kind, what to do]. */
 const STATUSES = {
   MIRROR_STATUS_STOPPED: ["stopped", "bad"],
   MIRROR_STATUS_NOT_RUNNING: ["not running", "warn", "No mirror reports on this topic. Start “penstock mirror run”; it goes on where it was."],

@@ -84,7 +84,7 @@ export async function showQueue(main, state) {
   if (isThere) await repeat(() => refreshed(stale, load, signal), EVERY_MS, signal);
 }
 
-/** `changed`: called after a change. */
+/** `changed` is called after a change. */
 function actions({ queue, settings }, rights, changed) {
   const button = (text, onclick) => h("button", { type: "button", onclick }, text);
   const letters = settings.dead_letter_topic;

@@ -48,7 +48,7 @@ class Records {
     await this.run();
   }
 
-  /** Elements for j and k. */
+  /** The elements that the keys j and k move through. */
   keys() {
     const move = (by) => () => {
       const at = this.entries.findIndex((entry) => entry.place === this.place);

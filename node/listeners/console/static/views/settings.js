@@ -49,7 +49,7 @@ function kindOf({ name, type, unlimited = "", choices }) {
   return type === "BYTE_LIMIT" || name.endsWith("_bytes") ? SIZE : NUMBER;
 }
 
-/** By the name in TopicConfig: name in the command line, kind, meaning. */
+/** For each field of TopicConfig: its name in the command line, its kind, and its meaning. */
 const SETTINGS = Object.fromEntries(TOPIC_SETTINGS.map((one) => [one.field, [one.name, kindOf(one), one.summary]]));
 
 function parseDuration(text) {

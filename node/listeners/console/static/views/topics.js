@@ -73,7 +73,7 @@ export function showTopics(main, { params, signal, console: where }) {
   fill(main, heading("Topics", where.may_create_topics ? create : null), h("div", { class: "toolbar" }, search, internal), content);
 }
 
-/** Return how a topic is, as a word. */
+/** Return a topic's state as a word. */
 export function stateOf(topic) {
   if (topic.offline) return badge(`${count(topic.offline)} without leader`, "bad");
   if (topic.under_replicated) return badge(`${count(topic.under_replicated)} not in sync`, "warn");
