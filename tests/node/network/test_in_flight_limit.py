@@ -108,12 +108,12 @@ async def test_little_requests_wait_above_the_limit(node: SimpleNamespace) -> No
 def test_there_is_room_for_what_the_node_answers_in_half_a_second(answered_mib: int, room_mib: int) -> None:
     now_s = 0.0
     unanswered = InFlightLimit(64 * MIB, lambda: now_s)
-    while unanswered.enter(MIB, is_little=False):
+    while unanswered.enter(MIB, is_small=False):
         pass
     unanswered.add(answered_mib * MIB)
     unanswered.remove(answered_mib * MIB)
     now_s = 1.0
-    while unanswered.enter(MIB, is_little=False):
+    while unanswered.enter(MIB, is_small=False):
         pass
     assert unanswered.used == (room_mib + 1) * MIB, "the last one may exceed it"
 
@@ -160,7 +160,7 @@ async def test_calls_wait_their_turn_and_only_as_many_go_on_as_there_is_room_for
         await unanswered.hold(400)
         served.append(number)
         await ends[number].wait()
-        unanswered.remove(400, is_little=True)
+        unanswered.remove(400, is_small=True)
 
     calls = [asyncio.create_task(call(number)) for number in range(6)]
     await settle()
@@ -179,15 +179,15 @@ async def test_calls_wait_their_turn_and_only_as_many_go_on_as_there_is_room_for
 async def test_a_partition_that_stands_still_does_not_keep_the_others_out() -> None:
     now_s = 0.0
     unanswered = InFlightLimit(64 * MIB, lambda: now_s)
-    assert unanswered.enter(2 * LEAST_BYTES, is_little=False)  # and is never answered
-    assert not unanswered.enter(MIB, is_little=False)
+    assert unanswered.enter(2 * LEAST_BYTES, is_small=False)  # and is never answered
+    assert not unanswered.enter(MIB, is_small=False)
 
     def wait_on() -> None:
         nonlocal now_s
         now_s += 1
         assert now_s <= 2
 
-    await unanswered.turn(MIB, is_little=False, every_s=0, waits_on=wait_on)
+    await unanswered.turn(MIB, is_small=False, every_s=0, waits_on=wait_on)
     assert unanswered.used == 2 * LEAST_BYTES + MIB
 
 
@@ -213,10 +213,10 @@ async def test_at_the_limit_little_and_large_requests_take_turns() -> None:
         return sum(call.done() for call in little), sum(call.done() for call in large)
 
     assert await entered() == (18, 0)
-    unanswered.remove(60_000, is_little=True)
+    unanswered.remove(60_000, is_small=True)
     assert await entered() == (19, 1)
     unanswered.remove(100_000)
-    unanswered.remove(60_000, is_little=True)
+    unanswered.remove(60_000, is_small=True)
     assert await entered() == (20, 2)
     for call in (*little, *large):
         call.cancel()
@@ -226,13 +226,13 @@ async def test_at_the_limit_little_and_large_requests_take_turns() -> None:
 async def test_answers_to_little_requests_do_not_hide_a_partition_that_stands_still() -> None:
     now_s = 0.0
     unanswered = InFlightLimit(64 * MIB, lambda: now_s)
-    assert unanswered.enter(2 * LEAST_BYTES, is_little=False)  # and is never answered
-    assert not unanswered.enter(MIB, is_little=False)
+    assert unanswered.enter(2 * LEAST_BYTES, is_small=False)  # and is never answered
+    assert not unanswered.enter(MIB, is_small=False)
     for _ in range(100):
         await unanswered.hold(60_000)
-        unanswered.remove(60_000, is_little=True)
+        unanswered.remove(60_000, is_small=True)
     now_s += 1
-    assert unanswered.enter(MIB, is_little=False)
+    assert unanswered.enter(MIB, is_small=False)
 
 
 async def test_a_kafka_connection_gives_back_each_request_as_what_it_was_counted() -> None:
@@ -242,8 +242,8 @@ async def test_a_kafka_connection_gives_back_each_request_as_what_it_was_counted
         assert turns.may_begin(size)
         kinds.append(turns.begin())
     assert kinds == [True, True, False, False]
-    turns.answered(100, is_little=True)
-    turns.answered(MIB, is_little=False)
+    turns.answered(100, is_small=True)
+    turns.answered(MIB, is_small=False)
     assert turns.may_begin(400)
     assert (unanswered.used, unanswered._large_bytes) == (900, 300)
     turns.close()
