@@ -423,8 +423,8 @@ class RaftNode:
             self._end(TwinError(f"{text}, which is this one: {advice}. To replace the other process, stop that first"))
 
     def _format_command(self, node_id: int | str) -> str:
-        place, cluster = shlex.quote(str(self.config.data_dir)), shlex.quote(self.cluster_id)
-        return f"penstockd format --join --data-dir {place} --node-id {node_id} --cluster-id {cluster}"
+        data_dir, cluster = shlex.quote(str(self.config.data_dir)), shlex.quote(self.cluster_id)
+        return f"penstockd format --join --data-dir {data_dir} --node-id {node_id} --cluster-id {cluster}"
 
     def _end(self, error: BaseException) -> None:
         self._status = self._status._replace(leader=None, is_leader=False)

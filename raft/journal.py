@@ -81,7 +81,7 @@ class RaftJournal:
 
     def _check_continuity(self) -> None:
         entries, snapshot = self._entries, self.snapshot
-        if any(entry.index != entries[0].index + place for place, entry in enumerate(entries)):
+        if any(entry.index != entries[0].index + position for position, entry in enumerate(entries)):
             raise damaged("its entries are not consecutive")
         if not entries:
             if snapshot:
@@ -92,8 +92,8 @@ class RaftJournal:
             if first != FIRST_INDEX:
                 raise damaged(f"it begins at entry {first}, but has no snapshot")
         elif not first <= snapshot.index <= last or entries[snapshot.index - first].term != snapshot.term:
-            place = f"entry {snapshot.index} of term {snapshot.term}"
-            raise damaged(f"its entries {first} to {last} do not contain the snapshot's {place}")
+            last_entry = f"entry {snapshot.index} of term {snapshot.term}"
+            raise damaged(f"its entries {first} to {last} do not contain the snapshot's {last_entry}")
 
     # --- pysyncobj's interface -------------------------------------------------------------------------------------
 
@@ -217,8 +217,8 @@ class RaftJournal:
 
         If the log contains its last entry, later entries are kept. Else the log is replaced.
         """
-        place = snapshot.index - self._entries[0].index
-        matches = 0 <= place < len(self._entries) and self._entries[place].term == snapshot.term
+        position = snapshot.index - self._entries[0].index
+        matches = 0 <= position < len(self._entries) and self._entries[position].term == snapshot.term
         self.snapshot = self._new_snapshot = snapshot
         if not matches:
             self.clear()

@@ -231,10 +231,10 @@ def _fill(file: Path, reserve: int, fill: Callable[[Any], None]) -> None:
         environment.close()
 
 
-def _environment(place: Path, *, create: bool) -> Any:
-    """Open LMDB in a directory. With `create`, create the file `place` itself, which must not exist."""
+def _environment(path: Path, *, create: bool) -> Any:
+    """Open LMDB in a directory. With `create`, create the file `path` itself, which must not exist."""
     return lmdb.open(
-        str(place),
+        str(path),
         map_size=MAP_BYTES,
         max_dbs=len(DATABASES),
         subdir=not create,

@@ -64,7 +64,7 @@ DEFINITE = frozenset(
         FAIL_REASON.REQUEST_DENIED,
     }
 )
-"""With these reasons, a command was not applied and never will be. All others except SUCCESS leave that open."""
+"""The reasons with which a command was not applied and never will be. All others except SUCCESS leave that open."""
 
 NEVER = float("-inf")
 REOPEN_S = 0.03

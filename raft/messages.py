@@ -14,8 +14,8 @@ class MalformedMessageError(Exception):
 
 
 def _vote_fields(message: Message) -> dict[str, Any]:
-    place = {"last_index": message["last_log_index"], "last_term": message["last_log_term"]}
-    return place | {"journal_id": message["journal_id"]}
+    fields = {"last_index": message["last_log_index"], "last_term": message["last_log_term"]}
+    return fields | {"journal_id": message["journal_id"]}
 
 
 def _encode_vote(message: Message) -> dict[str, Any]:
@@ -108,15 +108,15 @@ def encode(message: Message) -> raft_pb2.RaftMessage:
 def _decode_append(record: Any) -> Message:
     start = record.previous_index + 1
     entries = [RaftLogEntry(entry.command, start + at, entry.term) for at, entry in enumerate(record.entries)]
-    place = {"prevLogIdx": record.previous_index, "prevLogTerm": record.previous_term}
+    fields = {"prevLogIdx": record.previous_index, "prevLogTerm": record.previous_term}
     if record.HasField("acknowledged_by"):
-        place["acknowledged_by"] = record.acknowledged_by
-    return {"type": "append_entries", "commit_index": record.commit_index, "entries": entries, **place}
+        fields["acknowledged_by"] = record.acknowledged_by
+    return {"type": "append_entries", "commit_index": record.commit_index, "entries": entries, **fields}
 
 
 def _decode_chunk(record: Any) -> Message:
-    place = (record.snapshot_index, record.snapshot_term, record.size, record.crc, record.position)
-    return {"type": "snapshot_chunk", "chunk": SnapshotChunk(*place, record.data, record.data_crc, record.sequence)}
+    fields = (record.snapshot_index, record.snapshot_term, record.size, record.crc, record.position)
+    return {"type": "snapshot_chunk", "chunk": SnapshotChunk(*fields, record.data, record.data_crc, record.sequence)}
 
 
 def _decode_append_answer(record: Any) -> Message:
@@ -128,8 +128,8 @@ def _decode_append_answer(record: Any) -> Message:
 
 
 def _decode_progress(record: Any) -> Message:
-    place = {"index": record.snapshot_index, "received": record.received, "sequence": record.sequence}
-    return {"type": "snapshot_progress", **place}
+    fields = {"index": record.snapshot_index, "received": record.received, "sequence": record.sequence}
+    return {"type": "snapshot_progress", **fields}
 
 
 def _decode_forward_answer(record: Any) -> Message:

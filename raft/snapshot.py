@@ -89,8 +89,8 @@ class SnapshotSender:
         self._asked_at, self._awaiting = now, True
         frame = self.snapshot.frame
         data = b"" if position is None else frame[position : position + self._chunk_bytes]
-        place = (self.snapshot.index, self.snapshot.term, len(frame), self._crc)
-        return SnapshotChunk(*place, position or 0, data, zlib.crc32(data), self._sequence)
+        frame_fields = (self.snapshot.index, self.snapshot.term, len(frame), self._crc)
+        return SnapshotChunk(*frame_fields, position or 0, data, zlib.crc32(data), self._sequence)
 
     def is_due(self, now: float, patience: float) -> bool:
         """Whether to send a question: nothing was sent yet, or the answer is late."""

@@ -25,7 +25,7 @@ COMMIT_BYTES = 1024 * 1024
 """The size limit of the batches in one commit. The last write may exceed it."""
 SHORT_BYTES = 256 * 1024
 """A commit that has no more than this is short."""
-LITTLE_BYTES = 64 * 1024
+SMALL_BYTES = 64 * 1024
 """A log that has no more than this to write does not wait for its turn."""
 
 
@@ -56,9 +56,9 @@ class WriteBacklog:
         if not self._lanes and appended_bytes(arrived) <= SHORT_BYTES:
             return arrived
         self._add(arrived)
-        little = self._take_little()
-        self._gave_way = bool(little and self._lanes) and not self._gave_way
-        return little if self._gave_way else little + self._take_turns()
+        small = self._take_small()
+        self._gave_way = bool(small and self._lanes) and not self._gave_way
+        return small if self._gave_way else small + self._take_turns()
 
     def _add(self, writes: Iterable[Write]) -> None:
         for write in writes:
@@ -67,8 +67,8 @@ class WriteBacklog:
             lane.writes.append((write, size))
             lane.bytes += size
 
-    def _take_little(self) -> list[Write]:
-        few = [key for key, lane in self._lanes.items() if lane.bytes <= LITTLE_BYTES]
+    def _take_small(self) -> list[Write]:
+        few = [key for key, lane in self._lanes.items() if lane.bytes <= SMALL_BYTES]
         return [write for key in few for write, _ in self._lanes.pop(key).writes]
 
     def _take_turns(self) -> list[Write]:

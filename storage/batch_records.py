@@ -39,7 +39,7 @@ class RetainedRecord(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Its size in the batch, or about that."""
+        """The record's approximate size in the batch."""
         if isinstance(self.record, KafkaRecordContent):
             return 8 + sum(len(part) for part in self.record if part is not None)
         return self.record.ByteSize()
@@ -68,16 +68,18 @@ class BatchRecords:
             key = record.key if record.HasField("key") else None
             is_tombstone = key is not None and not record.HasField("value")
             yield RetainedRecord(
-                *self._place(record.offset_delta, record.timestamp_delta_ms), key, is_tombstone, record
+                *self._offset_and_time(record.offset_delta, record.timestamp_delta_ms), key, is_tombstone, record
             )
 
     def _of_kafka(self, records: KafkaRecords) -> Iterable[RetainedRecord]:
         columns = zip(records.offset_deltas, records.timestamp_deltas, records.keys, records.values, strict=True)
         for number, (delta, delta_ms, key, value) in enumerate(columns):
             record = KafkaRecordContent(key, value, records.headers.get(number))
-            yield RetainedRecord(*self._place(delta, delta_ms), key, key is not None and value is None, record)
+            yield RetainedRecord(
+                *self._offset_and_time(delta, delta_ms), key, key is not None and value is None, record
+            )
 
-    def _place(self, delta: int, delta_ms: int) -> tuple[int, int]:
+    def _offset_and_time(self, delta: int, delta_ms: int) -> tuple[int, int]:
         batch = self._batch
         time_ms = (
             batch.append_time_ms if batch.timestamp_type == APPEND_TIME else batch.header.base_timestamp_ms + delta_ms

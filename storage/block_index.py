@@ -27,7 +27,7 @@ from penstock.storage.layout import NO_MAXIMUM
 from penstock.storage.rows import ChecksummedRows
 
 PIECE_BYTES = 4096 - 16 - layout.CRC_BYTES
-"""With LMDB's header and the CRC, a piece fills a page."""
+"""The size of a piece, which fills a page together with LMDB's header and the CRC."""
 NEVER = 2**63 - 1
 SOON_MS = 20_000
 """A segment whose deleted records pass the threshold is rewritten after this time. Often the rest is gone by then."""

@@ -129,9 +129,9 @@ class _BlockBuilder:
         plain = b"".join([struct.pack(f">I{count}Q{2 * count}I", count, *self.bases, *ends), *self._heads])
         heads = _PLAIN + plain if count < COMPRESSED_FROM else _ZSTD + bytes(cramjam.zstd.compress(plain, level=1))
         payloads = b"".join(self._payloads)
-        place = (self.bases[0], self.end, INLINE, 0, len(heads), len(payloads), google_crc32c.value(heads))
+        location = (self.bases[0], self.end, INLINE, 0, len(heads), len(payloads), google_crc32c.value(heads))
         sums = (self._size, self._records, self._max_time_ms, self._max_time_ms, self._since_ms)
-        return EncodedBlock(BlockIndexEntry(*place, *sums), heads, payloads)
+        return EncodedBlock(BlockIndexEntry(*location, *sums), heads, payloads)
 
 
 class DecodedBlock:

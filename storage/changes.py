@@ -393,7 +393,7 @@ def _checked(stored: StateStoreTransaction, row: LogRow, step: Compact) -> tuple
     found = [each for each in stored.batches(row).heads(step.start, step.end) if each[0] >= step.start]
     check_replaced(step, tuple((base, head.payload_crc) for base, head in found))
     new = [(base, _head_of(row, base, packed)) for base, packed in step.rows]
-    check_tiling(step, [_place(base, head) for base, head in found], [_place(base, head) for base, head in new])
+    check_tiling(step, [_extent(base, head) for base, head in found], [_extent(base, head) for base, head in new])
     return found, new
 
 
@@ -425,11 +425,11 @@ def check_content(row: LogRow, write: Compact) -> None:
         raise StaleCompactionError(f"partition {row.key}: {text}")
 
 
-Place = tuple[int, int, int]
+BatchExtent = tuple[int, int, int]
 """Base offset, last offset and leader epoch of a batch."""
 
 
-def check_tiling(write: Compact, found: list[Place], new: list[Place]) -> None:
+def check_tiling(write: Compact, found: list[BatchExtent], new: list[BatchExtent]) -> None:
     """Check that each new batch begins and ends where old ones do, and that the leader epochs are the same."""
     epochs = {base: epoch for base, _, epoch in found}
     ends = {last + 1 for _, last, _ in found}
@@ -448,7 +448,7 @@ def _head_of(row: LogRow, base: int, packed: bytes) -> BatchHead:
     return layout.unpack_head(layout.offset_key(row.data, base), memoryview(packed))
 
 
-def _place(base: int, head: BatchHead) -> Place:
+def _extent(base: int, head: BatchHead) -> BatchExtent:
     return base, head.last_offset, head.leader_epoch
 
 

@@ -20,10 +20,10 @@ Portion = tuple[str, int, DamagedBlockError | None]
 
 def portions(store: Store, logs: Iterable[Log], position: str = "") -> Iterator[Portion]:
     """Read from the disk, and report damage as every read does. Any thread may make a step. Raises StorageError."""
-    first, *place = position.split(" ")
+    first, *offsets = position.split(" ")
     for name, log in sorted({str(log.key): log for log in logs if str(log.key) >= first}.items()):
         with suppress(LogDroppedError):
-            yield from _of_log(store, log, *(map(int, place) if name == first else (0, log.state.log_end_offset)))
+            yield from _of_log(store, log, *(map(int, offsets) if name == first else (0, log.state.log_end_offset)))
 
 
 def _of_log(store: Store, log: Log, at: int, end: int) -> Iterator[Portion]:

@@ -7,7 +7,7 @@
 
 #include "compiled_parts.h"
 
-/* The places of fields in the named tuples. */
+/* The indexes of fields in the named tuples. */
 enum { ROW_KEY, DATA, STATE, END_POSITION, ROW_FIELDS = 7 };
 enum { LOG_END = 1, LAST_EPOCH = 3, ACTED_EPOCH, SIZE_BYTES, RECORDS = 7, STATE_FIELDS = 10 };
 enum { BASE_OFFSET, LAST_OFFSET, LEADER_EPOCH, APPEND_TIME, HEADER, PAYLOAD, TIMESTAMP_TYPE, BATCH_FIELDS };
@@ -17,7 +17,7 @@ enum {
 };
 enum { KNOWN_EPOCH, KNOWN_BATCHES, KNOWN_TIME, KNOWN_FIELDS };
 enum { REMEMBERED_FIELDS = 4 };
-/* The places in the argument `tools`. */
+/* The indexes in the argument `tools`. */
 enum { ROW_TYPE, STATE_TYPE, KNOWN_TYPE, REMEMBERED_TYPE, EXTEND, TOOLS };
 
 enum { NO_PRODUCER = -1, NO_TIME = -1, REMEMBERED_BATCHES = 5, UNDO_TIME = 1, UNDO_DROPPED = 2 };
@@ -40,9 +40,9 @@ typedef struct {
 
 /* All functions that return 0 or NULL without an exception have declined. */
 
-static int number_at(PyObject *tuple, int place, int64_t lowest, int64_t highest, int64_t *number)
+static int number_at(PyObject *tuple, int slot, int64_t lowest, int64_t highest, int64_t *number)
 {
-    return number_of(PyTuple_GetItem(tuple, place), number) && *number >= lowest && *number <= highest;
+    return number_of(PyTuple_GetItem(tuple, slot), number) && *number >= lowest && *number <= highest;
 }
 
 static int take_batch(const Append *append, PyObject *given, Batch *batch)
@@ -70,9 +70,9 @@ static int take_batch(const Append *append, PyObject *given, Batch *batch)
            number_at(fields, TRANSACTIONAL, 0, 0, &header[TRANSACTIONAL]) && number_at(fields, CONTROL, 0, 0, &header[CONTROL]);
 }
 
-static PyObject *item_of(PyObject *tuple, Py_ssize_t place)
+static PyObject *item_of(PyObject *tuple, Py_ssize_t slot)
 {
-    return Py_NewRef(PyTuple_GetItem(tuple, place));
+    return Py_NewRef(PyTuple_GetItem(tuple, slot));
 }
 
 /* As layout.pack_undo. */
@@ -84,9 +84,9 @@ static int put_undo(Batch *batch, PyObject *known, PyObject *remembered)
     if (!number_at(known, KNOWN_TIME, INT64_MIN, INT64_MAX, &time_ms) || !is_tuple(oldest, REMEMBERED_FIELDS))
         return 0;
     uint8_t *at = put_number(put_number(batch->undo, is_full ? UNDO_DROPPED : UNDO_TIME, 1), time_ms, 8);
-    for (int place = 0; is_full && place < REMEMBERED_FIELDS; place++) {
-        int is_sequence = place < 2;
-        if (!number_at(oldest, place, 0, is_sequence ? INT32_MAX : INT64_MAX, &number))
+    for (int slot = 0; is_full && slot < REMEMBERED_FIELDS; slot++) {
+        int is_sequence = slot < 2;
+        if (!number_at(oldest, slot, 0, is_sequence ? INT32_MAX : INT64_MAX, &number))
             return 0;
         at = put_number(at, number, is_sequence ? 4 : 8);
     }
@@ -104,8 +104,8 @@ static PyObject *advanced(const Append *append, Batch *batch, PyObject *known)
     Py_ssize_t count = PyTuple_Check(before) ? PyTuple_Size(before) : 0, kept = 0;
     if (count < 1 || count > REMEMBERED_BATCHES || !put_undo(batch, known, before))
         return NULL;
-    for (Py_ssize_t place = count == REMEMBERED_BATCHES; place < count; place++)
-        after[kept++] = item_of(before, place);
+    for (Py_ssize_t slot = count == REMEMBERED_BATCHES; slot < count; slot++)
+        after[kept++] = item_of(before, slot);
     PyObject *newest[] = {
         item_of(PyTuple_GetItem(batch->given, HEADER), BASE_SEQUENCE),
         PyLong_FromLongLong((batch->header[BASE_SEQUENCE] + batch->header[RECORD_COUNT] - 1) & INT32_MAX),
@@ -122,8 +122,8 @@ static int advance_producer(Append *append, Batch *batch)
 {
     PyObject *identity = PyTuple_Pack(2, append->data_id, PyTuple_GetItem(PyTuple_GetItem(batch->given, HEADER), PRODUCER_ID));
     PyObject *newest_first[] = {append->producers, append->changed, append->cache}, *known = NULL;
-    for (int place = 0; place < 3 && identity != NULL && known == NULL && !PyErr_Occurred(); place++)
-        known = Py_XNewRef(PyDict_GetItemWithError(newest_first[place], identity));
+    for (int slot = 0; slot < 3 && identity != NULL && known == NULL && !PyErr_Occurred(); slot++)
+        known = Py_XNewRef(PyDict_GetItemWithError(newest_first[slot], identity));
     PyObject *state = known == NULL ? NULL : advanced(append, batch, known);
     int is_set = state != NULL && PyDict_SetItem(append->producers, identity, state) == 0;
     Py_XDECREF(identity);
@@ -168,8 +168,8 @@ static int add_batch_row(const Append *append, const Batch *batch)
     at = put_number(put_number(at, append->position, 8), crc, 4);
     at = put_number(put_number(at, of[LAST_OFFSET], 8), of[LEADER_EPOCH], 4);
     at = put_number(put_number(put_number(at, of[APPEND_TIME], 8), of[TIMESTAMP_TYPE], 1), (uint64_t)NO_TIME, 8);
-    for (int place = 0; place < HEADER_FIELDS; place++)
-        at = put_number(at, batch->header[place], HEADER_BYTES[place]);
+    for (int slot = 0; slot < HEADER_FIELDS; slot++)
+        at = put_number(at, batch->header[slot], HEADER_BYTES[slot]);
     at = put_number(put_number(at, size, 4), batch->undo_bytes, 1);
     memcpy(at, batch->undo, batch->undo_bytes);
     return add_row(append, append->batch_rows, (Span){keyed, at + batch->undo_bytes}, KEY_BYTES,
@@ -188,19 +188,19 @@ static int add_batch(Append *append, PyObject *given)
     return 1;
 }
 
-static void replace(PyObject **items, int place, PyObject *item)
+static void replace(PyObject **items, int slot, PyObject *item)
 {
-    Py_DECREF(items[place]);
-    items[place] = item;
+    Py_DECREF(items[slot]);
+    items[slot] = item;
 }
 
 static PyObject *new_row(const Append *append, PyObject *former, int64_t size_bytes)
 {
     PyObject *row[ROW_FIELDS], *state[STATE_FIELDS];
-    for (int place = 0; place < ROW_FIELDS; place++)
-        row[place] = item_of(former, place);
-    for (int place = 0; place < STATE_FIELDS; place++)
-        state[place] = item_of(row[STATE], place);
+    for (int slot = 0; slot < ROW_FIELDS; slot++)
+        row[slot] = item_of(former, slot);
+    for (int slot = 0; slot < STATE_FIELDS; slot++)
+        state[slot] = item_of(row[STATE], slot);
     replace(state, LOG_END, PyLong_FromLongLong(append->end));
     replace(state, SIZE_BYTES, PyLong_FromLongLong(size_bytes));
     replace(state, RECORDS, PyLong_FromLongLong(append->records));
@@ -228,8 +228,8 @@ static int take_tools(Append *append, PyObject *tools)
     append->tools = tools;
     if (!is_tuple(tools, TOOLS))
         return 0;
-    for (int place = ROW_TYPE; place <= REMEMBERED_TYPE; place++)
-        if (!is_tuple_type(PyTuple_GetItem(tools, place)))
+    for (int slot = ROW_TYPE; slot <= REMEMBERED_TYPE; slot++)
+        if (!is_tuple_type(PyTuple_GetItem(tools, slot)))
             return 0;
     return 1;
 }
@@ -250,8 +250,8 @@ static PyObject *prepare_append(PyObject *module, PyObject *const *arguments, Py
     PyObject *results[] = {NULL, append.batch_rows = PyList_New(0), append.producers = PyDict_New()};
     int64_t began = append.position;
     int is_usual = !PyErr_Occurred();
-    for (Py_ssize_t place = 0; is_usual && place < PyTuple_Size(batches); place++)
-        is_usual = add_batch(&append, PyTuple_GetItem(batches, place));
+    for (Py_ssize_t slot = 0; is_usual && slot < PyTuple_Size(batches); slot++)
+        is_usual = add_batch(&append, PyTuple_GetItem(batches, slot));
     if (is_usual)
         results[0] = new_row(&append, row, size_bytes + append.position - began);
     PyObject *prepared = new_tuple((PyObject *)&PyTuple_Type, results, 3);

@@ -149,9 +149,9 @@ class WriteAheadJournal:
 
     def reserve(self, length: int) -> bool:
         """Return whether a body of this length can be appended now. Lets the file grow for it."""
-        return self._place(size_of(length)) is not None
+        return self._position_for(size_of(length)) is not None
 
-    def _place(self, size: int) -> int | None:
+    def _position_for(self, size: int) -> int | None:
         start = self._groups[0].position if self._groups else None
         if start is not None and self._end <= start:  # the ring has wrapped
             return self._end if self._end + size <= start else None
@@ -169,7 +169,7 @@ class WriteAheadJournal:
     def append(self, parts: Sequence[bytes], length: int) -> int:
         """Write a group for which `reserve` has just found room. Return its number. Raises CommitFailedError."""
         size, number = size_of(length), self.last + 1
-        position = self._place(size)
+        position = self._position_for(size)
         if position is None:
             raise OverflowError(f"the journal has no room for {size} bytes")
         checked = [_NUMBERS.pack(number, self._previous, self.synced, length), *parts]

@@ -218,8 +218,8 @@ class OldFormatStore:
                 if space == "producers":
                     expiry += [layout.U64.pack(_PRODUCER_TIME.unpack_from(row)[0] + _SIGN) + key for key, row in live]
                 elif space == "aborted":
-                    places = (MARKER_KEY.unpack(key) for key, _ in live)
-                    aborts += [MARKER_KEY.pack(data, marker, producer) for data, producer, marker in places]
+                    unpacked = (MARKER_KEY.unpack(key) for key, _ in live)
+                    aborts += [MARKER_KEY.pack(data, marker, producer) for data, producer, marker in unpacked]
         for space, keys in (("expiry", expiry), ("aborts", aborts)):  # older formats did not have these
             keys.sort()
             _put_all(new, space, ((key, seal(key, b"")) for key in keys))

@@ -92,8 +92,10 @@ class Log:
         """
         with self._snapshot() as snapshot:
             found = self._read(snapshot, start, end, max_bytes)
-            places = [(batch.header.producer_id, batch.base_offset) for batch in found if batch.header.transactional]
-            return found, _aborted(snapshot, places)
+            batch_keys = [
+                (batch.header.producer_id, batch.base_offset) for batch in found if batch.header.transactional
+            ]
+            return found, _aborted(snapshot, batch_keys)
 
     def _read(self, snapshot: LogSnapshot, start: int, end: int, max_bytes: int) -> list[LogBatch]:
         found: list[LogBatch] = []
@@ -260,13 +262,13 @@ class Log:
         with self._snapshot() as snapshot:
             return list(snapshot.row.open.values())
 
-    def aborted(self, places: Iterable[tuple[int, int]]) -> frozenset[int]:
+    def aborted(self, batch_keys: Iterable[tuple[int, int]]) -> frozenset[int]:
         """Return which transactional batches are part of an aborted transaction, by base offset.
 
-        `places`: producer id and base offset of each batch.
+        `batch_keys`: producer id and base offset of each batch.
         """
         with self._snapshot() as snapshot:
-            return _aborted(snapshot, places)
+            return _aborted(snapshot, batch_keys)
 
     def search(
         self, start: int, end: int, *, timestamp_ms: int = NO_MAXIMUM, committed: bool = False
@@ -414,9 +416,9 @@ class Log:
         return not batch.header.control and snapshot.is_aborted(batch.header.producer_id, batch.base_offset)
 
 
-def _aborted(snapshot: LogSnapshot, places: Iterable[tuple[int, int]]) -> frozenset[int]:
+def _aborted(snapshot: LogSnapshot, batch_keys: Iterable[tuple[int, int]]) -> frozenset[int]:
     return frozenset(
-        base_offset for producer_id, base_offset in places if snapshot.is_aborted(producer_id, base_offset)
+        base_offset for producer_id, base_offset in batch_keys if snapshot.is_aborted(producer_id, base_offset)
     )
 
 

@@ -93,8 +93,8 @@ def aborts_in(rows: ChecksummedRows, data: int, start: int, end: int) -> Iterato
 
 def is_of_epochs(batch: LogBatch, epochs: Sequence[EpochStart]) -> bool:
     """Whether a log with these epochs has the batch's records. A leader writes each offset once (rule 73)."""
-    places = (bisect_right(epochs, at, key=lambda epoch: epoch.start_offset) for at in batch[:2])
-    return all(place and epochs[place - 1].leader_epoch == batch.leader_epoch for place in places)
+    indexes = (bisect_right(epochs, at, key=lambda epoch: epoch.start_offset) for at in batch[:2])
+    return all(index and epochs[index - 1].leader_epoch == batch.leader_epoch for index in indexes)
 
 
 def _content(row: LogRow) -> tuple[int, int, int]:

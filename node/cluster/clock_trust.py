@@ -58,7 +58,7 @@ class ClockSkewDetector:
     def on_cluster_time(
         self, cluster_ms: int, monotonic_ms: int, is_disputed: bool = False, is_alone: bool = False
     ) -> None:
-        """The controller reports what most nodes' clocks said at this monotonic time. 0: it does not know.
+        """The controller reports what most nodes' clocks said at this monotonic time, or 0 if it does not know.
 
         `is_alone`: the cluster has no other node yet. One clock is no agreement that would outweigh a second one.
         """

@@ -197,7 +197,7 @@ class PeerChannelPool:
         return self.present(node_id)
 
     def present(self, node_id: int) -> grpc.aio.Channel | None:
-        """Do the same as `to`."""
+        """An alias of `to`."""
         peer, known = self._find(node_id), self._channels.get(node_id)
         if peer is None:
             return None

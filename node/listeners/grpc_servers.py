@@ -40,8 +40,8 @@ from penstock.node.services.records.consumer_service import ConsumerService
 from penstock.node.services.records.producer_service import ProducerService
 from penstock.node.services.records.publish import LeaderForwardService
 from penstock.node.services.rpc.addressee_check import (
-    ClientAddresseeInterceptor,
-    PeerAddresseeInterceptor,
+    ClientTargetCheckInterceptor,
+    PeerTargetCheckInterceptor,
     at_both_paths,
 )
 from penstock.node.services.rpc.addressee_forwarding import AddresseeForwardingInterceptor, Behavior, forwarded_calls
@@ -65,13 +65,13 @@ class GrpcServers:
         named = {at.port: name for name, one in parts.config.listeners.items() for at in one.listen.values()}
         interceptors = (
             GrpcRequestCounter(parts.replicas.counters),
-            ClientAddresseeInterceptor(lambda: parts.raft.addressee(parts.config.node_id)),
+            ClientTargetCheckInterceptor(lambda: parts.raft.addressee(parts.config.node_id)),
             *parts.access.interceptors(RequestReader(parts.config.limits.request_objects)),
             QuotaInterceptor(parts.quotas),
             *([ReaddressingInterceptor(named, lambda: parts.view.image)] if named else []),
             AddresseeForwardingInterceptor(parts.config.node_id, parts.locator, parts.forwarder, self._runs),
         )
-        addressee = PeerAddresseeInterceptor(lambda: parts.raft.addressee(parts.config.node_id))
+        addressee = PeerTargetCheckInterceptor(lambda: parts.raft.addressee(parts.config.node_id))
         self.peer = parts.platform.server((*peer_checks(parts.config.peer_tls), addressee), AT_PEER_LISTENER)
         self._peer_services = at_both_paths(self.peer)
         self.client = parts.platform.server(interceptors, options_for_clients(parts.config.limits))

@@ -484,7 +484,7 @@ class Partition:
             self._participant.check(header)
         if type(verdict) is SequenceRefusal:
             raise self._out_of_sequence(header, verdict)
-        self._check_place(expected_offset)
+        self._check_offset_and_room(expected_offset)
         base, last, epoch, _, _, _, _ = self._append(core, header, payload, now_ms, kind)
         local = self._participant.on_batch(header, base, is_named=is_named) if header.transactional else None
         item = new(PendingAppend, (base, epoch, now_ms, acks, False, done, perf_counter(), local, deadline_ms))
@@ -510,7 +510,7 @@ class Partition:
         """
         core = self._check_leading(None)
         self._check_open(core)
-        self._check_place(batch.base_offset)
+        self._check_offset_and_room(batch.base_offset)
         core.append_records(batch.last_offset + 1 - batch.base_offset)
         self.shell.append_batch(batch._replace(leader_epoch=core.acted_epoch))
         item = PendingAppend(
@@ -525,7 +525,7 @@ class Partition:
         """
         core, base, end = self._check_leading(None), batches[0].base_offset, batches[-1].last_offset + 1
         self._check_open(core)
-        self._check_place(base)
+        self._check_offset_and_room(base)
         core.append_records(end - base)
         epoch, traffic = core.acted_epoch, self.traffic
         self.shell.append_batches(tuple(new(LogBatch, (*batch[:2], epoch, *batch[3:])) for batch in batches))
@@ -554,7 +554,7 @@ class Partition:
             known["next_sequence"] = str(self._producers.next_sequence(header))
         return PenstockError(reason, f"partition {self.name}: {stamp}: {reason.text}", known)
 
-    def _check_place(self, expected_offset: int | None) -> None:
+    def _check_offset_and_room(self, expected_offset: int | None) -> None:
         """Refuse an append that expects another offset, or for which the queue of waiting appends has no room."""
         if expected_offset is not None and expected_offset != (end := self.log_end_offset):
             text = f"partition {self.name}: the log ends at {end}, not at the expected offset {expected_offset}"

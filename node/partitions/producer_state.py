@@ -13,7 +13,7 @@ from penstock.storage.producers import ACCEPT, ProducerState, SequenceRefusal, V
 from penstock.storage.transactions import ended_by
 
 PRODUCERS_IN_MEMORY = 4_096
-"""Per partition. The state of other producers is read from the log when they return."""
+"""The number of producers cached per partition. Others are read from the log when they return."""
 
 
 def _is_first(state: ProducerState | None, header: BatchHeader) -> bool:

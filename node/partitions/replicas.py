@@ -108,7 +108,7 @@ class ReplicaManagerDependencies:
     """Returns the monotonic time."""
     rng: random.Random
     dial: Callable[[int], grpc.aio.Channel | None]
-    """Opens a new channel to a node's peer address, which the caller closes. None: the address is not known yet."""
+    """Opens a new channel to a node's peer address, which the caller closes. Returns None if that is unknown."""
     refuses: Callable[[int], Awaitable[bool]]
     """Whether a node's peer address refuses a connection right now."""
     alter: Alter
@@ -544,9 +544,9 @@ class ReplicaManager:
     async def _probe(self, node_id: int) -> None:
         for _ in range(PROBES):
             if await self._dependencies.refuses(node_id):
-                for place, partition in enumerate(list(self._partitions.values()), start=1):
+                for count, partition in enumerate(list(self._partitions.values()), start=1):
                     partition.shell.on_unreachable(node_id)
-                    if place % TOLD_AT_ONCE == 0:
+                    if count % TOLD_AT_ONCE == 0:
                         await asyncio.sleep(0)  # if the follower is back meanwhile, this task is cancelled
                 return
             await asyncio.sleep(PROBE_PAUSE_MS / 1000)

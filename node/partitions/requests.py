@@ -31,7 +31,7 @@ class AppendRequest(NamedTuple):
     is_named: bool = False
     """The producer names this partition when it ends the transaction of the batch (rule 33)."""
     continues_sequence: bool = False
-    """In a new epoch the producer does not begin its sequence again (node/listeners/kafka/records/sequences.py)."""
+    """Whether the producer keeps its sequence in a new epoch (node/listeners/kafka/records/sequences.py)."""
 
 
 class AppendResult(NamedTuple):

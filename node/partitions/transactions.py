@@ -66,7 +66,7 @@ class PartitionTransaction:
         self.is_asked = False
         """An answer is on its way."""
         self.is_named = False
-        """Its producer names this partition when it ends the transaction."""
+        """Whether the producer names this partition when it ends the transaction."""
 
     @property
     def is_decided(self) -> bool:
@@ -88,7 +88,7 @@ class PartitionTransactionTracker:
         ]
         self._open = {local.transaction.producer_id: local for local in first}
         self._undecided = OrderedDict((local.transaction, local) for local in first)
-        """By first offset."""
+        """The undecided transactions, ordered by first offset."""
         self._marked: deque[PartitionTransaction] = deque()
         """The transactions whose markers are appended but not committed, by offset."""
         self._unwritten: dict[int, PartitionTransaction] = {}
@@ -283,8 +283,8 @@ class AbortedTransactionCache:
             if batch.base_offset < self._known_from:
                 return None
             spans = self._spans.get(batch.header.producer_id, [])
-            place = bisect_right(spans, batch.base_offset, key=_marker_of)  # the first marker behind the batch
-            if place < len(spans) and spans[place][1] <= batch.base_offset:
+            index = bisect_right(spans, batch.base_offset, key=_marker_of)  # the first marker behind the batch
+            if index < len(spans) and spans[index][1] <= batch.base_offset:
                 aborted.add(batch.base_offset)
         return frozenset(aborted)
 

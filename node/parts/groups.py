@@ -133,7 +133,7 @@ class ConsumerGroupSubsystem:
         return [*found, *(count for coordinator in self.coordinators.all() for count in coordinator.counts())]
 
     def service(self, reader: MetadataReader) -> GroupService:
-        """Return the service for callers who may be at any node."""
+        """Return the service for callers at any node."""
         calls = GroupRequestRouter(self.coordinators, self._forwarder)
         return GroupService(self.coordinators, calls, reader, self.leaders, self._dependencies.locator.owners)
 

@@ -21,7 +21,7 @@ from penstock.node.coordinators.internal_log.local_coordinators import (
 )
 from penstock.node.coordinators.queue.coordinator import QueueCoordinatorDependencies
 from penstock.node.coordinators.queue.local_coordinators import LocalQueueCoordinators
-from penstock.node.coordinators.queue.reader import QueueReader
+from penstock.node.coordinators.queue.reader import QueueSourceReader
 from penstock.node.guard.access.authorizer import Authorizer, CallerPermissions
 from penstock.node.guard.access.identity import CallerIdentity
 from penstock.node.guard.quotas.meter import QuotaManager
@@ -81,7 +81,7 @@ class QueueSubsystem:
             image=lambda: view.image,
             await_metadata=self._await_metadata,
             wall=parts.wall,
-            reader=QueueReader(self._reads.ask, lambda *place: parts.locator.known(*place)[1].leader),
+            reader=QueueSourceReader(self._reads.ask, lambda *key: parts.locator.known(*key)[1].leader),
             find_offsets=partial(parts.leaders.find, isolation=COMMITTED),
             check_letters=self._check_letters,
             publish=partial(parts.publisher.publish, time_remaining_s=LETTER_TIMEOUT_S),

@@ -37,9 +37,9 @@ def replace_store(config: NodeConfig) -> StoreReplacement:
     journal = RaftJournal.open(config.raft_dir, config.node_id)  # its lock keeps the node from starting
     try:
         only_here = led_only_by(read_metadata(journal), config.node_id)
-        place = config.store_dir.resolve()  # keeps a symlink to another disk intact
-        former = _move_aside(place)
-        identity = Store.format(place, cluster_id=journal.identity.cluster_id, node_id=config.node_id)
+        directory = config.store_dir.resolve()  # keeps a symlink to another disk intact
+        former = _move_aside(directory)
+        identity = Store.format(directory, cluster_id=journal.identity.cluster_id, node_id=config.node_id)
     finally:
         journal.abandon()
     return StoreReplacement(identity.store_id, former, only_here)
@@ -49,9 +49,9 @@ def replace_journal(config: NodeConfig) -> Path | None:
     """Move the Raft journal aside, say where, and format one that joins. The store keeps its id and its ISRs."""
     with contextlib.closing(Store.open(config.store_dir, store_options(config), node_id=config.node_id)) as store:
         _check_same_store(config, store.identity.store_id)
-        former = _move_aside(place := config.raft_dir.resolve())
+        former = _move_aside(directory := config.raft_dir.resolve())
         (config.data_dir / OUTDATED_FILE).unlink(missing_ok=True)
-        RaftJournal.format(place, store.identity.cluster_id, config.node_id, founding=False)
+        RaftJournal.format(directory, store.identity.cluster_id, config.node_id, founding=False)
     return former
 
 
@@ -80,17 +80,17 @@ def led_only_by(image: MetadataImage, node_id: int) -> list[str]:
     ]
 
 
-def _move_aside(place: Path) -> Path | None:
-    if not place.is_dir() or not any(place.iterdir()):
+def _move_aside(directory: Path) -> Path | None:
+    if not directory.is_dir() or not any(directory.iterdir()):
         return None
-    if place.is_mount():
-        raise StorageError(f"{place} is a mount point: move its files away, or mount an empty disk, and try again")
-    names = (place.with_name(f"{place.name}.replaced-{number}") for number in itertools.count(1))
-    with (place / LOCK_FILE).open("ab") as lock:  # a node that starts, or compacts its store, holds only this one
+    if directory.is_mount():
+        raise StorageError(f"{directory} is a mount point: move its files away, or mount an empty disk, and try again")
+    names = (directory.with_name(f"{directory.name}.replaced-{number}") for number in itertools.count(1))
+    with (directory / LOCK_FILE).open("ab") as lock:  # a node that starts, or compacts its store, holds only this one
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
-            raise StoreLockedError(f"{place} is in use by another process; stop that one first") from error
-        former = place.rename(next(name for name in names if not name.exists()))
-    sync_directory(place.parent)
+            raise StoreLockedError(f"{directory} is in use by another process; stop that one first") from error
+        former = directory.rename(next(name for name in names if not name.exists()))
+    sync_directory(directory.parent)
     return former

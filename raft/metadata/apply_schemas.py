@@ -172,23 +172,23 @@ def _with_replaced(
 
     It is a deleted version whose number is the schema's id, so every copy of the registry chooses the same.
     """
-    place = SubjectAndVersion(replaced_subject(name), version.schema_id)
-    keeper = registry.subjects.get(place.subject) or SubjectInfo(place.subject, subject_epoch=0)
-    present = keeper.version(place.version)
-    if place.subject == name or (present is not None and present.schema_id != version.schema_id):
-        raise CommandRefused(pb.REFUSAL_INVALID, f"subject {place.subject!r} cannot keep schema {version.schema_id}")
+    target = SubjectAndVersion(replaced_subject(name), version.schema_id)
+    keeper = registry.subjects.get(target.subject) or SubjectInfo(target.subject, subject_epoch=0)
+    present = keeper.version(target.version)
+    if target.subject == name or (present is not None and present.schema_id != version.schema_id):
+        raise CommandRefused(pb.REFUSAL_INVALID, f"subject {target.subject!r} cannot keep schema {version.schema_id}")
     if present is None:
         if len(keeper.versions) >= MAX_SUBJECT_VERSIONS:
             registry = _without_oldest(registry, keeper, index)
             keeper = registry.subjects[keeper.name]
         schema = registry.schemas[version.schema_id]
         _check_limits(registry, keeper, schema)
-        registry = _with_version(registry, keeper, schema, place.version, index)
+        registry = _with_version(registry, keeper, schema, target.version, index)
         keeper = registry.subjects[keeper.name]
-        versions = tuple(one._replace(deleted=one.deleted or one.version == place.version) for one in keeper.versions)
-        keeper = replace(keeper, versions=versions, copied=keeper.copied | {place.version})
+        versions = tuple(one._replace(deleted=one.deleted or one.version == target.version) for one in keeper.versions)
+        keeper = replace(keeper, versions=versions, copied=keeper.copied | {target.version})
         registry = replace(registry, subjects={**registry.subjects, keeper.name: keeper})
-    return _with_moved_references(registry, SubjectAndVersion(name, version.version), place)
+    return _with_moved_references(registry, SubjectAndVersion(name, version.version), target)
 
 
 def _without_oldest(registry: SchemaRegistryImage, subject: SubjectInfo, index: int) -> SchemaRegistryImage:
@@ -243,11 +243,11 @@ def delete_schemas(draft: MetadataImageBuilder, command: pb.DeleteSchemas, index
 def _check_unused(registry: SchemaRegistryImage, subject: str, versions: set[int], *, permanent: bool) -> None:
     """Check that no other version refers to these. Deleted ones count if the deletion is for good."""
     for schema in registry.referring(subject, versions):
-        for place in schema.places:
-            user = registry.subjects[place.subject].version(place.version)
-            leaves = place.subject == subject and place.version in versions
+        for holder in schema.places:
+            user = registry.subjects[holder.subject].version(holder.version)
+            leaves = holder.subject == subject and holder.version in versions
             if user is not None and not leaves and (permanent or not user.deleted):
-                text = f"version {place.version} of subject {place.subject!r} refers to subject {subject!r}"
+                text = f"version {holder.version} of subject {holder.subject!r} refers to subject {subject!r}"
                 raise CommandRefused(pb.REFUSAL_SCHEMA_IN_USE, text)
 
 
@@ -262,7 +262,7 @@ def _without(
             continue
         schema = schemas[version.schema_id]
         gone = SubjectAndVersion(subject.name, version.version)
-        schemas[schema.schema_id] = replace(schema, places=tuple(place for place in schema.places if place != gone))
+        schemas[schema.schema_id] = replace(schema, places=tuple(holder for holder in schema.places if holder != gone))
         if len(schema.places) == 1:
             del schemas[schema.schema_id], schema_ids[schema.fingerprint]
             stored_bytes -= len(schema.record)

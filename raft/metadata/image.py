@@ -93,8 +93,8 @@ class NodeInfo:
     """Whether the Raft configuration contains it as a voter."""
     journal_id: bytes = b""
     may_vote: bool = False
-    """Its journal is a founding one, or was admitted. A voter with a new journal is removed and added again
-    (rule 27)."""
+    """Whether its journal is a founding one, or was admitted. A voter with a new one is removed and re-added (rule 27).
+    """
     store_state: int = 0
     """The last reported v1.StoreState, or 0 if none since the registration. A FULL node joins no ISR (`isr.is_full`).
     """

@@ -108,7 +108,7 @@ class SubjectInfo:
     mode: int = 0
     """A SchemaMode, or 0 to use the registry's."""
     copied: frozenset[int] = frozenset()
-    """Those of the versions that a mirror has added."""
+    """The versions that a mirror has added."""
 
     def version(self, number: int) -> SubjectVersionInfo | None:
         """Return a version, deleted or not."""
@@ -165,11 +165,13 @@ EMPTY_REGISTRY = SchemaRegistryImage()
 def registry_of(record: pb.SchemaRegistryRecord) -> SchemaRegistryImage:
     """Read the stored form of the registry."""
     subjects = {subject.name: _subject_of(subject) for subject in record.subjects}
-    places: dict[int, list[SubjectAndVersion]] = {}
+    holders: dict[int, list[SubjectAndVersion]] = {}
     for name, subject in subjects.items():
         for version in subject.versions:
-            places.setdefault(version.schema_id, []).append(SubjectAndVersion(name, version.version))
-    schemas = {schema.schema_id: schema_of(schema, places=tuple(places[schema.schema_id])) for schema in record.schemas}
+            holders.setdefault(version.schema_id, []).append(SubjectAndVersion(name, version.version))
+    schemas = {
+        schema.schema_id: schema_of(schema, places=tuple(holders[schema.schema_id])) for schema in record.schemas
+    }
     return SchemaRegistryImage(
         last_schema_id=record.last_schema_id,
         config_epoch=record.config_epoch,

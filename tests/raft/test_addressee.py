@@ -7,7 +7,7 @@ import grpc
 import pytest
 
 from penstock.node.cluster import peers
-from penstock.node.services.rpc.addressee_check import PeerAddresseeInterceptor, at_both_paths
+from penstock.node.services.rpc.addressee_check import PeerTargetCheckInterceptor, at_both_paths
 from penstock.node.services.rpc.server import new_server
 from penstock.node.settings.config import Endpoint
 from penstock.protocol.calls import answer_of
@@ -103,7 +103,7 @@ async def listener(own):
         served.append(request)
         yield request
 
-    server = new_server([] if own is OLDER else [PeerAddresseeInterceptor(lambda: own)])
+    server = new_server([] if own is OLDER else [PeerTargetCheckInterceptor(lambda: own)])
     methods = {
         "Method": grpc.unary_unary_rpc_method_handler(serve),
         "Stream": grpc.unary_stream_rpc_method_handler(stream),

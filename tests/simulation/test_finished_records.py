@@ -9,7 +9,7 @@ import pytest
 from penstock.node.coordinators.queue import holds, queue
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
 from penstock.node.coordinators.queue.messages import AGAIN, GIVE_UP
-from penstock.node.coordinators.queue.reader import QueueReader
+from penstock.node.coordinators.queue.reader import QueueSourceReader
 from penstock.node.partitions import Partition
 from penstock.node.partitions.replication.leader import LeaderCore, LogStartTracker
 from penstock.node.requests.queues import trimmer
@@ -200,7 +200,7 @@ async def a_retry_crosses_the_reading_of_letters(s):
         return await given_up(*arguments)
 
     unread = PenstockError(Reason.LEADER_NOT_AVAILABLE, "a read of the job would stop the trim")
-    with mock.patch.object(holds, "_given_up", late), mock.patch.object(QueueReader, "read", side_effect=unread):
+    with mock.patch.object(holds, "_given_up", late), mock.patch.object(QueueSourceReader, "read", side_effect=unread):
         await s.alter(**AT_ONCE)
         await s.until(lambda: len(calls) == 2)
         assert (await s.call(pb.RetryJobsRequest(queue="q"))).retried == 1
@@ -326,7 +326,9 @@ async def an_unclean_election_replaces_finished_records(s):
     s.via = first.node_id
     jobs = await s.take("q", 4)
     await s.caller.insist(pb.SettleRequest(queue="q", settlements=[{"receipt": j.receipt, "action": 1} for j in jobs]))
-    with mock.patch.object(QueueReader, "read", side_effect=PenstockError(Reason.LEADER_NOT_AVAILABLE, "not yet")):
+    with mock.patch.object(
+        QueueSourceReader, "read", side_effect=PenstockError(Reason.LEADER_NOT_AVAILABLE, "not yet")
+    ):
         s.world.lose(first, silently=False)
         s.world.start(second)
         await s.until(lambda: s.topic().partitions[0].leader == second.node_id)

@@ -6,7 +6,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from penstock.storage.backlog import COMMIT_BYTES, LITTLE_BYTES, WriteBacklog
+from penstock.storage.backlog import COMMIT_BYTES, SMALL_BYTES, WriteBacklog
 from penstock.storage.types import PartitionKey
 from penstock.storage.writes import Append, CreateLog, Write
 
@@ -62,7 +62,7 @@ def test_one_huge_write_is_a_commit_of_its_own() -> None:
     assert groups(WriteBacklog(), *huge) == [[huge[0]], [huge[1]]]
 
 
-SIZES = st.sampled_from([0, 100, LITTLE_BYTES, LITTLE_BYTES + 1, COMMIT_BYTES])
+SIZES = st.sampled_from([0, 100, SMALL_BYTES, SMALL_BYTES + 1, COMMIT_BYTES])
 
 
 @given(st.lists(st.lists(st.tuples(st.integers(1, 4), SIZES), max_size=8), max_size=5))

@@ -176,7 +176,7 @@ class HeartbeatReports:
         self.heard_clock(request.node_id, request.node_epoch, request.wall_time_ms, now_ms)
 
     def heard_clock(self, node_id: int, node_epoch: int, wall_ms: int, now_ms: int) -> None:
-        """Record a node's wall clock, from a heartbeat or a registration. 0: not reported."""
+        """Record a node's wall clock, from a heartbeat or a registration. 0 means that it was not reported."""
         if wall_ms:
             self._clocks[node_id] = (node_epoch, wall_ms - now_ms)
 

@@ -101,7 +101,7 @@ TOPIC_ID_BYTES = 16
 Planned = TypeVar("Planned")
 _OVERTAKEN = {metadata.REFUSAL_STALE, metadata.REFUSAL_UNKNOWN_NODE}
 _OVERTAKEN_CREATION = _OVERTAKEN | {metadata.REFUSAL_TOPIC_EXISTS}
-"""For internal topics: if another request created the topic first, plan again and return that topic."""
+"""The refusals after which an internal topic is planned again. If another request created it, that is returned."""
 _REASONS = {
     metadata.REFUSAL_INVALID: Reason.INVALID_CONFIG,
     metadata.REFUSAL_UNSUPPORTED: Reason.UNSUPPORTED,
@@ -122,7 +122,7 @@ class ControllerTerm:
     def __init__(self, number: int, loop_ms: Callable[[], int]) -> None:
         self.number = number
         self.core: ControllerCore | None = None
-        """None before the controller is ready, and after the term."""
+        """The core. It is None before the controller is ready, and after the term."""
         self.wake = asyncio.Event()
         self.tasks: dict[asyncio.Task[None], None] = {}
         self._loop_ms = loop_ms
@@ -635,15 +635,15 @@ class Controller:
         waiting = list(range(len(request.targets)))
         results: dict[int, metadata.ChangeResult] = {}
         for _ in range(ATTEMPTS):
-            planned = [reassignment(self.view.image, request.targets[place]) for place in waiting]
+            planned = [reassignment(self.view.image, request.targets[index]) for index in waiting]
             command = metadata.ReassignPartitions(reassignments=planned)
             outcome = await self.submit(metadata.MetadataCommand(reassign_partitions=command), timeout_s)
             raise_refusal(outcome)
             results.update(zip(waiting, outcome.result.changes, strict=True))
-            waiting = [place for place in waiting if results[place].refusal == metadata.REFUSAL_STALE]
+            waiting = [index for index in waiting if results[index].refusal == metadata.REFUSAL_STALE]
             if not waiting:
                 break
-        changes = [results[place] for place in range(len(request.targets))]
+        changes = [results[index] for index in range(len(request.targets))]
         return pb.ReassignPartitionsResponse(changes=changes, metadata_version=self.view.image.version)
 
     async def throttle_copies(self, request: pb.ThrottleCopiesRequest, timeout_s: float) -> pb.ThrottleCopiesResponse:

@@ -74,7 +74,7 @@ class BrokerLifecycleCore:
         self.node_epoch: int | None = None
         """The node epoch from the last answered registration."""
         self.leaderships: int | None = None
-        """While draining: how many leaderships can still move, according to the controller; None: not known yet."""
+        """While draining, how many leaderships the controller can still move. None until that is known."""
         self.draining = False
         self._asked_to_drain = False
         """Whether the last heartbeat asked to drain."""
@@ -142,7 +142,7 @@ class BrokerLifecycleCore:
         return f"no controller has answered for {(now_ms - self._heard_ms) / 1000:.1f} s"
 
     def next_wake_ms(self, now_ms: int) -> int | None:
-        """Return when `tick` must be called next or serving ends; None: not before the next event."""
+        """Return when `tick` must be called next or serving ends, or None if not before the next event."""
         times = []
         if not self.is_waiting and not self.left and not self._is_held(now_ms):
             times.append(max(self._due_ms or 0, self._resume_ms))

@@ -290,8 +290,8 @@ class BrokerLifecycleManager:
             return
         self._hear_time(response, sent_ms, image)  # before this node serves, and so before it stamps anything
         self.hear_version(response.node_epoch)
-        places = "" if response.kept_places else " as a new store, without in-sync replicas"
-        _log.info("registered with node_epoch %d%s", response.node_epoch, places)
+        remark = "" if response.kept_places else " as a new store, without in-sync replicas"
+        _log.info("registered with node_epoch %d%s", response.node_epoch, remark)
         for output in self._core.on_registered(response.node_epoch, self._clock(), clocks_pending=not self._has_time):
             if isinstance(output, RegistrationAccepted):
                 self._call(self.on_accepted, registration.start_ids[-1])

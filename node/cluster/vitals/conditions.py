@@ -68,9 +68,9 @@ def of_certificates(node_id: int, files: Iterable[CertificateStatus], now: dt.da
     """Yield conditions for certificates that expire or have expired, that some refuse, or that are new and unusable."""
     for one in files:
         own = next(iter(one.validities))
-        for place, (begins, ends) in (one.further or {}).items():
+        for number, (begins, ends) in (one.further or {}).items():
             if _ends_soon(begins, ends, now):
-                name = f"certificate number {place} in {own} of broker {node_id}"
+                name = f"certificate number {number} in {own} of broker {node_id}"
                 text = f"{name} {'ended' if ends <= now else 'ends'} on {ends:%Y-%m-%d %H:%M} UTC"
                 yield HealthCondition("CERTIFICATE_ENDS", f"{text}; it is a CA's, which not all clients need", str(own))
         for path, (begins, ends) in one.validities.items():

@@ -47,7 +47,7 @@ class ActiveHealthCondition(NamedTuple):
 
     condition: HealthCondition
     since_ms: int
-    """By the monotonic clock."""
+    """When the condition began, by the monotonic clock."""
 
 
 class NodeHealthMonitor:

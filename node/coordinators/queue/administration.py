@@ -15,9 +15,9 @@ from penstock.node.cluster.forwarding import after_write
 from penstock.node.coordinators.queue import operations
 from penstock.node.coordinators.queue.contents import key_hash
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
-from penstock.node.coordinators.queue.letters import place_of
+from penstock.node.coordinators.queue.letters import origin_of
 from penstock.node.coordinators.queue.messages import TopicPartition, unknown_queue
-from penstock.node.coordinators.queue.operations import JobPlace, Letter, RetryPiece, StatePosition, topic_named
+from penstock.node.coordinators.queue.operations import JobPosition, Letter, RetryPiece, StatePosition, topic_named
 from penstock.node.coordinators.queue.queue import Queue
 from penstock.node.coordinators.queue.reads import BACKLOG_BYTES, QueueRead, ReadKind
 from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
@@ -34,7 +34,7 @@ RETRY_LETTERS = 2_000
 """The maximum number of dead letters that one step retries."""
 FEW_NOTES = 1_000
 """A reset or restore skips reading dead letters if the queue then has at most this many notes of retired ones."""
-Place = TypeVar("Place", JobPlace, StatePosition)
+Position = TypeVar("Position", JobPosition, StatePosition)
 
 
 def queue_info(coordinator: QueueCoordinator, name: str) -> QueueInfo:
@@ -70,13 +70,13 @@ async def describe(at: QueueCoordinator, request: v1.DescribeQueueRequest, _: fl
 async def list_leases(at: QueueCoordinator, request: v1.ListLeasesRequest, _: float) -> v1.ListLeasesResponse:
     """See QueueService."""
     operations.check_count("as its page_size", request.page_size, MAX_PAGE)
-    size, after = request.page_size or DEFAULT_PAGE, _place(request.page_token, JobPlace("", 0, -1))
+    size, after = request.page_size or DEFAULT_PAGE, _read_token(request.page_token, JobPosition("", 0, -1))
     found = list(islice(operations.leases(_queue(at, request.queue), request, after, monotonic_ms()), size + 1))
     token = json.dumps([(last := found[size - 1]).topic, last.partition, last.offset]) if len(found) > size else ""
     return v1.ListLeasesResponse(leases=found[:size], next_page_token=token, all_open=request.all_open)
 
 
-def _place(token: str, first: Place) -> Place:
+def _read_token(token: str, first: Position) -> Position:
     """Read a page token."""
     if not token:
         return first
@@ -93,7 +93,7 @@ def _place(token: str, first: Place) -> Place:
 
 async def read_state(at: QueueCoordinator, request: v1.ReadQueueStateRequest, _: float) -> v1.ReadQueueStateResponse:
     """See QueueService."""
-    page, following = operations.read_state(_queue(at, request.queue), _place(request.page_token, StatePosition()))
+    page, following = operations.read_state(_queue(at, request.queue), _read_token(request.page_token, StatePosition()))
     return v1.ReadQueueStateResponse(state=page, next_page_token="" if following is None else json.dumps(following))
 
 
@@ -151,11 +151,11 @@ def _resolved(at: QueueCoordinator, offsets: Sequence[v1.QueueOffset]) -> list[v
 def partitions_of(at: QueueCoordinator, names: Sequence[str]) -> list[v1.QueueOffset]:
     """Return all partitions of these topics."""
     topics = [topic_named(at.dependencies.image(), name) for name in sorted(set(names))]
-    places = ((topic, one.partition) for topic in topics for one in topic.partitions)
-    return [v1.QueueOffset(topic=topic.name, topic_id=topic.topic_id, partition=index) for topic, index in places]
+    pairs = ((topic, one.partition) for topic in topics for one in topic.partitions)
+    return [v1.QueueOffset(topic=topic.name, topic_id=topic.topic_id, partition=index) for topic, index in pairs]
 
 
-def places_of(offsets: Sequence[v1.QueueOffset]) -> list[TopicPartition]:
+def partition_keys(offsets: Sequence[v1.QueueOffset]) -> list[TopicPartition]:
     """Return the partitions that these offsets are in."""
     return [(one.topic_id, one.partition) for one in offsets]
 
@@ -167,8 +167,8 @@ def _existing(at: QueueCoordinator, name: str) -> list[str]:
 async def _letter_ends(at: QueueCoordinator, info: QueueInfo, timeout_s: float) -> operations.LetterEnds:
     """Return the ends of a queue's dead-letter topic. There are none if it does not exist."""
     name = info.settings.dead_letter_topic
-    places = places_of(partitions_of(at, [name] if name in at.dependencies.image().topic_ids else []))
-    return dict(zip(places, await at.offsets(places, timeout_s / 2, latest=LatestOffset()), strict=True))
+    partitions = partition_keys(partitions_of(at, [name] if name in at.dependencies.image().topic_ids else []))
+    return dict(zip(partitions, await at.offsets(partitions, timeout_s / 2, latest=LatestOffset()), strict=True))
 
 
 async def _search(
@@ -176,21 +176,21 @@ async def _search(
 ) -> operations.LetterSearch:
     """Find the dead letters of some records, as time allows. An unsearched partition costs one note per record."""
     ends = await _letter_ends(at, info, wait_s)
-    unsearched = {place: end for place, end in ends.items() if end > retried.get(place, 0)}
+    unsearched = {dlq: end for dlq, end in ends.items() if end > retried.get(dlq, 0)}
     search: dict[tuple[int, ...], dict[TopicPartition, int]] = {(): unsearched}
     wanted, deadline_s = set(records), loop_s() + wait_s / 4
-    for place, end in list(unsearched.items()):
+    for dlq, end in list(unsearched.items()):
         if len(retried) + len(records) * len(unsearched) <= FEW_NOTES:
             break
-        position = retried.get(place, 0)
+        position = retried.get(dlq, 0)
         with contextlib.suppress(PenstockError):  # the partition stays unsearched
             while position < end and loop_s() < deadline_s:
-                letters, position = await read_letters(at, place, position, end, restoring=True)
+                letters, position = await read_letters(at, dlq, position, end, restoring=True)
                 for letter in letters:
                     for key in wanted & {(letter.partition,), (letter.partition, letter.offset)}:
-                        search.setdefault(key, {})[place] = end
+                        search.setdefault(key, {})[dlq] = end
         if position >= end:
-            del unsearched[place]
+            del unsearched[dlq]
     return search
 
 
@@ -201,7 +201,7 @@ async def purge(at: QueueCoordinator, request: v1.PurgeQueueRequest, timeout_s: 
         text = "below is empty: call with validate_only first, and send the offsets of its response"
         raise PenstockError(Reason.INVALID_ARGUMENT, text)
     below = _resolved(at, request.below) or partitions_of(at, _existing(at, request.queue))
-    for one, end in zip(below, await at.offsets(places_of(below), timeout_s, latest=LatestOffset()), strict=True):
+    for one, end in zip(below, await at.offsets(partition_keys(below), timeout_s, latest=LatestOffset()), strict=True):
         one.offset = min(one.offset, end) if request.below else end
     purged = await at.operate(info, partial(operations.purge, below, validate_only=request.validate_only))
     return v1.PurgeQueueResponse(below=below, purged=purged)
@@ -224,7 +224,7 @@ async def reset(at: QueueCoordinator, request: v1.ResetQueueRequest, timeout_s: 
     else:
         offsets = partitions_of(at, request.topics or _existing(at, request.queue))
         position: dict[str, Any] = {to: getattr(request, to)}
-        for one, offset in zip(offsets, await at.offsets(places_of(offsets), timeout_s, **position), strict=True):
+        for one, offset in zip(offsets, await at.offsets(partition_keys(offsets), timeout_s, **position), strict=True):
             one.offset = offset
     _queue(at, info.name).check_unused()  # so no letter is written after the ends are known
     reopened = offsets or partitions_of(at, [name for name in forgotten if name in at.dependencies.image().topic_ids])
@@ -235,8 +235,8 @@ async def reset(at: QueueCoordinator, request: v1.ResetQueueRequest, timeout_s: 
 
 async def _bound(at: QueueCoordinator, offsets: Sequence[v1.QueueOffset], timeout_s: float) -> None:
     """Raise offsets to the log start, and refuse those above the end."""
-    starts = await at.offsets(places_of(offsets), timeout_s / 2, earliest=EarliestOffset())
-    ends = await at.offsets(places_of(offsets), timeout_s / 2, latest=LatestOffset())
+    starts = await at.offsets(partition_keys(offsets), timeout_s / 2, earliest=EarliestOffset())
+    ends = await at.offsets(partition_keys(offsets), timeout_s / 2, latest=LatestOffset())
     for one, start, end in zip(offsets, starts, ends, strict=True):
         if one.offset > end:
             text = f"partition {one.partition} of {one.topic!r}: offset {one.offset} is above the end {end}"
@@ -252,17 +252,17 @@ async def retry(at: QueueCoordinator, request: v1.RetryJobsRequest, timeout_s: f
         raise PenstockError(Reason.INVALID_ARGUMENT, text)
     topic_named(at.dependencies.image(), info.settings.dead_letter_topic)
     response = v1.RetryJobsResponse()
-    for place, end in (await _letter_ends(at, info, timeout_s)).items():
-        stored = _queue(at, info.name).retried.get(place, 0)
+    for dlq, end in (await _letter_ends(at, info, timeout_s)).items():
+        stored = _queue(at, info.name).retried.get(dlq, 0)
         position = stored if stored <= end else 0  # an unclean election has cut the letters
         while position < end:
             if loop_s() >= deadline_s:
                 response.more = True
                 return response
             with after_write(may_have_written=response.retried > 0 and not request.validate_only):
-                letters, next_offset = await read_letters(at, place, position, end)
+                letters, next_offset = await read_letters(at, dlq, position, end)
                 most = (request.max_jobs or MAX_OPEN_JOBS) - response.retried
-                piece = RetryPiece(place, None if request.validate_only else stored, letters, next_offset, most)
+                piece = RetryPiece(dlq, None if request.validate_only else stored, letters, next_offset, most)
                 done = await at.operate(info, partial(operations.retry, piece))
             response.retried += done.retried
             response.skipped += done.skipped
@@ -292,21 +292,21 @@ async def change_jobs(at: QueueCoordinator, request: v1.ChangeJobsRequest, timeo
             await at.operate(info, partial(operations.open_through, job, read, found))
     closed = {(job.partition, job.offset) for job, one in own if one.cursor > job.offset not in one.entries}
     letters: dict[TopicPartition, list[Letter]] = {}
-    for place, end in (await _letter_ends(at, info, timeout_s) if closed else {}).items():
-        position = _queue(at, info.name).retried.get(place, 0)
+    for dlq, end in (await _letter_ends(at, info, timeout_s) if closed else {}).items():
+        position = _queue(at, info.name).retried.get(dlq, 0)
         while position < end:
             if loop_s() >= deadline_s:
                 raise PenstockError(Reason.QUEUE_LIMIT, "the dead letters could not all be searched in time")
-            some, position = await read_letters(at, place, position, end)
-            letters.setdefault(place, []).extend(one for one in some if (one.partition, one.offset) in closed)
+            some, position = await read_letters(at, dlq, position, end)
+            letters.setdefault(dlq, []).extend(one for one in some if (one.partition, one.offset) in closed)
     return await at.operate(info, partial(operations.change_jobs, request, letters))
 
 
 async def read_letters(
-    at: QueueCoordinator, place: TopicPartition, offset: int, end: int, *, restoring: bool = False
+    at: QueueCoordinator, dlq: TopicPartition, offset: int, end: int, *, restoring: bool = False
 ) -> tuple[list[Letter], int]:
     """Return some dead letters from an offset on, and the offset that follows them."""
-    found = await at.dependencies.reader.records(*place, offset, restoring=restoring)
+    found = await at.dependencies.reader.records(*dlq, offset, restoring=restoring)
     next_offset = min(end, max(found.next_offset, found.log_start_offset))
     if next_offset <= offset:
         raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the dead-letter topic cannot be read now; try again")
@@ -315,6 +315,6 @@ async def read_letters(
     letters = [
         Letter(content.offset, *origin, content.size, key_hash(content.key))
         for content in found.contents
-        if content.offset < next_offset and (origin := place_of(content)) is not None
+        if content.offset < next_offset and (origin := origin_of(content)) is not None
     ]
     return letters, next_offset

@@ -23,7 +23,7 @@ from penstock.node.coordinators.queue.letters import letter_of
 from penstock.node.coordinators.queue.messages import WorkerRequest, WorkerResponse
 from penstock.node.coordinators.queue.partition import Entry
 from penstock.node.coordinators.queue.queue import ParcelOrder, Queue, WorkerCall
-from penstock.node.coordinators.queue.reader import QueueReader
+from penstock.node.coordinators.queue.reader import QueueSourceReader
 from penstock.node.coordinators.queue.reads import QueueRead, ReadResult
 from penstock.node.coordinators.queue.records import QueueLogTable
 from penstock.node.partitions import AppendResult, Partition, PartitionReadRequest
@@ -53,7 +53,7 @@ class QueueCoordinatorDependencies:
     await_metadata: Callable[[int], Awaitable[object]]
     """Returns when the node has this version. Raises METADATA_BEHIND after some seconds."""
     wall: RetentionClock
-    reader: QueueReader
+    reader: QueueSourceReader
     find_offsets: Callable[[Sequence[OffsetQuery], float], Awaitable[Sequence[FoundOffset | PenstockError]]]
     """Looks up offsets, counting only committed records."""
     check_letters: Callable[[QueueInfo, str, str], None]
@@ -214,12 +214,14 @@ class QueueCoordinator(BaseCoordinator):
                 await self.operate(info, partial(_meet, topic_id, cursors))
 
     async def _start_of(self, info: QueueInfo, topic: TopicInfo, timeout_s: float) -> Sequence[int]:
-        settings, places = info.settings, [(topic.topic_id, one.partition) for one in topic.partitions]
+        settings, partitions = info.settings, [(topic.topic_id, one.partition) for one in topic.partitions]
         if settings.start == v1.QUEUE_START_EARLIEST:
             return ()
         if settings.start == v1.QUEUE_START_LATEST:
-            return await self.offsets(places, timeout_s, latest=LatestOffset())
-        return await self.offsets(places, timeout_s, timestamp_ms=max(0, self._time()[0] - settings.start_duration_ms))
+            return await self.offsets(partitions, timeout_s, latest=LatestOffset())
+        return await self.offsets(
+            partitions, timeout_s, timestamp_ms=max(0, self._time()[0] - settings.start_duration_ms)
+        )
 
     def _time(self) -> tuple[int, bool]:
         """Return the wall time, and whether it is known to be right (rule 52)."""
@@ -228,11 +230,11 @@ class QueueCoordinator(BaseCoordinator):
         return known_ms or wall.now_ms(), known_ms is not None
 
     async def offsets(
-        self, places: Sequence[tuple[bytes, int]], timeout_s: float, **position: int | EarliestOffset | LatestOffset
+        self, partitions: Sequence[tuple[bytes, int]], timeout_s: float, **position: int | EarliestOffset | LatestOffset
     ) -> list[int]:
         """Ask the leaders of partitions for a position, as in OffsetQuery. Raises the first error."""
         where: dict[str, Any] = position
-        queries = [OffsetQuery(topic_id=topic_id, partition=index, **where) for topic_id, index in places]
+        queries = [OffsetQuery(topic_id=topic_id, partition=index, **where) for topic_id, index in partitions]
         offsets = []
         for found in await self.dependencies.find_offsets(queries, 0.8 * timeout_s):
             if isinstance(found, PenstockError):

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from penstock.internal.v1.queues_pb2 import QueueHolds, QueueReadRequest
-from penstock.node.coordinators.queue.administration import partitions_of, places_of, queue_info, read_letters
+from penstock.node.coordinators.queue.administration import partition_keys, partitions_of, queue_info, read_letters
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator
 from penstock.node.coordinators.queue.messages import TopicPartition
 from penstock.node.coordinators.queue.operations import Letter, retryable
@@ -42,8 +42,8 @@ async def find_holds(at: QueueCoordinator, request: QueueHolds, timeout_s: float
     topics = [name] if holds and name in at.dependencies.image().topic_ids else []
     try:
         async with asyncio.timeout(READING_SHARE * timeout_s):
-            for place in places_of(partitions_of(at, topics)):
-                for partition, letter in await _given_up(at, queue, place):
+            for dlq in partition_keys(partitions_of(at, topics)):
+                for partition, letter in await _given_up(at, queue, dlq):
                     if (hold := holds.get((partition.topic_id, partition.index))) and letter.offset < hold.offset:
                         hold.offset, hold.cause = letter.offset, "has given up the job there, and it can be retried"
         if queue.retried != retried:  # a job may have been neither open at first, nor given up later
@@ -63,15 +63,15 @@ def _of_jobs(request: QueueHolds, queue: Queue) -> tuple[Queue, object, QueueHol
     return queue, dict(queue.retried), found
 
 
-async def _given_up(at: QueueCoordinator, queue: Queue, place: TopicPartition) -> list[tuple[QueuePartition, Letter]]:
+async def _given_up(at: QueueCoordinator, queue: Queue, dlq: TopicPartition) -> list[tuple[QueuePartition, Letter]]:
     """Return the minima of all ranges of letters. What was read is kept, also if the call is cancelled."""
-    log, first = at.dependencies.image().partition(*place), queue.retried.get(place, 0)
+    log, first = at.dependencies.image().partition(*dlq), queue.retried.get(dlq, 0)
     basis = log and log.leader_epoch, dict(queue.retried), [(one, one.floor) for one in queue.all_partitions()]
-    if place not in queue.letter_scans or queue.letter_scans[place][0] != basis:  # other letters may count now
-        queue.letter_scans[place] = basis, {}
-    ranges: dict[int, LetterRange] = queue.letter_scans[place][1]
+    if dlq not in queue.letter_scans or queue.letter_scans[dlq][0] != basis:  # other letters may count now
+        queue.letter_scans[dlq] = basis, {}
+    ranges: dict[int, LetterRange] = queue.letter_scans[dlq][1]
     offset = max((one.next_offset for one in ranges.values()), default=first)
-    ends = await at.dependencies.reader.ask(QueueReadRequest(topic_id=place[0], partition=place[1], offset=offset))
+    ends = await at.dependencies.reader.ask(QueueReadRequest(topic_id=dlq[0], partition=dlq[1], offset=offset))
     start = max(first, ends.log_start_offset)
     for base in [base for base, known in ranges.items() if known.is_outdated(start)]:
         del ranges[base]
@@ -79,8 +79,8 @@ async def _given_up(at: QueueCoordinator, queue: Queue, place: TopicPartition) -
     for base in range(start - start % RANGE_OFFSETS, ends.high_watermark, RANGE_OFFSETS):
         known, end = ranges.setdefault(base, LetterRange(max(base, start))), base + RANGE_OFFSETS
         while known.next_offset < min(end, ends.high_watermark):  # this raises if an open transaction hides letters
-            letters, offset = await read_letters(at, place, known.next_offset, end)
-            for _, letter, partition in retryable(queue, {place: letters}):
+            letters, offset = await read_letters(at, dlq, known.next_offset, end)
+            for _, letter, partition in retryable(queue, {dlq: letters}):
                 if partition is not None and letter.offset <= known.lowest.get(partition, letter).offset:
                     known.lowest[partition] = letter
             known.next_offset = max(known.next_offset, offset)  # the calls of several leaders may read at once

@@ -54,7 +54,7 @@ def letter_of(origin: LetterOrigin, job: DyingJob) -> PublishRecord:
     return letter
 
 
-def place_of(letter: JobContent) -> tuple[bytes, int, int] | None:
+def origin_of(letter: JobContent) -> tuple[bytes, int, int] | None:
     """Return the source, partition and offset that a dead letter names, or None if no queue wrote it."""
     told = dict(letter.headers)  # a record that has failed twice has them twice, and the last ones count
     source, partition, offset = (told.get(PREFIX + name) or b"" for name in ("source", "partition", "offset"))

@@ -183,5 +183,5 @@ def _job_of(job: pb.LeasedJob) -> Job:
     headers: Headers = ()
     if job.headers:
         headers = [(one.key, one.value if one.HasField("value") else None) for one in job.headers]
-    place = job.topic_id, job.partition, job.offset
-    return new(Job, (*place, job.deliveries, job.timestamp_ms, key, value, headers, job.leader_epoch, job.size))
+    position = job.topic_id, job.partition, job.offset
+    return new(Job, (*position, job.deliveries, job.timestamp_ms, key, value, headers, job.leader_epoch, job.size))

@@ -157,7 +157,7 @@ def _workers(queue: Queue, now_ms: int) -> list[v1.QueueWorker]:
     return workers
 
 
-class JobPlace(NamedTuple):
+class JobPosition(NamedTuple):
     """A record's position in the order of listings."""
 
     topic: str
@@ -175,7 +175,7 @@ def _ascending(queue: Queue, partition: QueuePartition, entries: Mapping[int, En
     queue.listing = None, []
 
 
-def leases(queue: Queue, request: v1.ListLeasesRequest, after: JobPlace, now_ms: int) -> Iterator[v1.JobLease]:
+def leases(queue: Queue, request: v1.ListLeasesRequest, after: JobPosition, now_ms: int) -> Iterator[v1.JobLease]:
     """Yield the leased or open jobs after a position."""
     for name, partition in (one for one in _named(queue) if (one[0], one[1].index) >= after[:2]):
         first = after.offset + 1 if (name, partition.index) == after[:2] else 0
@@ -207,9 +207,9 @@ def retire(queue: Queue, partition: QueuePartition, offset: int, ends: LetterEnd
 
     This is a row of `Queue.retried` whose key is no topic's id, so an older node drops it.
     """
-    for place, end in ends.items():
-        key = _RECORDS.pack(place[0], partition.topic_id, partition.index, offset, onward), place[1]
-        if end > max(queue.retried.get(place, 0), queue.retried.get(key, 0)) and len(queue.retried) < MAX_RETIRED:
+    for dlq, end in ends.items():
+        key = _RECORDS.pack(dlq[0], partition.topic_id, partition.index, offset, onward), dlq[1]
+        if end > max(queue.retried.get(dlq, 0), queue.retried.get(key, 0)) and len(queue.retried) < MAX_RETIRED:
             queue.retried[key], queue.changed_retried[key] = end, None
 
 
@@ -278,7 +278,7 @@ class Letter(NamedTuple):
 class RetryPiece(NamedTuple):
     """The letters between two offsets of one partition of a dead-letter topic."""
 
-    place: TopicPartition
+    dlq: TopicPartition
     position: int | None
     """The retry position that the queue must have stored for this partition. With None, only count the letters."""
     letters: Sequence[Letter]
@@ -303,17 +303,17 @@ def retryable(
     sources = {met.source: queue.partitions.get(met.topic_id, []) for met in deleted_first}
     retired = _retired(queue, {index for _, index in letters})
     onward = {at: [row for row in own if row.onward] for at, own in retired.items()}
-    placed = ((place, one) for place, found in letters.items() for one in found if one.source in sources)
-    for place, letter in placed:  # others are of another queue, or a former topic
+    own_letters = ((dlq, one) for dlq, found in letters.items() for one in found if one.source in sources)
+    for dlq, letter in own_letters:  # others are of another queue, or a former topic
         partition = next(iter(sources[letter.source][letter.partition : letter.partition + 1]), None)
         if partition is None or not partition.lowest_offset <= letter.offset < partition.cursor:
-            yield place, letter, None
+            yield dlq, letter, None
             continue
         at = partition.topic_id, partition.index
-        ends = [queue.retried.get((_RECORDS.pack(place[0], *at, letter.offset, 0), place[1]), 0)]
-        rows = (row for row in onward.get(at, ()) if row.letter_partition == place[1])
+        ends = [queue.retried.get((_RECORDS.pack(dlq[0], *at, letter.offset, 0), dlq[1]), 0)]
+        rows = (row for row in onward.get(at, ()) if row.letter_partition == dlq[1])
         ends += (row.below for row in rows if row.offset <= letter.offset)
-        yield place, letter, partition if letter.letter_offset >= max(ends) else None
+        yield dlq, letter, partition if letter.letter_offset >= max(ends) else None
 
 
 def _reopen(partition: QueuePartition, letter: Letter) -> None:
@@ -325,10 +325,10 @@ def _reopen(partition: QueuePartition, letter: Letter) -> None:
 
 def retry(piece: RetryPiece, queue: Queue) -> Retried:
     """Open the records of dead letters again. Stops at `most`, at `max_open`, and at a record that is still dying."""
-    if piece.position not in {None, queue.retried.get(piece.place, 0)}:
+    if piece.position not in {None, queue.retried.get(piece.dlq, 0)}:
         raise PenstockError(Reason.QUEUE_IN_USE, f"another retry of queue {queue.info.name!r} is under way")
     retried, skipped, position = 0, 0, piece.next_offset
-    for _, letter, partition in retryable(queue, {piece.place: piece.letters}):
+    for _, letter, partition in retryable(queue, {piece.dlq: piece.letters}):
         entry = None if partition is None else partition.entries.get(letter.offset)
         if retried >= piece.most or queue.context.is_full or (entry is not None and entry.parcel is not None):
             position = letter.letter_offset
@@ -341,10 +341,10 @@ def retry(piece: RetryPiece, queue: Queue) -> Retried:
             _reopen(partition, letter)
     if piece.position not in {None, position}:
         for key, end in list(queue.retried.items()):
-            if (key[0][:16], key[1]) == piece.place and end <= position:  # the new position implies this note
+            if (key[0][:16], key[1]) == piece.dlq and end <= position:  # the new position implies this note
                 queue.changed_retried[key] = None
                 del queue.retried[key]
-        queue.retried[piece.place], queue.changed_retried[piece.place] = position, None
+        queue.retried[piece.dlq], queue.changed_retried[piece.dlq] = position, None
     return Retried(retried, skipped, position, position != piece.next_offset)
 
 
@@ -384,9 +384,9 @@ def change_jobs(
 ) -> v1.ChangeJobsResponse:
     """Drop, retry or release jobs. `letters` are the dead letters that may belong to these jobs."""
     dead: dict[tuple[QueuePartition, int], dict[TopicPartition, Letter]] = defaultdict(dict)
-    for place, letter, source in retryable(queue, letters):
-        if source is not None and letter.letter_offset >= queue.retried.get(place, 0):
-            dead[source, letter.offset][place] = letter
+    for dlq, letter, source in retryable(queue, letters):
+        if source is not None and letter.letter_offset >= queue.retried.get(dlq, 0):
+            dead[source, letter.offset][dlq] = letter
     _check_notes(queue, sum(map(len, dead.values())))
     response, (change, states) = v1.ChangeJobsResponse(), ACTIONS[request.action]
     for partition, offset in [(partition_of(job, queue), job.offset) for job in request.jobs]:
@@ -397,7 +397,7 @@ def change_jobs(
         is_held = entry is not None and entry.lease is not None and entry.lease.worker != request.worker  # rule 48
         response.changed.append(state in states and not is_held and not (reopens and queue.context.is_full))
         if response.changed[-1] and not request.validate_only:
-            retire(queue, partition, offset, {place: letter.letter_offset + 1 for place, letter in own.items()})
+            retire(queue, partition, offset, {dlq: letter.letter_offset + 1 for dlq, letter in own.items()})
             if entry is not None:
                 change(partition, entry)
             elif reopens:
@@ -497,8 +497,8 @@ def restore_state(page: v1.QueueStatePage, search: LetterSearch, queue: Queue, *
         raise PenstockError(Reason.QUEUE_LIMIT, text)
     for one in page.retried:
         if one.topic in image.topic_ids and one.partition < len(image.topics[image.topic_ids[one.topic]].partitions):
-            place = image.topic_ids[one.topic], one.partition
-            queue.retried[place], queue.changed_retried[place] = max(0, one.offset), None
+            dlq = image.topic_ids[one.topic], one.partition
+            queue.retried[dlq], queue.changed_retried[dlq] = max(0, one.offset), None
     for state in page.partitions:
         if is_copy and state.continued:
             queue.partitions[topics[state.topic].topic_id][state.partition].extend(state.cursor, state.floor)
@@ -540,7 +540,7 @@ def _restore_partition(state: v1.QueuePartitionState, topic: TopicInfo, search: 
         partition.clear(state.cursor, state.floor)
         retire(queue, partition, state.cursor, ends, onward=True)  # these letters are newer than the state
     for row in state.retired[:MAX_RETIRED]:
-        below = {place: min(end, row.below) for place, end in ends.items() if place[1] == row.letter_partition}
+        below = {dlq: min(end, row.below) for dlq, end in ends.items() if dlq[1] == row.letter_partition}
         retire(queue, partition, row.offset, below, onward=row.onward)
     for job in state.jobs:
         is_dying = job.HasField("give_up_reason")

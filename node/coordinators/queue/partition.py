@@ -99,7 +99,7 @@ class Parcel:
         self.entries: list[Entry] = []
         self.size = 0
         self.is_oversized = False
-        """It has one record, and its last attempt was refused as too large."""
+        """Whether the parcel has a single record, and its last attempt was refused as too large."""
 
 
 @dataclass(slots=True, eq=False, repr=False)

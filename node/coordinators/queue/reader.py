@@ -23,7 +23,7 @@ UNBOUNDED_READS = 4
 """The limit on concurrent reads that return at least one batch of any size. Per leader, as one may hang."""
 
 
-class QueueReader:
+class QueueSourceReader:
     """The reader of all queues of a node. `ask` asks a partition's leader once. Methods raise PenstockError."""
 
     def __init__(

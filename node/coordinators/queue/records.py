@@ -81,7 +81,7 @@ def _write_partition(partition: QueuePartition, written: pb.QueueLogPartition) -
 # ---- replaying
 
 
-class StoredState(NamedTuple):
+class SharedEntryState(NamedTuple):
     """The stored state that a group of entries has in common."""
 
     deliveries: int
@@ -104,8 +104,8 @@ class StoredPartition:
     floor: int = 0
     log_start_offset: int = 0
     totals: list[int] = field(default_factory=list)
-    entries: dict[int, tuple[int, int, int, StoredState]] = field(default_factory=dict)
-    """By offset: size, hash of the key, append time, and the rest."""
+    entries: dict[int, tuple[int, int, int, SharedEntryState]] = field(default_factory=dict)
+    """The open jobs by offset: size, hash of the key, append time, and the rest of their state."""
     again_from: int | None = None
     """Set if log records about the partition may be lost. Jobs from this offset on may then be open."""
 
@@ -172,7 +172,7 @@ def _apply(written: pb.QueueLogPartition, stored: StoredPartition) -> None:
         stored.entries.pop(offset, None)
     for group in written.entries:
         lease, parcel = group.lease, group.parcel
-        state = StoredState(
+        state = SharedEntryState(
             group.deliveries,
             group.has_expired,
             group.suspect,

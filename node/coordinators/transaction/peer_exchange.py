@@ -470,7 +470,7 @@ class TransactionNodeLookup(Protocol):
 
     @property
     def node_id(self) -> int:
-        """This node."""
+        """The id of this node."""
         ...
 
     def coordinating(self, transaction: TransactionKey) -> int:

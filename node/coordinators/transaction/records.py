@@ -39,7 +39,7 @@ class InvalidTransactionRecordError(ValueError):
 
 
 class TransactionStateRecord(NamedTuple):
-    """The state of a transactional id; None: the id is forgotten."""
+    """The state of a transactional id. A state of None deletes the id."""
 
     transactional_id: str
     state: TransactionMetadata | None

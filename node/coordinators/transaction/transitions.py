@@ -92,7 +92,7 @@ def still_ending(participant: Participant, error: PenstockError | None) -> Penst
 
 
 class TransactionStateChange(NamedTuple):
-    """The state to write; None: forget the id."""
+    """The state to write. A state of None deletes the id."""
 
     state: TransactionMetadata | None
 

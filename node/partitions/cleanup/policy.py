@@ -107,7 +107,7 @@ class CompactionCandidate(NamedTuple):
     max_lag_ms: int | None
     tombstones_due_ms: int | None
     idle_ms: int | None
-    """Time since its last compaction ended. None: there was none since the node started."""
+    """The time since the log's last compaction ended, or None if there was none since the node started."""
     was_vain: bool
     """Whether the last compaction could do nothing."""
     least_dirty_bytes: int = 0

@@ -54,7 +54,7 @@ class Damage(NamedTuple):
     """The damaged file's path in the store's folder."""
     what: str
     why_unrepaired: str = ""
-    """Empty until a repair has failed."""
+    """Why the repair has failed. Empty until one has."""
     is_lost: bool = False
     """All replicas have answered, and some of the records are intact on none."""
 

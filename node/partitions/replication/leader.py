@@ -74,7 +74,7 @@ class FollowerProgress:
     is_late: bool = False
     """The lag window had run out at the last tick."""
     relapses: Relapses | None = None
-    """None until it first joins the ISR in this leadership."""
+    """The follower's relapses. None until it first joins the ISR in this leadership."""
     steady_ms: int | None = None
     """While the follower is on trial, the time since which it has kept up in this session."""
     is_on_trial: bool = False

@@ -50,7 +50,7 @@ PORTION_PRODUCERS = 1_024
 """The number of a seed's producers that are read, encoded, decoded and stored at a time."""
 MESSAGE_BYTES = 1024 * 1024
 """Once a message has this size, no further batch is added. Whatever comes next waits until it is sent."""
-LITTLE_BYTES = 64 * 1024
+SMALL_BYTES = 64 * 1024
 """A partition with at most this much to send does not wait for credit, or a busy partition would hold it up."""
 DEBT_SHARE = 8
 """Partitions with small backlogs may exceed the credit by one part in this many of the window."""
@@ -519,7 +519,7 @@ class FollowerStream:
         """Return what a slot may send without hot credit or from the store, and whether it uses cold credit."""
         tail = slot.replica.tail
         if start >= tail.start_offset:
-            return self._little(tail, start, end), False
+            return self._small_backlog(tail, start, end), False
         if slot.cold and slot.cold[0].base_offset == start:
             batches, slot.cold = slot.cold, []
             return batches, True
@@ -531,13 +531,13 @@ class FollowerStream:
             task.add_done_callback(self._reads.pop)
         return [], True
 
-    def _little(self, tail: LogTailCache, start: int, end: int) -> list[LogBatch]:
+    def _small_backlog(self, tail: LogTailCache, start: int, end: int) -> list[LogBatch]:
         """Return all that a partition has to send, if that is small, although there is no credit."""
         if self._credit[False] <= -self._debt_bytes:
             return []
-        batches = list(tail.read(start, end, LITTLE_BYTES) or ())
+        batches = list(tail.read(start, end, SMALL_BYTES) or ())
         is_all = bool(batches) and batches[-1].last_offset + 1 >= end
-        return batches if is_all and size_of(batches) <= LITTLE_BYTES else []
+        return batches if is_all and size_of(batches) <= SMALL_BYTES else []
 
     async def send_seed(self, slot: FollowerSession, leader: LeaderCore, log: Log) -> None:
         """Send a seed and end the session. Without a seed, the follower asks again."""

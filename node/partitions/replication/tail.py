@@ -13,7 +13,7 @@ from penstock.storage import LogBatch
 
 BATCH_OVERHEAD_BYTES = 400
 """Memory that a batch takes in addition to its payload."""
-PLACE_BYTES = 100
+ORDER_ENTRY_BYTES = 100
 """The share of that overhead for the entry in the eviction queue, which may outlive its batch."""
 COMPACT_AT = 256
 """Number of evicted entries at the head of a tail's list after which the list may be shortened."""
@@ -38,11 +38,11 @@ class TailCacheBudget:
             if not oldest.evict(base):
                 return
             self._order.popleft()
-            self._used -= PLACE_BYTES
+            self._used -= ORDER_ENTRY_BYTES
 
     def removed(self, batch: LogBatch) -> None:
         """Account for a batch that left its tail."""
-        self._used -= len(batch.payload) + BATCH_OVERHEAD_BYTES - PLACE_BYTES
+        self._used -= len(batch.payload) + BATCH_OVERHEAD_BYTES - ORDER_ENTRY_BYTES
 
 
 class LogTailCache:

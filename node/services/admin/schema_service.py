@@ -145,14 +145,14 @@ def _asked(
     if request.WhichOneof("of") == "id":
         schema = schema_of(registry, request.id)
         check_schema(permissions, schema)
-        return *_first_place(registry, schema, permissions), schema
+        return *_first_version(registry, schema, permissions), schema
     if not request.subject:
         raise PenstockError(Reason.INVALID_ARGUMENT, "say which schema: id or subject")
     version = version_of(registry, request.subject, request.version, include_deleted=request.include_deleted)
     return request.subject, version, registry.schemas[version.schema_id]
 
 
-def _first_place(
+def _first_version(
     registry: SchemaRegistryImage, schema: SchemaInfo, permissions: CallerPermissions
 ) -> tuple[str, SubjectVersionInfo]:
     """Return the first version with this schema that the caller may read, preferring one that is not deleted."""

@@ -18,8 +18,8 @@ from penstock.v1 import group_service_pb2 as pb
 
 def summary(group: ConsumerGroupMetadata, image: MetadataImage) -> pb.GroupSummary:
     """Return a group's entry in the list of groups."""
-    place = image.offsets_partition(group.group_id)
-    leader = NO_LEADER if place is None else place.leader
+    partition = image.offsets_partition(group.group_id)
+    leader = NO_LEADER if partition is None else partition.leader
     return pb.GroupSummary(
         group_id=group.group_id,
         state=group_state(group),

@@ -416,18 +416,18 @@ class GroupService:
         deadline = loop_s() + min(FIND_TIMEOUT_S, 0.9 * (context.time_remaining() or FIND_TIMEOUT_S))
         await self._coordinators.ensure_topic(request.group_id, deadline - loop_s())
         while True:
-            place, image = self._coordinators.offsets_partition(request.group_id), self._image
-            node = image.nodes.get(place.leader)
+            info, image = self._coordinators.offsets_partition(request.group_id), self._image
+            node = image.nodes.get(info.leader)
             if node is not None:
                 return pb.FindCoordinatorResponse(
-                    node_id=place.leader,
+                    node_id=info.leader,
                     host=node.client_address.host,
                     port=node.client_address.port,
-                    offsets_partition=place.partition,
-                    leader_epoch=place.leader_epoch,
+                    offsets_partition=info.partition,
+                    leader_epoch=info.leader_epoch,
                 )
             if loop_s() + RETRY_S >= deadline:
-                text = f"the group has no coordinator now: partition {place.partition} of {OFFSETS_TOPIC} has no leader"
+                text = f"the group has no coordinator now: partition {info.partition} of {OFFSETS_TOPIC} has no leader"
                 raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
             await asyncio.sleep(RETRY_S)
 

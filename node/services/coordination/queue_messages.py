@@ -101,11 +101,11 @@ def take_response(
     rest.lease.FromMilliseconds(response.lease_ms)
     rest.waited.FromMilliseconds(response.waited_ms)
     parts: list[bytes] = []
-    place, stamp_ms, upper = None, None, -1
+    current, stamp_ms, upper = None, None, -1
     opening = time = receipt = offset_end = b""
     for topic_id, partition, offset, deliveries, time_ms, key, value, headers, _, _ in response.jobs:  # keep it short
-        if (topic_id, partition) != place:
-            place = topic_id, partition
+        if (topic_id, partition) != current:
+            current = topic_id, partition
             opening = pb.Job(topic=names[topic_id], partition=partition).SerializeToString()
             receipt = _RECEIPT + RECEIPT.pack(queue_id, topic_id, partition, response.lease, 0)[:-_OFFSET_BYTES]
         if time_ms != stamp_ms:

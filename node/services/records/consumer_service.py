@@ -70,9 +70,9 @@ def _batch_prefix(
     message.leader_epoch, message.append_time_ms = leader_epoch, append_time_ms
     if timestamp_type != TIMESTAMP_TYPE_CREATE:
         message.timestamp_type = timestamp_type  # type: ignore[assignment]  # a plain int of the enum
-    place = message.SerializeToString()
+    fields = message.SerializeToString()
     payload = _PAYLOAD + varint(size)
-    return varint(len(place) + len(payload) + size) + place + payload
+    return varint(len(fields) + len(payload) + size) + fields + payload
 
 
 _PARTITIONS = bytes([1 << 3 | 2])  # ConsumeResponse.partitions
@@ -378,7 +378,7 @@ class ConsumeStreamHandler:
             self._permissions.check(OPERATION_READ, RESOURCE_TYPE_TOPIC, topic.name, topic_id.hex())
 
     async def _read(self, assignment: ConsumePartitionCursor, max_bytes: int) -> list[LogBatch] | None:
-        """Return the next batches of an assignment; None: there is nothing to send."""
+        """Return the next batches of an assignment, or None if there is nothing to send."""
         partition = assignment.partition
         try:
             self._locator.check_serving()

@@ -137,9 +137,9 @@ class _SharedPublishBatch(PublishBatch):
 
     def __init__(self, calls: list[_PendingPublishCall]) -> None:
         newest = calls[-1].own
-        place = pb.PublishRequest(topic=newest.request.topic, partition=newest.partition)
+        request = pb.PublishRequest(topic=newest.request.topic, partition=newest.partition)
         size, deadline = sum([call.own.size for call in calls]), max([call.own.deadline for call in calls])
-        super().__init__(place, [], size, newest.topic, deadline)
+        super().__init__(request, [], size, newest.topic, deadline)
         self.is_shared = len(calls) > 1
         self.calls = dict.fromkeys(calls)
         self.sent: list[_PendingPublishCall] = []

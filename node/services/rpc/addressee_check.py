@@ -42,7 +42,7 @@ PEER_SILENT_S = 60.0
 """The pause between two log lines about calls for another node, since all nodes keep probing a wrong address."""
 
 
-class PeerAddresseeInterceptor(grpc.aio.ServerInterceptor):
+class PeerTargetCheckInterceptor(grpc.aio.ServerInterceptor):
     """The peer listener's interceptor: refuses calls that name another node or cluster than `own` returns."""
 
     def __init__(self, own: Callable[[], NodeAddressee]) -> None:
@@ -119,7 +119,7 @@ def _is_named(own_uuid: str, named_uuid: str) -> bool:
     return own_uuid.startswith(named_uuid) if named_uuid in {UNKNOWN, UPGRADED} else own_uuid == named_uuid
 
 
-class ClientAddresseeInterceptor(grpc.aio.ServerInterceptor):
+class ClientTargetCheckInterceptor(grpc.aio.ServerInterceptor):
     """The client listener's interceptor: refuses a new call that names another node or cluster than `own` returns.
 
     Calls that name no target are served. This runs before access control: another cluster does not know the caller, and

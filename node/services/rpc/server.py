@@ -40,7 +40,7 @@ from penstock.v1 import (
 )
 
 KEEPALIVE_TIME_MS = 3_000
-"""With the time that a ping may take, a frozen client is noticed after 15 s."""
+"""The interval of pings. Together with their timeout, a frozen client is noticed after 15 s."""
 KEEPALIVE_TIMEOUT_MS = 5_000
 """A client whose machine acknowledges or takes nothing of what is sent to it is dropped after this time."""
 MAX_STREAMS_PER_CONNECTION = 1_000

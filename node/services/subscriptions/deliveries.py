@@ -33,7 +33,7 @@ class _UnacknowledgedResponse:
     sent_ms: int
     partitions: frozenset[Partition]
     lost: set[Partition] = field(default_factory=set)
-    """Those of its partitions that the member does not have any more."""
+    """The response's partitions that the member no longer owns."""
 
 
 class UnacknowledgedDeliveryTracker:

@@ -62,11 +62,11 @@ def _too_large(record: Any, size: int) -> PenstockError:
 def response(records: Sequence[Any], position: str = "", *, as_text: bool) -> bytes:
     """Return a serialized SubscribeResponse."""
     parts: list[bytes] = []
-    place, time_ms, upper = None, None, -1
+    current, time_ms, upper = None, None, -1
     opening = time = offset_end = b""
     for topic, partition, offset, timestamp_ms, key, value, headers, _ in records:  # for each record: keep it short
-        if (topic, partition) != place:
-            place = topic, partition
+        if (topic, partition) != current:
+            current = topic, partition
             opening = pb.SubscribedRecord(topic=topic, partition=partition).SerializeToString()
         if timestamp_ms != time_ms:
             time_ms, time = timestamp_ms, encode_time(timestamp_ms)

@@ -75,7 +75,7 @@ class _SubscribeStreamSlot:
     """Ends the stream when this node stops."""
     subscription: SubscribeStreamHandler | None = None
     is_over: asyncio.Event = field(default_factory=asyncio.Event)
-    """Its consumer is closed."""
+    """Set when the stream's consumer is closed."""
 
 
 class SubscriptionService:
@@ -171,7 +171,7 @@ class SubscriptionService:
     ) -> None:
         await context.send_initial_metadata(())  # a proxy times out on headers, and the first record may be late
         async with kept_alive(context.write, options.keepalive_interval_ms) as write:
-            async with _place(self._starts, STARTING_S):
+            async with _slot(self._starts, STARTING_S):
                 stream.subscription = self._new_subscription(name, options, context, write, meter)
                 await stream.subscription.start()
             await stream.subscription.run()
@@ -209,7 +209,7 @@ class SubscriptionService:
         try:
             if stream.subscription is not None:
                 stream.subscription.end()
-                async with _place(self._closes, CLOSING_S):
+                async with _slot(self._closes, CLOSING_S):
                     await stream.subscription.close()
         except PenstockError as error:
             _log.warning("the consumer of a subscriber did not end well: %s", error)
@@ -304,11 +304,11 @@ class SubscriptionService:
 
 
 @contextlib.asynccontextmanager
-async def _place(places: asyncio.Semaphore, most_s: float) -> AsyncIterator[None]:
+async def _slot(slots: asyncio.Semaphore, most_s: float) -> AsyncIterator[None]:
     """Wait, in order, for a slot. It is released after the block, or after `most_s`."""
-    await places.acquire()
+    await slots.acquire()
     with contextlib.ExitStack() as held:  # it releases only once
-        held.callback(places.release)
+        held.callback(slots.release)
         held.callback(asyncio.get_running_loop().call_later(most_s, held.close).cancel)
         yield
 

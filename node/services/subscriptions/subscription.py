@@ -134,7 +134,7 @@ class SubscriberAckHandler:
         """See RevocationDrainer."""
         while self._deliveries.has(partitions):
             await self._wait(None)
-        due = {place: end for place, end in self._deliveries.due().items() if TopicPartition(*place) in partitions}
+        due = {key: end for key, end in self._deliveries.due().items() if TopicPartition(*key) in partitions}
         self._deliveries.committed(due)
         return _points(due)
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from penstock.internal.v1 import queues_pb2 as pb
 from penstock.node.coordinators.internal_log.coordinator import CoordinatorState
 from penstock.node.coordinators.queue.coordinator import QueueCoordinator, QueueCoordinatorDependencies
-from penstock.node.coordinators.queue.reader import QueueReader
+from penstock.node.coordinators.queue.reader import QueueSourceReader
 from penstock.node.partitions.cleanup.cleaner import RetentionClock
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.requests.queues.leader_reads import LeaderReads
@@ -43,7 +43,7 @@ class Node:
                 lambda: not self.skew_ms,
                 lambda: world.wall_ms if self.knows_majority else None,
             ),
-            reader=QueueReader(self._ask),
+            reader=QueueSourceReader(self._ask),
             find_offsets=self._find_offsets,
             check_letters=lambda *_: None,
             publish=self._publish,

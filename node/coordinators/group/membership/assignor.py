@@ -68,7 +68,7 @@ def _level(held: Held, free: list[GroupPartition], leaving: Leaving) -> None:
         return
     each, more = divmod(len(free) + sum(map(len, held.values())), len(held))
     order = sorted(held, key=lambda member: -len(held[member]))  # the sort is stable, so ties keep the members' order
-    quotas = {member: each + (place < more) for place, member in enumerate(order)}
+    quotas = {member: each + (rank < more) for rank, member in enumerate(order)}
     for member, kept in held.items():
         for partition in sorted(kept, key=lambda p: (p in leaving, p))[quotas[member] :]:
             kept.remove(partition)
@@ -100,12 +100,12 @@ def _balance(
 
 def _deal(partitions: Iterable[GroupPartition], those: Sequence[str], held: Held) -> None:
     """Give each partition to the subscriber with the fewest partitions; a tie goes to the first one."""
-    heap = [(len(held[member]), place, member) for place, member in enumerate(those)]
+    heap = [(len(held[member]), rank, member) for rank, member in enumerate(those)]
     heapify(heap)
     for partition in partitions:
-        load, place, member = heap[0]
+        load, rank, member = heap[0]
         held[member].add(partition)
-        heapreplace(heap, (load + 1, place, member))
+        heapreplace(heap, (load + 1, rank, member))
 
 
 def _even_out(
@@ -171,8 +171,8 @@ def _range(
     for topic_id, members in _subscribers(subscriptions, partitions).items():
         each, more = divmod(partitions[topic_id], len(members))
         start = 0
-        for place, member in enumerate(members):
-            end = start + each + (place < more)
+        for rank, member in enumerate(members):
+            end = start + each + (rank < more)
             shares[member].update(GroupPartition(topic_id, index) for index in range(start, end))
             start = end
     return _frozen(shares)

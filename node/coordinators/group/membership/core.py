@@ -500,7 +500,7 @@ class ConsumerGroupCore:
                 return
 
     def on_group(self, group: ConsumerGroupMetadata | None, now_ms: int) -> Outputs:
-        """The group's metadata changed; None: the group was deleted."""
+        """The group's metadata changed. `group` is None if it was deleted."""
         former, self.group = self.group, group or ConsumerGroupMetadata(self.group_id, group_epoch=0)
         self._change.on_group()
         self.is_dirty = True
@@ -534,7 +534,7 @@ class ConsumerGroupCore:
         return change
 
     def on_answer(self, result: pb.ChangeResult | None, now_ms: int) -> Outputs:
-        """Take the answer to the change in flight; None: its outcome is unknown."""
+        """Take the answer to the change in flight. `result` is None if its outcome is unknown."""
         error = self._change.end(result, now_ms)
         if error is None:
             return []

@@ -40,7 +40,7 @@ class MembershipRequest:
 
     member: GroupMemberInfo
     generation: int
-    """The last generation that the member knows; 0: it joins for the first time."""
+    """The last generation that the member knows, or 0 if it joins for the first time."""
 
     @property
     def subscription(self) -> MemberSubscription:

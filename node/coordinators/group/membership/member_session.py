@@ -94,7 +94,7 @@ class MemberSession:
         return due_ms
 
     def removal_cause(self, member: GroupMemberInfo, now_ms: int) -> str | None:
-        """Return why the member cannot stay, as words that follow its name; None: it can stay."""
+        """Return why the member cannot stay, as words that follow its name, or None if it can stay."""
         if now_ms >= self.end_ms(member):
             what = "did not come back within" if self.returning else "was silent for"
             return f"{what} {duration(member.session_timeout_ms)}"

@@ -196,8 +196,8 @@ class GroupMembershipManager:
                 self._add_core(group)
 
     def _is_coordinated_here(self, group_id: str, image: MetadataImage) -> bool:
-        place = image.offsets_partition(group_id)
-        return place is not None and place.partition == self._dependencies.partition
+        partition = image.offsets_partition(group_id)
+        return partition is not None and partition.partition == self._dependencies.partition
 
     def _new_core(self, group: ConsumerGroupMetadata) -> ConsumerGroupCore:
         coordinator = CoordinatorEpoch(self._dependencies.node_id, self._dependencies.leader_epoch)

@@ -44,7 +44,7 @@ NO_STATE = MirrorState()
 
 
 class MirrorStateRecord(NamedTuple):
-    """The state of a mirrored partition; `state` None: it is deleted."""
+    """The state of a mirrored partition. A `state` of None deletes it."""
 
     partition: GroupPartition
     state: MirrorState | None

@@ -153,5 +153,5 @@ def records_of(batch: LogBatch) -> Iterator[tuple[record_pb2.Record, OffsetsReco
             yield record, known
 
 
-def _log_unreadable(place: str, error: InvalidOffsetsRecordError) -> None:
-    LOG.error("skipped an unreadable record of __offsets %s: %s", place, error)
+def _log_unreadable(where: str, error: InvalidOffsetsRecordError) -> None:
+    LOG.error("skipped an unreadable record of __offsets %s: %s", where, error)

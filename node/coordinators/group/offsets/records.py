@@ -22,7 +22,7 @@ KEYS_KEPT = 65_536
 
 
 class ClientAssignedGroupRecord(NamedTuple):
-    """The latest generation of a group with client-side assignment; `group` None: it is deleted."""
+    """The latest generation of a group with client-side assignment. A `group` of None deletes it."""
 
     group_id: str
     group: SavedClassicGroup | None
@@ -83,7 +83,7 @@ class OffsetCommitValue(NamedTuple):
     client_id: str = ""
     generation: int = 0
     sequence: int = 0
-    """The member's sequence number of the commit; 0: not checked."""
+    """The member's sequence number of the commit, or 0 if it is not checked."""
     origin: "pb.CommitOrigin.ValueType" = pb.COMMIT_ORIGIN_UNSPECIFIED
     """Whether a mirror has copied the offset."""
 
@@ -105,7 +105,7 @@ class RebalanceHistoryEntry(NamedTuple):
 
 
 class OffsetCommitRecord(NamedTuple):
-    """A committed offset; `commit` None: it is deleted."""
+    """A committed offset. A `commit` of None deletes it."""
 
     group_id: str
     partition: GroupPartition
@@ -113,7 +113,7 @@ class OffsetCommitRecord(NamedTuple):
 
 
 class RebalanceRecord(NamedTuple):
-    """An entry of the history; `rebalance` None: it is deleted."""
+    """An entry of the history. A `rebalance` of None deletes it."""
 
     group_id: str
     generation: int
@@ -137,7 +137,7 @@ class StagedTransactionOffsets(NamedTuple):
 
 
 class StagedOffsetsRecord(NamedTuple):
-    """Staged offsets of a producer; `staged` None: they are deleted."""
+    """The staged offsets of a producer. A `staged` of None deletes them."""
 
     group_id: str
     producer_id: int

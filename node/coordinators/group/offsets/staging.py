@@ -57,7 +57,7 @@ from penstock.v1 import group_service_pb2 as pb
 class StagingWriteListener(Protocol):
     """The receiver of what the writes report (see TransactionalOffsetManager)."""
 
-    def submitted(self, place: OpenGroupTransaction, *, is_named: bool) -> None:
+    def submitted(self, group_txn: OpenGroupTransaction, *, is_named: bool) -> None:
         """Offsets of this transaction are on their way to the log. `is_named`: see PendingTxnOffsetCommit."""
         ...
 
@@ -65,7 +65,7 @@ class StagingWriteListener(Protocol):
         """These offsets are committed as staged. `added`: the partitions that the transaction had not staged before."""
         ...
 
-    def blocked(self, place: OpenGroupTransaction) -> None:
+    def blocked(self, group_txn: OpenGroupTransaction) -> None:
         """An earlier transaction of the same producer is open, so this one must wait."""
         ...
 
@@ -83,11 +83,11 @@ class PendingTxnOffsetCommit(PendingOffsetCommit):
         client_id: str,
         now_ms: int,
         on_settled: Callable[[str, Sequence[GroupPartition]], None],
-        place: OpenGroupTransaction,
+        group_txn: OpenGroupTransaction,
         owner: StagingWriteListener,
     ) -> None:
         super().__init__(request, client_id, now_ms, on_settled)
-        self.place = place
+        self.group_txn = group_txn
         self.owner = owner
         self.now_ms = now_ms
         self.is_named = isinstance(request, pb.StageOffsetsRequest) and request.names_group
@@ -102,7 +102,7 @@ class PendingTxnOffsetCommit(PendingOffsetCommit):
     def on_submitted(self) -> None:
         """Ask the transaction's coordinator about it while the offsets are being written."""
         if self.unsettled():
-            self.owner.submitted(self.place, is_named=self.is_named)
+            self.owner.submitted(self.group_txn, is_named=self.is_named)
 
 
 class StagedOffsetsWrite:
@@ -118,12 +118,12 @@ class StagedOffsetsWrite:
 
     def build(self, offsets: GroupOffsetsView) -> Sequence[OffsetsRecord]:
         """Return the record with all that the transaction has staged, unless the transaction has ended."""
-        call, (group_id, transaction) = self._call, self._call.place
+        call, (group_id, transaction) = self._call, self._call.group_txn
         known = offsets.staged(group_id, transaction.producer_id)
         error = refusal_to_stage(known, transaction)
         if error is not None:
             if error.reason is Reason.TRANSACTION_ENDING:
-                call.owner.blocked(call.place)
+                call.owner.blocked(call.group_txn)
             return self._refuse(self._indexes, error)
         fresh, staged_before = {}, {} if known is None else dict(known.offsets)
         for index in self._indexes:
@@ -170,12 +170,12 @@ class TransactionEndWrite:
 
     def __init__(
         self,
-        place: OpenGroupTransaction,
+        group_txn: OpenGroupTransaction,
         next_part: Callable[[GroupOffsetsView, int], TransactionEndRecords],
         submit: Callable[["TransactionEndWrite"], None],
         done: Callable[[Sequence[GroupPartition], PenstockError | None], None],
     ) -> None:
-        self._place = place
+        self._group_txn = group_txn
         self._next_part = next_part
         self._submit = submit
         self._done = done
@@ -185,7 +185,7 @@ class TransactionEndWrite:
 
     def build(self, offsets: GroupOffsetsView) -> Sequence[OffsetsRecord]:
         """Return plain commits, if the transaction is committed, and the fence after the last one (rule 39)."""
-        known = offsets.staged(self._place.group_id, self._place.transaction.producer_id)
+        known = offsets.staged(self._group_txn.group_id, self._group_txn.transaction.producer_id)
         settled = self._part.settled if known is self._staged else None  # else a late request has staged something
         self._staged = known
         try:
@@ -249,10 +249,10 @@ class TransactionalOffsetManager:
     def _take_over(self) -> None:
         """Resume the transactions that former coordinators left open."""
         groups = self._image().groups
-        for place, staged in self._table.open_transactions():
-            if place.group_id in groups:  # the offsets of deleted groups are about to be deleted
-                self._membership.commit_began(place.group_id, sorted(staged.partitions))
-                self._inquire(place)
+        for group_txn, staged in self._table.open_transactions():
+            if group_txn.group_id in groups:  # the offsets of deleted groups are about to be deleted
+                self._membership.commit_began(group_txn.group_id, sorted(staged.partitions))
+                self._inquire(group_txn)
 
     def close(self) -> None:
         """The leadership ended. The next coordinator goes on; the committer answers the requests."""
@@ -269,71 +269,71 @@ class TransactionalOffsetManager:
         Raises GROUP_FULL for a new producer if too many have taken part in transactions of the group.
         """
         check_room(self._table, request.group_id, request.producer_id)
-        place = OpenGroupTransaction(request.group_id, TransactionKey(request.producer_id, request.producer_epoch))
+        group_txn = OpenGroupTransaction(request.group_id, TransactionKey(request.producer_id, request.producer_epoch))
         released = self._membership.commit_ended
         return self._committer.begin(
             request,
-            lambda: PendingTxnOffsetCommit(request, client_id, wall_ms(), released, place, self),
+            lambda: PendingTxnOffsetCommit(request, client_id, wall_ms(), released, group_txn, self),
             beside_members=beside_members,
         )
 
-    def submitted(self, place: OpenGroupTransaction, *, is_named: bool) -> None:
+    def submitted(self, group_txn: OpenGroupTransaction, *, is_named: bool) -> None:
         """See StagingWriteListener. The transaction's coordinator is asked in parallel with the append."""
-        self._inquire(place, is_named=is_named)
+        self._inquire(group_txn, is_named=is_named)
 
     def staged(self, call: PendingTxnOffsetCommit, indexes: Sequence[int], added: Sequence[GroupPartition]) -> None:
         """See StagingWriteListener."""
         if added:
             self._membership.commit_began(call.group_id, added)  # before the request lets go of them
         call.release(indexes)
-        self._inquire(call.place, is_named=call.is_named)
-        if self._open.may_answer(call.place):
+        self._inquire(call.group_txn, is_named=call.is_named)
+        if self._open.may_answer(call.group_txn):
             call.report(indexes, None)
         else:
-            waiting = [one for one in self._waiting.get(call.place, ()) if not one[0].answer.done()]
-            self._waiting[call.place] = [*waiting, (call, indexes)]
+            waiting = [one for one in self._waiting.get(call.group_txn, ()) if not one[0].answer.done()]
+            self._waiting[call.group_txn] = [*waiting, (call, indexes)]
 
-    def blocked(self, place: OpenGroupTransaction) -> None:
+    def blocked(self, group_txn: OpenGroupTransaction) -> None:
         """See StagingWriteListener."""
-        entry = self._table.open_in(place.group_id).get(place.transaction.producer_id)
+        entry = self._table.open_in(group_txn.group_id).get(group_txn.transaction.producer_id)
         if entry is not None:
-            present = place.transaction._replace(producer_epoch=entry.producer_epoch)
-            self._open.ask_again(place._replace(transaction=present))
+            present = group_txn.transaction._replace(producer_epoch=entry.producer_epoch)
+            self._open.ask_again(group_txn._replace(transaction=present))
 
-    def _report(self, place: OpenGroupTransaction, error: PenstockError | None) -> None:
-        for call, indexes in self._waiting.pop(place, ()):
+    def _report(self, group_txn: OpenGroupTransaction, error: PenstockError | None) -> None:
+        for call, indexes in self._waiting.pop(group_txn, ()):
             call.report(indexes, error)
 
     # ---- questions to the transactions' coordinators
 
-    def _inquire(self, place: OpenGroupTransaction, *, is_named: bool = False) -> None:
-        if self._open.began(place, monotonic_ms(), is_named=is_named):
-            self._ask(place)
+    def _inquire(self, group_txn: OpenGroupTransaction, *, is_named: bool = False) -> None:
+        if self._open.began(group_txn, monotonic_ms(), is_named=is_named):
+            self._ask(group_txn)
 
-    def _ask(self, place: OpenGroupTransaction) -> None:
-        participant = TransactionGroupParticipant(place.group_id)
-        self._registrar.ask(place.transaction, participant, partial(self._answered, place))
+    def _ask(self, group_txn: OpenGroupTransaction) -> None:
+        participant = TransactionGroupParticipant(group_txn.group_id)
+        self._registrar.ask(group_txn.transaction, participant, partial(self._answered, group_txn))
 
-    def _answered(self, place: OpenGroupTransaction, standing: TransactionRegistrationStatus) -> None:
+    def _answered(self, group_txn: OpenGroupTransaction, standing: TransactionRegistrationStatus) -> None:
         if self._is_closed:
             return
-        self._open.answered(place, standing)
+        self._open.answered(group_txn, standing)
         if standing is TransactionRegistrationStatus.REGISTERED:
-            self._report(place, None)
+            self._report(group_txn, None)
         elif standing is not TransactionRegistrationStatus.UNKNOWN:
-            self._settle(place, committed=standing is TransactionRegistrationStatus.COMMITTED)
+            self._settle(group_txn, committed=standing is TransactionRegistrationStatus.COMMITTED)
 
     def tick(self, now_ms: int) -> None:
         """Poll the transactions that are due, and abort those of removed members (rule 42)."""
-        self._open.forget_all_but(lambda place: place in self._waiting or self._is_open(place))
-        for place in self._open.due(now_ms):
-            self._ask(place)
-        for place, cause in self._open.to_abort(self._table.open_transactions(), self._membership.removals):
-            self._registrar.abort(place.transaction, TransactionGroupParticipant(place.group_id), cause)
+        self._open.forget_all_but(lambda group_txn: group_txn in self._waiting or self._is_open(group_txn))
+        for group_txn in self._open.due(now_ms):
+            self._ask(group_txn)
+        for group_txn, cause in self._open.to_abort(self._table.open_transactions(), self._membership.removals):
+            self._registrar.abort(group_txn.transaction, TransactionGroupParticipant(group_txn.group_id), cause)
 
-    def _is_open(self, place: OpenGroupTransaction) -> bool:
-        entry = self._table.open_in(place.group_id).get(place.transaction.producer_id)
-        return entry is not None and entry.producer_epoch == place.transaction.producer_epoch
+    def _is_open(self, group_txn: OpenGroupTransaction) -> bool:
+        entry = self._table.open_in(group_txn.group_id).get(group_txn.transaction.producer_id)
+        return entry is not None and entry.producer_epoch == group_txn.transaction.producer_epoch
 
     def has_staged(self, group_id: str, partitions: Set[GroupPartition] | None = None) -> bool:
         """Return whether an open transaction has staged offsets in the group, for one of `partitions` if given."""
@@ -359,20 +359,24 @@ class TransactionalOffsetManager:
             raise error
 
     def _settle(
-        self, place: OpenGroupTransaction, *, committed: bool, done: Callable[[PenstockError | None], None] = _ignore
+        self,
+        group_txn: OpenGroupTransaction,
+        *,
+        committed: bool,
+        done: Callable[[PenstockError | None], None] = _ignore,
     ) -> None:
         """Write the end. If that fails, the transaction's coordinator is asked again, and tells the decision again."""
 
         def next_part(view: GroupOffsetsView, settled: int) -> TransactionEndRecords:
-            return end(view, place, self._image().topics, wall_ms(), committed=committed, settled=settled)
+            return end(view, group_txn, self._image().topics, wall_ms(), committed=committed, settled=settled)
 
         def written(freed: Sequence[GroupPartition], error: PenstockError | None) -> None:
             if error is None:
-                self._membership.commit_ended(place.group_id, freed)
-                self._open.ended(place)
-                self._report(place, transaction_over(place.transaction))
+                self._membership.commit_ended(group_txn.group_id, freed)
+                self._open.ended(group_txn)
+                self._report(group_txn, transaction_over(group_txn.transaction))
             else:
-                self.blocked(place)
+                self.blocked(group_txn)
             done(error)
 
-        self._log.submit_internal(TransactionEndWrite(place, next_part, self._log.submit_internal, written))
+        self._log.submit_internal(TransactionEndWrite(group_txn, next_part, self._log.submit_internal, written))

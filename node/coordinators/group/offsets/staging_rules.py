@@ -130,7 +130,7 @@ class TransactionEndRecords(NamedTuple):
 
 def end(
     view: GroupOffsetsView,
-    place: OpenGroupTransaction,
+    group_txn: OpenGroupTransaction,
     topics: Container[bytes],
     now_ms: int,
     *,
@@ -146,10 +146,10 @@ def end(
     Where nothing is staged the fence is written too (rule 36). A coordinator that was replaced and does not know it may
     lack what was staged. It can commit nothing, so it cannot answer for the group.
     """
-    group_id, transaction = place
+    group_id, transaction = group_txn
     known = view.staged(group_id, transaction.producer_id)
     if known is None or (known.ended and known.producer_epoch < transaction.producer_epoch):
-        return TransactionEndRecords([fence(place, now_ms)])
+        return TransactionEndRecords([fence(group_txn, now_ms)])
     if known.ended or transaction.producer_epoch < known.producer_epoch:
         return TransactionEndRecords([])
     if known.producer_epoch < transaction.producer_epoch:
@@ -161,14 +161,14 @@ def end(
         settled += 1
         if partition.topic_id in topics and not is_stale(view.committed(group_id, partition), commit):
             records.append(OffsetCommitRecord(group_id, partition, commit._replace(commit_time_ms=now_ms)))
-    return TransactionEndRecords([*records, fence(place, now_ms)])
+    return TransactionEndRecords([*records, fence(group_txn, now_ms)])
 
 
-def fence(place: OpenGroupTransaction, now_ms: int) -> StagedOffsetsRecord:
+def fence(group_txn: OpenGroupTransaction, now_ms: int) -> StagedOffsetsRecord:
     """Return the record that keeps late offsets of this transaction and of earlier ones out of the group (rule 39)."""
-    producer_id, producer_epoch = place.transaction
+    producer_id, producer_epoch = group_txn.transaction
     return StagedOffsetsRecord(
-        place.group_id, producer_id, StagedTransactionOffsets(producer_epoch, ended=True, updated_ms=now_ms)
+        group_txn.group_id, producer_id, StagedTransactionOffsets(producer_epoch, ended=True, updated_ms=now_ms)
     )
 
 
@@ -195,7 +195,7 @@ class _TransactionStatusPoll:
     is_named: bool = False
     """The producer names the group when it ends the transaction."""
     is_aborting: bool = False
-    """Its abort has been asked for (rule 42)."""
+    """Whether the transaction's abort has been requested (rule 42)."""
 
     @property
     def is_known(self) -> bool:
@@ -209,56 +209,56 @@ class GroupTransactionTracker:
     def __init__(self) -> None:
         self._inquiries: dict[OpenGroupTransaction, _TransactionStatusPoll] = {}
 
-    def began(self, place: OpenGroupTransaction, now_ms: int, *, is_named: bool = False) -> bool:
+    def began(self, group_txn: OpenGroupTransaction, now_ms: int, *, is_named: bool = False) -> bool:
         """Offsets were found staged, or are being staged. Return whether to ask now: the transaction was not known.
 
         `is_named`: the producer names the group when it ends the transaction. Then the poll can wait.
         """
-        known = self._inquiries.get(place)
+        known = self._inquiries.get(group_txn)
         if known is not None:
             known.is_named |= is_named
             return False
-        self._inquiries[place] = _TransactionStatusPoll(
+        self._inquiries[group_txn] = _TransactionStatusPoll(
             now_ms + (ASK_NAMED_MS if is_named else ASK_AGAIN_MS), is_named=is_named
         )
         return not is_named
 
-    def may_answer(self, place: OpenGroupTransaction) -> bool:
+    def may_answer(self, group_txn: OpenGroupTransaction) -> bool:
         """Return whether the transaction's coordinator knows of the group, or will be told of it (rule 33)."""
-        inquiry = self._inquiries.get(place)
+        inquiry = self._inquiries.get(group_txn)
         return inquiry is not None and inquiry.is_known
 
-    def answered(self, place: OpenGroupTransaction, standing: TransactionRegistrationStatus) -> None:
+    def answered(self, group_txn: OpenGroupTransaction, standing: TransactionRegistrationStatus) -> None:
         """Take an answer. After UNKNOWN the next `due` returns the transaction again."""
-        inquiry = self._inquiries.get(place)
+        inquiry = self._inquiries.get(group_txn)
         if inquiry is not None and standing is TransactionRegistrationStatus.REGISTERED:
             inquiry.is_registered = True
         if standing is TransactionRegistrationStatus.UNKNOWN:
-            self.ask_again(place)
+            self.ask_again(group_txn)
 
-    def ask_again(self, place: OpenGroupTransaction) -> None:
+    def ask_again(self, group_txn: OpenGroupTransaction) -> None:
         """Something waits for the end of this transaction, or its end could not be written: ask soon."""
-        inquiry = self._inquiries.get(place)
+        inquiry = self._inquiries.get(group_txn)
         if inquiry is not None:
             inquiry.ask_ms = 0
 
-    def ended(self, place: OpenGroupTransaction) -> None:
+    def ended(self, group_txn: OpenGroupTransaction) -> None:
         """The transaction has ended in the group."""
-        self._inquiries.pop(place, None)
+        self._inquiries.pop(group_txn, None)
 
     def forget_all_but(self, is_open: Callable[[OpenGroupTransaction], bool]) -> None:
         """Forget transactions of which nothing was staged in the end."""
-        for place in [place for place in self._inquiries if not is_open(place)]:
-            del self._inquiries[place]
+        for group_txn in [group_txn for group_txn in self._inquiries if not is_open(group_txn)]:
+            del self._inquiries[group_txn]
 
     def due(self, now_ms: int) -> list[OpenGroupTransaction]:
         """Return the transactions to ask about now."""
         asked = []
-        for place, inquiry in self._inquiries.items():
+        for group_txn, inquiry in self._inquiries.items():
             if inquiry.ask_ms <= now_ms:
                 inquiry.ask_ms = now_ms + ASK_AGAIN_MS
                 inquiry.is_aborting = False
-                asked.append(place)
+                asked.append(group_txn)
         return asked
 
     def to_abort(
@@ -271,16 +271,16 @@ class GroupTransactionTracker:
         `removals`: the members of a group that are being removed, with the reason as words that follow their name.
         """
         found, known = [], dict[str, Mapping[str, str]]()
-        for place, entry in staged:
-            if place.group_id not in known:  # asked for once, because a group can have thousands of members
-                known[place.group_id] = removals(place.group_id)
-            removed = known[place.group_id]
-            inquiry = self._inquiries.get(place)
+        for group_txn, entry in staged:
+            if group_txn.group_id not in known:  # asked for once, because a group can have thousands of members
+                known[group_txn.group_id] = removals(group_txn.group_id)
+            removed = known[group_txn.group_id]
+            inquiry = self._inquiries.get(group_txn)
             if not removed or inquiry is None or not inquiry.is_known or inquiry.is_aborting:
                 continue  # unacknowledged offsets block nobody for long
             lost = next((commit.member_id for _, commit in entry.offsets if commit.member_id in removed), None)
             if lost is not None:
                 inquiry.is_aborting = True
-                text = f"member {lost!r} of group {place.group_id!r} {removed[lost]}"
-                found.append((place, text[:CAUSE_CHARACTERS]))
+                text = f"member {lost!r} of group {group_txn.group_id!r} {removed[lost]}"
+                found.append((group_txn, text[:CAUSE_CHARACTERS]))
         return found

@@ -7,7 +7,7 @@ import pytest
 
 from penstock.node.coordinators.queue import operations
 from penstock.node.coordinators.queue.messages import AGAIN, DONE, EXTEND, GIVE_UP, GONE, LOST, OK
-from penstock.node.coordinators.queue.operations import JobPlace
+from penstock.node.coordinators.queue.operations import JobPosition
 from penstock.node.coordinators.queue.partition import Total
 from penstock.node.coordinators.queue.queue import PARCEL_PAUSE_MS, Queue
 from penstock.node.coordinators.queue.reads import QueueRead, ReadKind, ReadResult
@@ -73,7 +73,9 @@ def test_the_answer_says_what_became_of_each_job(action, worker, changed):
 
 def test_all_open_jobs_are_listed_with_their_states():
     stand, _ = in_each_state()
-    jobs = list(operations.leases(stand.queue, v1.ListLeasesRequest(all_open=True), JobPlace("", 0, -1), stand.now_ms))
+    jobs = list(
+        operations.leases(stand.queue, v1.ListLeasesRequest(all_open=True), JobPosition("", 0, -1), stand.now_ms)
+    )
     assert [(job.offset, job.state, job.deliveries, job.worker) for job in jobs] == [
         (1, "dying", 1, ""),
         (2, "leased", 1, "ada"),

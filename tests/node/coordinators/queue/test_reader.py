@@ -8,8 +8,8 @@ import pytest
 
 from penstock.internal.v1 import queues_pb2 as pb
 from penstock.node.coordinators.queue import contents, reader
-from penstock.node.coordinators.queue.letters import DyingJob, LetterOrigin, letter_of, place_of
-from penstock.node.coordinators.queue.reader import QueueReader
+from penstock.node.coordinators.queue.letters import DyingJob, LetterOrigin, letter_of, origin_of
+from penstock.node.coordinators.queue.reader import QueueSourceReader
 from penstock.node.coordinators.queue.reads import QueueRead, ReadKind
 from penstock.protocol.batch import NO_TIMESTAMP, NOT_STAMPED, BatchHeader, seal
 from penstock.protocol.compression import compress
@@ -62,7 +62,7 @@ async def read(payload, span, first=BASE, **more):
     async def ask(_):
         return response
 
-    return await QueueReader(ask).records(b"", 0, first)
+    return await QueueSourceReader(ask).records(b"", 0, first)
 
 
 SOUND = sealed(encoded(numbered(1, b"sound"), "ours"), 1, "ours")
@@ -178,11 +178,11 @@ async def test_the_last_sound_delay_counts(form, values, due_ms):
 
 async def test_a_letter_of_a_letter_names_its_last_place():
     content = (await read(SOUND, 1)).contents[0]
-    assert place_of(content) is None
+    assert origin_of(content) is None
     for source, offset in ((b"first", 7), (b"second", 8)):
         letter = letter_of(LetterOrigin("mailing", "mails", source, 2), DyingJob(offset, 1, "why", content))
         content = content._replace(value=letter.value, headers=[(one.key, one.value) for one in letter.headers])
-        assert (content.value, place_of(content)) == (b"sound", (source, 2, offset))
+        assert (content.value, origin_of(content)) == (b"sound", (source, 2, offset))
 
 
 @FORMS
@@ -195,8 +195,8 @@ async def test_a_read_at_the_end_of_a_log_leaves_what_expands_much_to_a_read_of_
         return response
 
     at_the_end = QueueRead(SimpleNamespace(topic_id=b"", index=0), 0, ReadKind.AHEAD, 0, -1, 64 * 1024)
-    assert (await QueueReader(ask).read(at_the_end)).next_offset == 1
-    assert (await QueueReader(ask).read(at_the_end._replace(is_backlog=True))).next_offset == 2
+    assert (await QueueSourceReader(ask).read(at_the_end)).next_offset == 1
+    assert (await QueueSourceReader(ask).read(at_the_end._replace(is_backlog=True))).next_offset == 2
 
 
 async def test_a_read_at_the_end_of_a_log_is_small_also_if_many_batches_expand():
@@ -208,7 +208,7 @@ async def test_a_read_at_the_end_of_a_log_is_small_also_if_many_batches_expand()
         )
 
     at_the_end = QueueRead(SimpleNamespace(topic_id=b"", index=0), 0, ReadKind.AHEAD, 0, -1, 64 * 1024)
-    assert (await QueueReader(ask).read(at_the_end)).next_offset == 3
+    assert (await QueueSourceReader(ask).read(at_the_end)).next_offset == 3
 
 
 async def test_a_silent_leader_holds_up_no_reads_at_others():
@@ -217,7 +217,7 @@ async def test_a_silent_leader_holds_up_no_reads_at_others():
             await asyncio.Event().wait()
         return pb.QueueReadResponse(last_stable_offset=7)
 
-    own = QueueReader(ask, lambda _, partition: partition)
+    own = QueueSourceReader(ask, lambda _, partition: partition)
     silent = [asyncio.create_task(own.records(b"", 0, 0)) for _ in range(50)]
     assert (await asyncio.wait_for(asyncio.create_task(own.records(b"", 1, 0)), 30)).end_offset == 7
     for task in silent:

@@ -8,7 +8,7 @@ import pytest
 
 from penstock.node.coordinators.queue import core, operations
 from penstock.node.coordinators.queue.messages import AGAIN, DONE, EXTEND, GIVE_UP, OK, Settlement, WorkerRequest
-from penstock.node.coordinators.queue.operations import JobPlace, StatePosition
+from penstock.node.coordinators.queue.operations import JobPosition, StatePosition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_REASON_BYTES
 from penstock.v1.queue_service_pb2 import ListLeasesRequest
@@ -156,11 +156,11 @@ def test_leases_are_listed_page_by_page():
     stand.take(4)
     stand.take(3, worker="bob")
     for worker, expected in (("", range(7)), ("bob", range(4, 7))):
-        listed, after = [], JobPlace("", 0, -1)
+        listed, after = [], JobPosition("", 0, -1)
         request = ListLeasesRequest(worker=worker)
         while page := list(islice(operations.leases(stand.queue, request, after, stand.now_ms), 2)):
             listed += [lease.offset for lease in page]
-            after = JobPlace("mails", 0, listed[-1])
+            after = JobPosition("mails", 0, listed[-1])
         assert listed == list(expected)
 
 
@@ -171,7 +171,7 @@ def test_the_open_jobs_are_sorted_once_for_all_pages(monkeypatch):
     monkeypatch.setattr(operations, "sorted", lambda items: sizes.append(len(items)) or sorted(items), raising=False)
     assert [job.offset for page in pages_of(stand) for job in page.partitions[0].jobs] == list(range(100))
     for after in range(-1, 99, 10):
-        found = operations.leases(stand.queue, ListLeasesRequest(), JobPlace("mails", 0, after), stand.now_ms)
+        found = operations.leases(stand.queue, ListLeasesRequest(), JobPosition("mails", 0, after), stand.now_ms)
         assert [job.offset for job in islice(found, 11)][:10] == list(range(after + 1, after + 11))
     assert [size for size in sizes if size > 1] == [100, 100]
     assert stand.queue.listing == (None, [])

@@ -10,7 +10,7 @@ import pytest
 from penstock.internal.v1 import metadata_pb2 as meta_pb
 from penstock.node.partitions.replication.fetcher import ReplicaFetcher
 from penstock.node.partitions.replication.replica import ReplicaRole
-from penstock.node.partitions.replication.tail import PLACE_BYTES
+from penstock.node.partitions.replication.tail import ORDER_ENTRY_BYTES
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.apply_partitions import complete_reassignments, reassign_partitions
@@ -125,7 +125,7 @@ async def test_a_removed_leaders_tail_does_not_hold_the_others_up(cluster: TestC
     await asyncio.gather(under_way, return_exceptions=True)
     # What is not durable is never evicted, and nothing after it: here it would stay for ever.
     budget = node.replicas.tail_budget
-    assert budget._used == PLACE_BYTES * len(budget._order), "no batch is left, only places that go in their turn"
+    assert budget._used == ORDER_ENTRY_BYTES * len(budget._order), "no batch is left, only places that go in their turn"
     await cluster.until_leading(3)
 
 

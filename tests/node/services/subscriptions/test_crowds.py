@@ -6,7 +6,7 @@ import pytest
 
 from penstock.node.process.scheduling import take_turn
 from penstock.node.services.subscriptions.consuming import session_timeout_ms
-from penstock.node.services.subscriptions.service import _place
+from penstock.node.services.subscriptions.service import _slot
 from penstock.node.settings.config import NodeLimits
 
 
@@ -38,7 +38,7 @@ async def test_other_work_runs_between_the_turns_of_a_crowd() -> None:
 
 async def test_a_start_that_hangs_gives_up_its_place_once() -> None:
     places = asyncio.Semaphore(1)
-    async with asyncio.timeout(60), _place(places, 0), _place(places, 60):
+    async with asyncio.timeout(60), _slot(places, 0), _slot(places, 60):
         assert places.locked()
     await places.acquire()
     assert places.locked()
