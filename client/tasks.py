@@ -8,8 +8,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any
 
 TURNS = 16
-"""More turns of the loop than several brokers cause events meanwhile. Together they take a fraction of a
-millisecond."""
+"""This many turns outnumber the events that several brokers cause meanwhile, and take less than a millisecond."""
 
 
 async def let_grpc_catch_up() -> None:

@@ -26,8 +26,7 @@ class Course:
         self.changes: list[tuple[float, str]] = []
         """Each new controller, and each change of a partition's leader or ISR."""
         self.short: list[tuple[float, set[int]]] = []
-        """Each time, with the nodes that from then on are missing from an ISR, or do not lead where they are
-        preferred."""
+        """From each time on, these nodes are missing from an ISR, or do not lead where they are preferred."""
         self.stalls: dict[tuple[str, float], float] = {}
         """The end of each stall longer than BOUND_S, keyed by the names of client and partition, and by its start."""
         self._waits: dict[str, tuple[float, float]] = {}

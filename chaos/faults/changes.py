@@ -22,7 +22,7 @@ TIMEOUT_MS = 60_000
 
 @dataclass(frozen=True, slots=True)
 class Desk:
-    """The admin client and the view of the cluster with which an operator makes one change."""
+    """What an operator works with during one change: a client, and a view of the cluster."""
 
     site: Site
     admin: Admin

@@ -55,8 +55,8 @@ def takeover(
 ) -> IncrementalBackupPlan:
     """Return what a log from `log_start` to `end` can reuse from the last backup.
 
-    `present`: the segments that the store has. A small last segment is read again, if there is more: so there are never
-    many small ones.
+    `present` has the segments that the store has. A small last segment is read again, if there is more: so there are
+    never many small ones.
     """
     kept: list[BackupSegment] = []
     for segment in former.segments if former is not None else ():
@@ -108,7 +108,7 @@ def pruning(
 ) -> BackupPrunePlan:
     """Keep the last `keep` backups, those in `also`, and all that they need. `stored` lists the other objects.
 
-    `stored`: all other objects. What is younger than KEPT_MS stays. Tiers are left to `unneeded_in_tiers`.
+    What is younger than KEPT_MS stays. Tiers are left to `unneeded_in_tiers`.
     """
     ordered = sorted(manifests, key=lambda manifest: manifest.name)
     names = tuple(one.name for one in ordered[: max(0, len(ordered) - keep)] if one.name not in also)

@@ -32,8 +32,7 @@ class _QueueToRestore(NamedTuple):
     settings: Mapping[str, Any] | None
     """None if the queue exists already."""
     has_other_topics: bool
-    """The queue has other topics in the cluster. Then it knows better than the backup which dead letters were
-    retried."""
+    """The queue has other topics in the cluster, so it knows best which dead letters were retried."""
 
 
 @contextlib.contextmanager

@@ -34,8 +34,7 @@ RECORDS_CREDIT = 1 << 62
 LISTEN_MS = 200
 """After gRPC has lost a status during a write, the next call waits this long for a refusal before it writes."""
 _RESPONSE: Nesting = {1: {6: {5: {}}}}
-"""The nesting of a response: partitions, their stored batches, and each one's RecordBatch as its producer encoded
-it."""
+"""A response nests partitions, their stored batches, and each one's RecordBatch as its producer encoded it."""
 
 
 class ConsumeCursor(Protocol):

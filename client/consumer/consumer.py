@@ -380,7 +380,7 @@ class Consumer(ConsumerBase[V, K]):
     def stop(self) -> None:
         """End process() gracefully: running handlers finish, and their work is committed. This call does not wait.
 
-        Does not wait for that. Handlers may call it, also from their threads, and so may signal handlers. If process()
+        Handlers may call it, also from their threads, and so may signal handlers. If process()
         is not running, the next one ends at once.
         """
         self.processor.stop()

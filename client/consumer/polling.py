@@ -28,8 +28,7 @@ class RecordPoller:
     ) -> None:
         """`check_reader` raises where the caller may not read now."""
         self.tells_changes = True
-        """Whether polls call the group's listener. If False, the blocking consumer does, and polls return early for
-        that."""
+        """Whether polls call the group's listener. If not, they return early, and the blocking consumer calls it."""
         self._fetcher = fetcher
         self._group = group
         self._check_reader = check_reader

@@ -48,8 +48,7 @@ class HeavyKeySketch:
         self.missing_size = 0.0
         self._capacity = capacity
         self._keys: dict[bytes, tuple[float, float, int]] = {}
-        """Records, bytes and partition by the key's identity. They are plain tuples, because each record updates
-        them."""
+        """Records, bytes and partition by the key's identity. Plain tuples are faster to update for each record."""
 
     def __len__(self) -> int:
         return len(self._keys)

@@ -34,8 +34,7 @@ class ForcedPartition:
     end: int | None
     """The source's records from this offset on are missing. None if the partition has no leader that can tell."""
     source_end: int | None
-    """The source's end when it last answered. This and the following fields are None if the mirror has never
-    reported."""
+    """The source's end when it last answered. This and the next fields are None if the mirror never reported."""
     complete_ms: int | None
     """All that the source had committed this long ago is here. It is also None if the first copy was not complete."""
     problem: str = ""

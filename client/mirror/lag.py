@@ -21,8 +21,7 @@ class MirrorLagTracker:
 
     def __init__(self, since_ms: int, *, has_caught_up: bool, doubt_ms: int = 0) -> None:
         self.since_ms = since_ms
-        """All that the source had committed at this time is copied. Until `has_caught_up`, it is when the copy
-        began."""
+        """All that the source had committed at this time is copied. Until `has_caught_up`, it is the start time."""
         self.has_caught_up = has_caught_up
         self.doubt_ms = doubt_ms
         """How much earlier the true `since_ms` may be, while it is still taken from another process's report."""

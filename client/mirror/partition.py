@@ -111,16 +111,14 @@ class PartitionMirrorCore:
         self.source_start = self.source_end = 0
         """The start of the source's log and its high watermark, at the last answer."""
         self._undecided: tuple[int, str] | None = None
-        """The first open transaction's offset at the last sample, and what it holds up if it was open at the one before
-        too."""
+        """The first open transaction's offset at the last sample, and what it holds up if it was seen before."""
         self.queued_bytes = 0
         self.skipped_below = 0
         self.may_lack_tombstones = False
         self.schema_trouble = self.offsets_trouble = self.settings_trouble = ""
         """Why schemas, the offsets of groups, and the topic's settings are not copied now."""
         self.failed_fetches = self.failed_appends = 0
-        """The numbers of consecutive failures. Queries for the end do not count: they may succeed while copying
-        fails."""
+        """The numbers of consecutive failures. Queries for the end do not count, as they may still succeed."""
         self._source_trouble = self._target_trouble = ""
         self._source_topic_id = source_topic_id
         self._accepts_gap = accepts_gap

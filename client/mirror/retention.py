@@ -17,8 +17,7 @@ from penstock.client.mirror.topics import TargetTopic
 from penstock.client.records import TopicPartition
 
 HEAD_START_MS = 600_000
-"""Programs need time to start, so what retention deletes within this time, or a tenth of its own if less, counts
-too."""
+"""Programs need time to start, so records that expire within this time (at most a tenth of retention) count too."""
 NAMED_GROUPS = 3
 KEEP_UNREAD = "To keep them, raise the retention at the source, or with --config of `run`; else use --exclude-group"
 

@@ -68,8 +68,7 @@ class SourceFaultKind(Enum):
     """Why a partition cannot be read at a position."""
 
     UNAVAILABLE = auto()
-    """A temporary fault: no leader, answer or permission, a wrong CRC, or an offset above the end without
-    divergence."""
+    """A temporary fault: no leader, answer or permission, a bad CRC, or an offset above the end without divergence."""
     UNKNOWN_TOPIC = auto()
     """The broker does not know the topic's id. `describe` tells whether it is gone."""
     BELOW_START = auto()

@@ -104,8 +104,7 @@ class ClusterIdentityGuard:
         self._went_back = False  # that was the cause of the last fresh start
         self._successors: set[str] = set()
         self._strangers: dict[str, tuple[float, float]] = {}
-        """For each address, how long and until when another cluster was seen there, since this one last answered
-        anywhere."""
+        """How long and until when each address led to another cluster, since this one last answered anywhere."""
 
     @property
     def is_missed(self) -> bool:
@@ -224,8 +223,7 @@ class ClusterBoundChannel:
     ) -> None:
         """`node` returns the id of the node that has the address, if that is known."""
         self.is_misled = False
-        """The channel has reached the wrong node. gRPC stays there, as it resolves a name only when it cannot
-        connect."""
+        """The channel has reached the wrong node. gRPC stays there until it cannot connect and resolves the name."""
         self.wrong_node = ""
         """What another node of the cluster has said, if it was reached instead."""
         self._channel = channel

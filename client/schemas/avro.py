@@ -19,8 +19,7 @@ _RECORDS = ("record", "error")
 _INSIDE = {"array": "items", "map": "values"}
 _WRONG_SHAPE = (ValueError, LookupError, TypeError, AttributeError)
 _UNCHANGED = {"type": "enum", "name": "(default)", "symbols": []}
-"""A type that matches no writer, and so leaves a default as it is. fastavro reads a union's default by its first
-branch."""
+"""A type that matches no writer and keeps a default as it is. fastavro reads a union's default by its first branch."""
 
 
 def parse(schema: SchemaText, defaults_for: Literal["writing", "reading"] | None = None) -> Any:

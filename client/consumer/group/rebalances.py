@@ -227,8 +227,7 @@ class RebalanceHandler:
         """Partitions that were lost before the records handed out last were committed, and why. Emptied when the
         application asks for records."""
         self.given_up: dict[TopicPartition, UncommittedRevocation] = {}
-        """Without auto-commit, the revoked partitions whose records a transaction may contain. See
-        `transaction_offsets`."""
+        """Without auto-commit, revoked partitions whose records may be in a transaction (`transaction_offsets`)."""
         self.version = 0
         """A counter that rises when partitions are lost or revoked."""
         self._dependencies = dependencies

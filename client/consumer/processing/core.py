@@ -14,8 +14,7 @@ from typing import Literal, NamedTuple
 from penstock.client.records import CommitPoint, Record, TopicPartition
 
 STALL_MS = 2_000
-"""A partition is set aside if its commit position has not moved for this long and it uses up its share of the
-window."""
+"""A partition is set aside if its commit position stands still for this long and it fills its share of the window."""
 
 
 class InFlightRecord:
@@ -136,8 +135,7 @@ class KeyOrderedQueues:
         self._ready: OrderedDict[InFlightRecord, None] = OrderedDict()
         self._postponed: dict[InFlightRecord, int] = {}
         self._due: list[tuple[int, int, InFlightRecord]] = []
-        """A heap of due times. The counter keeps records from being compared. Entries not in `_postponed` are
-        obsolete."""
+        """A heap of due times. The counter avoids comparing records. Entries not in `_postponed` are obsolete."""
         self._count = 0
 
     def add_work(self, work: InFlightRecord) -> None:

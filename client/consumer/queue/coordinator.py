@@ -30,8 +30,7 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 
 FIND_INTERVAL_MS = 10_000
-"""How often the coordinator is looked up, since a former one forwards calls silently. Failed nodes are avoided as
-long."""
+"""How often the coordinator is looked up, as a former one forwards silently, and how long a failed node is avoided."""
 FIND_ATTEMPT_MS = 3_000
 SAY_AFTER_MS = 10_000
 """When calls have failed for this long, one warning is logged."""

@@ -7,8 +7,7 @@ from penstock.v1 import queue_service_pb2 as pb
 
 NO_TIME_MS = -1
 DRIFT_PARTS = 50
-"""A worker ends a lease early by 1/DRIFT_PARTS of it: its timers are late, and its clock may be slower than a
-node's."""
+"""A worker ends a lease 1/DRIFT_PARTS early, as its timers are late and its clock may be slower than a node's."""
 
 
 class Lease:

@@ -103,8 +103,7 @@ class QueueReader:
         self._fitted: QueueNeeds | None = None
         """The needs that the queue was last found to meet."""
         self._queue_id = 0
-        """The id of the queue, or 0 until it is known. The reader works for no other queue, and does not recreate this
-        one."""
+        """The queue's id, or 0 until it is known. The reader works for no other queue, and never recreates it."""
         self._has_begun = False
         self._lease_ms = config.lease_ms or limits.DEFAULT_LEASE_MS
         self._handlers: JobHandlers | None = None

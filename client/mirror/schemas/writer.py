@@ -81,8 +81,7 @@ class SchemaWriter:
     def __init__(self, target: BackupAdmin, tell: Callable[[str], None] | None) -> None:
         """`tell` gets each sentence for the operator once. Without it, they are logged as warnings."""
         self.are_topics_own: Callable[[], Awaitable[list[bool]]] | None = None
-        """Says for each mirrored topic of the target whether it is from this source. None if there is no other
-        source."""
+        """Says for each mirrored topic of the target whether it is from this source. None if it is the only one."""
         self._target = target
         self._tell = tell or log.warning
         self._versions: dict[VersionKey, pb.SchemaVersion] = {}

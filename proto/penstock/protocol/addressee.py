@@ -7,8 +7,7 @@ NODE_ID_KEY = "penstock-node-id"
 FORWARD_KEY = "penstock-forward"
 """Sent together with NODE_ID_KEY, it allows another node to forward the call to that one."""
 ASKING = "unknown"
-"""Sent in place of the UUID to ask for it. A unary call's trailing metadata then names the cluster, with the same
-keys."""
+"""Sent in place of the UUID to ask for it. A unary call's trailers then name the cluster, with the same keys."""
 UPGRADED = "upgraded:"
 """Sent in place of the UUID of a cluster that has none yet, whose UUID will begin with this. It also acts as ASKING."""
 
@@ -19,8 +18,7 @@ WRONG_ADDRESSEE = "wrong_addressee"
 OTHER_CLUSTER = "cluster"
 OTHER_NODE = "node"
 SUCCESSOR = "successor"
-"""A key that comes with OTHER_CLUSTER if this node's cluster is a forced recovery of the caller's. It has the new
-UUID."""
+"""A key with the new UUID, sent with OTHER_CLUSTER if this node's cluster is a forced recovery of the caller's."""
 SHOWN_CHARACTERS = 255
 """At most this many characters of a name are shown in a message."""
 

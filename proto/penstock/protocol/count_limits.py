@@ -21,7 +21,7 @@ _DELETE_SCHEMAS = (
 class CountLimit(Enum):
     """A count that has a limit. `things` names what is counted.
 
-    `things`: what is counted. With `stops_programs`, reaching the limit makes running programs fail. Other limits only
+    With `stops_programs`, reaching the limit makes running programs fail. Other limits only
     refuse an addition, and whoever makes it sees the error.
     """
 

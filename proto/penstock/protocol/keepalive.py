@@ -22,8 +22,7 @@ FIXED_WINDOW: ChannelOptions = (
     ("grpc.http2.lookahead_bytes", WINDOW_BYTES),
     ("grpc.http2.max_frame_size", WINDOW_BYTES),
 )
-"""Options for a side that must not cut off a slow sender. Otherwise gRPC pings while data arrives, to measure the
-link."""
+"""Options for a side that must not cut off a slow sender. Without them, gRPC pings to measure the link."""
 
 
 def keepalive_options(time_ms: int, timeout_ms: int) -> ChannelOptions:

@@ -32,8 +32,7 @@ class MirrorSetting:
 
     origin: MirrorOrigin
     token: str = ""
-    """The random token of the process that may write. If it is empty, none may, and a running mirror takes the
-    topic."""
+    """The random token of the process that may write. If it is empty, a running mirror takes the topic."""
     is_closing: bool = False
     """A promotion holds the topic."""
 

@@ -72,7 +72,7 @@ def later(
 
 
 def batches(entries: Iterable[InputRecord | None]) -> Iterator[list[InputRecord]]:
-    """Group entries into batches. A None among them means that no more input has arrived, and ends the batch.
+    """Group entries into batches. A None among them means that all input so far was read, and ends the batch.
 
     What comes before an error is returned before the error is raised.
     """
