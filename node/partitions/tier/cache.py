@@ -1,7 +1,7 @@
 """Loads parts of objects from the location, and keeps them for all readers of a node. Loop thread only.
 
-Invariants (rule 99): `get` never waits. What is loaded or being loaded fits into the limit, unless it is one part
-alone. A reader keeps at most WINDOW parts from being evicted, so one with many partitions does not evict its own.
+Invariants (rule 99): `get` never waits. What is loaded or being loaded fits into the limit, unless that is too small
+for two blocks. A reader keeps at most WINDOW blocks from being evicted, so one with many partitions keeps its own.
 Indexes and tables have their own room, since a reader needs them to find the block that is held for it.
 """
 
@@ -112,9 +112,7 @@ class TierCache:
         """
         key, pool = (part.path, part.position), self._directories if part.is_directory else self._blocks
         load = pool.loads.get(key)
-        if load is None and not (
-            (reader is None or self._may_hold(reader, part.length)) and pool.make_room(part.length)
-        ):
+        if load is None and not self._make_room(pool, part.length, reader):
             if wake is not None:
                 self._waiting.setdefault(reader, {})[wake] = None
             return None
@@ -127,9 +125,12 @@ class TierCache:
         value: Value | None = load.value
         return value
 
-    def _may_hold(self, reader: Hashable, size: int) -> bool:
-        fits = not self._held_bytes or self._held_bytes + size <= HELD_SHARE * self._blocks.limit_bytes
-        return fits and self._held[reader] < WINDOW
+    def _make_room(self, pool: _Pool, size: int, reader: Hashable | None) -> bool:
+        """Return whether a load may begin. Held blocks alone never keep out a search or a single read."""
+        if reader is None:
+            return pool.make_room(size) or (pool is self._blocks and pool.used_bytes == self._held_bytes)
+        fits = not self._held_bytes or self._held_bytes + size <= HELD_SHARE * pool.limit_bytes
+        return fits and self._held[reader] < WINDOW and pool.make_room(size)
 
     def may_read_ahead(self, reader: Hashable) -> bool:
         """Return whether a reader has room for a block that it has not asked for yet."""

@@ -274,6 +274,19 @@ async def test_rule_99_a_reader_finds_its_block_in_a_full_cache(tmp_path):
     assert len(found) == 1
 
 
+async def test_rule_99_a_held_block_keeps_out_no_single_read(tmp_path):
+    (tmp_path / "object").write_bytes(bytes(200))
+    cache = TierCache(BackupRepository(str(tmp_path)).store, 100)
+
+    async def parse(data):
+        return data, len(data)
+
+    cache.get(Part("object", 0, 100, parse), None, "stalled")
+    cache.get(Part("object", 100, 100, parse), None)
+    await asyncio.gather(*cache._tasks)
+    assert cache.get(Part("object", 100, 100, parse), None) == bytes(100)
+
+
 async def test_rule_100_an_object_goes_only_for_a_reason_that_stays_true(tmp_path):
     live, gone = bytes(16), b"g" * 16
     needed, abandoned, running, of_new_partition, of_gone_topic = stored = [
@@ -520,7 +533,7 @@ MUTANTS = {
         "return 0\n",
     ),
     "streams wait for the location": (99, PartitionTier, "read", "if request.reader is None else", "if True else"),
-    "a reader has no window": (99, TierCache, "_may_hold", " and self._held[reader] < WINDOW", ""),
+    "a reader has no window": (99, TierCache, "_make_room", " and self._held[reader] < WINDOW", ""),
     "the cache has no limit": (99, _Pool, "make_room", "return False", "break"),
     "tiers are pruned by age": (100, backup_plan, "pruning", " and parse_name(name) is None", ""),
     "a running backup is pruned": (100, backup_plan, "unneeded_in_tiers", "name.sequence <= ", "0 <= "),
