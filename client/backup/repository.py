@@ -1,6 +1,5 @@
 """The backups of one cluster in an object store: finds and reads them, and their missing or damaged objects."""
 
-import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
@@ -27,6 +26,7 @@ from penstock.client.backup.concurrency import for_each
 from penstock.client.backup.errors import ArchivedObjectError, BackupError, DamagedObjectError
 from penstock.client.backup.object_store import ObjectStore, open_store
 from penstock.client.backup.tier_format import NO_NONCE
+from penstock.client.network import dependencies
 from penstock.internal.v1 import data_pb2
 from penstock.protocol.printable import printable
 
@@ -45,14 +45,15 @@ HELD = ".held"
 class BackupRepository:
     """The backups of one cluster in an object store. Raises BackupError."""
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, unique: Callable[[], str] = dependencies.unique) -> None:
         self.address = address
         self.store: ObjectStore = open_store(address)
+        self._unique = unique
         self.renew_nonce()
 
     def renew_nonce(self) -> None:
         """Choose the nonce for new objects of tiers. A service keeps it, so that its retries reuse their objects."""
-        self.nonce = uuid.uuid4().bytes[-len(NO_NONCE) :]
+        self.nonce = bytes.fromhex(name_of(self._unique().encode()))[: len(NO_NONCE)]
 
     async def write_checked(self, path: str, content: bytes) -> None:
         """Write a manifest or the notice, and read it back. A torn one would stop all later runs, so it is deleted."""

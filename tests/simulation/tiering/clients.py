@@ -32,7 +32,7 @@ class BackupService(ClientProcess):
         self.error = ""
 
     async def work(self):
-        repository = BackupRepository(ADDRESS)
+        repository = BackupRepository(ADDRESS, lambda: self._world.unique().hex())
         repository.store = LocationClient(self._world.location, self.site.host)
         while True:
             cluster = BackupAdmin(self.site.bootstrap, timeout_ms=self.rng.choice((1_000, 4_000)))

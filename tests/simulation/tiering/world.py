@@ -1,11 +1,8 @@
 """The course of a world with tiers: faults, their repair, perhaps one fault that stays, and the usual end."""
 
 from dataclasses import replace
-from types import SimpleNamespace
 from unittest import mock
-from uuid import UUID
 
-from penstock.client.backup import repository
 from penstock.node.listeners.metrics import exporter
 from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.node.requests.queues.leader_reads import METHOD
@@ -104,7 +101,6 @@ class TierWorld(QueueWorld):
         with (
             mock.patch.object(PartitionTier, "read", counted),
             mock.patch.object(exporter, "page_listener", listener),
-            mock.patch.object(repository, "uuid", SimpleNamespace(uuid4=lambda: UUID(bytes=self.unique()))),
         ):
             super()._run()
 
