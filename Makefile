@@ -126,8 +126,8 @@ keep: $(VENV)/.installed-test ## keep a simulated world that failed as a test: N
 fuzz: $(VENV)/.installed-test ## random input for all that the network reaches: PYTEST_ARGS='-k http'
 	@$(PYTEST) --hypothesis-profile fuzz tests/fuzz $(PYTEST_ARGS)
 
-mutants: $(VENV)/.installed-test ## prove that the simulation finds deliberate bugs: MUTANT=name WORLD=table JOBS=N MARKDOWN=file
-	@$(RUNNER) mutants $(if $(MUTANT),--mutant '$(MUTANT)') $(call option,world,$(WORLD)) $(call option,jobs,$(JOBS)) $(call option,markdown,$(MARKDOWN))
+mutants: $(VENV)/.installed-test ## prove that the simulation finds deliberate bugs: MUTANT=name WORLD=table TURN=N JOBS=N MARKDOWN=file
+	@$(RUNNER) mutants $(if $(MUTANT),--mutant '$(MUTANT)') $(call option,world,$(WORLD)) $(call option,jobs,$(JOBS)) $(call option,markdown,$(MARKDOWN)) $(call option,turn,$(TURN))
 
 MODEL := build/model
 model: ## check the model of the replication rules, about two minutes (needs Rust): MODEL_ARGS='walk profile=full seconds=600'

@@ -12,7 +12,7 @@ permissions:
 jobs:
   fresh-worlds:
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    timeout-minutes: 210
     steps:
       - uses: actions/checkout@v5
         with:

@@ -450,6 +450,12 @@ def test_one_mutant_is_found_by_its_name_or_its_beginning() -> None:
     assert "1 of 1 mutants caught" in done.stdout
 
 
+def test_a_turn_takes_its_part_of_the_mutants() -> None:
+    done = runner("mutants", "--world", MUTANTS, "--turn", mutants.TURNS + 1)
+    assert "found later" in done.stdout
+    assert "1 of 1 mutants caught" in done.stdout
+
+
 def test_a_killed_runner_leaves_no_mutant(tmp_path: Path) -> None:
     assert runner("mutants", "--world", MUTANTS, once=tmp_path / "once").returncode == -9
 

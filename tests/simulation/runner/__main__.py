@@ -64,6 +64,7 @@ def parser() -> argparse.ArgumentParser:
     table.add_argument("--world", default=ALL, help="the mutants of one table")
     table.add_argument("--mutant", help="only those of this name, or that begin with it")
     table.add_argument("--limit-s", type=float, default=mutants.LIMIT_S, help="seconds of CPU that one may take")
+    table.add_argument("--turn", type=int, help=f"only one of {mutants.TURNS} parts, such as by the day's number")
     table.add_argument("--markdown", type=Path, help="also write the table to this file")
     return top
 
@@ -122,7 +123,7 @@ def main() -> int:
         )
     if arguments.command == "mutants":
         wanted = (arguments.jobs, arguments.world, arguments.mutant, arguments.markdown, arguments.limit_s)
-        return _run(mutants.prove(mutants.Options(*wanted)))
+        return _run(mutants.prove(mutants.Options(*wanted, arguments.turn)))
     options = simulate.Options(
         arguments.seeds, arguments.jobs, arguments.results, arguments.shrink_s, arguments.limit_s, arguments.failures
     )

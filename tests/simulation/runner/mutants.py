@@ -17,6 +17,8 @@ from tests.simulation.runner.worlds import ALL
 
 LIMIT_S = 1800.0
 """CPU time that one mutant may take."""
+TURNS = 14
+"""The nightly run takes each mutant once in so many nights."""
 _SHOWN = 90
 """Characters of an error that the table has room for; the whole of it goes to standard error."""
 
@@ -31,6 +33,8 @@ class Options:
     """Those of this name, or, where there are none, those whose names begin with it."""
     markdown: Path | None = None
     limit_s: float = LIMIT_S
+    turn: int | None = None
+    """With a number, only one of TURNS parts of the mutants is taken. Successive numbers take all parts."""
 
 
 @dataclass(frozen=True)
@@ -120,6 +124,8 @@ async def _search(module: str, mutant: Mutant, limit_s: float) -> Outcome:
 async def prove(options: Options) -> int:
     """Look for all mutants; 1 if any survives."""
     todo = chosen(modules_of(options.table), options.name)
+    if options.turn is not None:
+        todo = todo[options.turn % TURNS :: TURNS]
     started = time.monotonic()
     rows: dict[int, Row] = {}
     queue = iter(enumerate(todo))
