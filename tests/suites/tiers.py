@@ -32,11 +32,11 @@ LIMITS = QUEUE_LIMITS | {"tier_cache_bytes": 16 * 1024 * 1024}
 RECORD_BYTES = 100_000
 IN_TIER, ON_DISKS = 400, 20
 """Committed records of each partition. The tier has more than twice as much as a node's cache."""
-PAUSE_S = 0.03
-"""Kafka's clients take so long for a record. Penstock's takes twice that, since it starts and reconnects sooner."""
+PAUSE_S = 0.1
+"""A client takes so long for a record, so that its reading outlasts the faults on a busy machine too."""
 HANG_S, DOWN_S = 45, 3
 """The first is longer than the 30 s for which Kafka's clients wait for an answer."""
-PATIENCE_S = 180
+PATIENCE_S = 300
 
 
 class TiersTrial(Trial):
@@ -72,7 +72,7 @@ class TiersTrial(Trial):
         self.readers = {client: Reader() for client in (*KAFKAS, "penstock")}
         since_s = time.monotonic()
         async with asyncio.TaskGroup() as group:
-            works = [self.read("penstock", 2 * PAUSE_S, prefetch_bytes=2 * 1024 * 1024)]
+            works = [self.read("penstock", PAUSE_S, prefetch_bytes=2 * 1024 * 1024)]
             for client in KAFKAS:
                 small = {"queued.max.messages.kbytes": "2048"} if client == "librdkafka" else {}
                 options = {"pace_s": 5 * PAUSE_S, "most_records": 5, "kafka": small}
@@ -158,7 +158,7 @@ async def _run() -> list[Result]:
 
 
 def run() -> list[Result]:
-    """Run the suite, which takes about seven minutes."""
+    """Run the suite, which takes about ten minutes."""
     if shutil.which("weed") is None:
         raise running.UnavailableError("it needs `weed` on the PATH: conda-forge has seaweedfs")
     return with_clients(_run)

@@ -87,6 +87,13 @@ class Trial:
                 await asyncio.sleep(pause_s)
 
     async def read_with(self, client: str, group: str, **options: Any) -> None:
+        """Run a member. franz-go's leaves its group if a proxy connects it to a node that is down, and starts again."""
+        while (last := await self._run_member(client, group, **options)).get("f") == "group_left":
+            print(f"  {client} has left its group, and starts again", flush=True)
+        raise AssertionError(f"{client} has ended: {last}")
+
+    async def _run_member(self, client: str, group: str, **options: Any) -> dict[str, Any]:
+        """Return the last event of its program."""
         plan = MemberPlan(
             self.cluster.kafka, group, (TOPIC,), 0.0, "manual", session_timeout_ms=60_000, client=client,
             program=prepare.command(client), **options,
@@ -98,11 +105,12 @@ class Trial:
         lines, orders = await asyncio.open_connection(sock=ours, limit=1 << 24)
         try:
             orders.write(plan.to_line())
+            event: dict[str, Any] = {}
             async for line in lines:
-                for read in json.loads(line).get("reads", ()):
+                for read in (event := json.loads(line)).get("reads", ()):
                     for offset, value, _ in read["records"]:
                         self.readers[client].got(read["partition"], offset, value)
-            raise AssertionError(f"{client} has ended")
+            return event
         finally:
             orders.close()
             with contextlib.suppress(ProcessLookupError):
