@@ -90,7 +90,7 @@ def test_a_command_of_the_manual_works(
     line: str, folder: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"s3cret\n")))
-    typed, _, file = line.replace("/backups", str(folder / "backups")).partition(" > ")
+    typed, _, file = re.sub(r" /(backups|tmp)\b", rf" {folder}/\1", line).partition(" > ")
     code = run(shlex.split(typed)[1:])
     out, err = capsys.readouterr()
     if file:
