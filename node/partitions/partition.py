@@ -175,10 +175,11 @@ class Partition:
     @property
     def last_stable_offset(self) -> int:
         """First offset of an undecided transaction, or else the high watermark (rule 38). The leader decides it."""
-        follower = None if self.shell.core is None else self.shell.core.follower
-        if follower is not None:
-            return max(follower.leader_stable or 0, self.local_start)
-        return max(self._participant.last_stable_offset, self.local_start)
+        core = self.shell.core
+        start = 0 if core is None else core.log.log_start_offset
+        if core is not None and core.follower is not None:
+            return max(core.follower.leader_stable or 0, start)
+        return max(self._participant.last_stable_offset, start)
 
     @property
     def log_start_offset(self) -> int:

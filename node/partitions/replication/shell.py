@@ -579,7 +579,7 @@ class ReplicaShell:
 
     def stable_offset(self) -> int | None:
         """Return the last stable offset for followers, or None if this leader does not know it yet (rules 12, 86)."""
-        leader = self.leading().leader
+        leader = None if self.core is None else self.core.leader
         return self._owner.last_stable_offset if leader is not None and leader.end_is_known else None
 
     def followers_that_serve(self, offset: int) -> list[int]:
