@@ -201,7 +201,7 @@ async def test_a_round_ends_where_the_cluster_does_not_become_healthy(
 ) -> None:
     monkeypatch.setattr(restarts, "NODE_TIMEOUT_S", 0.5)
     await site.cluster.do(Action.KILL, 3)
-    injected = restarts._RolledOver(site, Effect("in turn", (1, 3, 2)))
+    injected = restarts._RolledOver(site, Effect("in turn", (1, 3, 2)), Action.STOP)
     await site.cluster.do(Action.PAUSE, 2)
     with pytest.raises(FaultError, match=r"0.5 s after the restart of node 1 the cluster is not healthy; .* node 1$"):
         await injected.heal()

@@ -124,7 +124,7 @@ def test_a_follower_takes_any_number_of_batches() -> None:
 @is_compiled
 def test_nothing_is_kept() -> None:
     form, payload = wire.RESPONSES._resolved, bytes(300)
-    items = ([(1_000, True, [(1_000, 1_001, 1_002, 1_003, None, payload, 1)] * 2)], [(1_000,) * 5])
+    items = ([(1_000, True, [(1_000, 1_001, 1_002, 1_003, None, payload, 1)] * 2)], [(1_000,) * 6])
     data = compiled.write_tuple(form, items)
     check_for_leaks(lambda: compiled.write_tuple(form, items), payload, items)
     for given in (data, data[:-1], data + b"\x0a\x00"):
