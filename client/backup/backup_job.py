@@ -429,7 +429,7 @@ class BackupJob:
                 partition=tier.partition,
                 former_sequence=tier.sequence - 1,
                 index=tier.index,
-                index_bytes=tier.index_bytes,
+                index_size_bytes=tier.index_size_bytes,
                 missing_end_offset=tier.missing_end_offset,
                 is_backup_failing=has_failed,
             )

@@ -307,7 +307,7 @@ class TierWriter:
         await self._write(builder.finish())
 
     def _is_attach_due(self) -> bool:
-        if self._unattached_bytes < max(ATTACH_BYTES, ATTACH_INDEXES * self._log.tier.index_bytes):
+        if self._unattached_bytes < max(ATTACH_BYTES, ATTACH_INDEXES * self._log.tier.index_size_bytes):
             return False
         return self._entries[-1].end >= max(self._log.tier.end_offset, self._log.local_start_offset)
 
@@ -338,7 +338,7 @@ class TierWriter:
             partition=self._partition.partition,
             former_sequence=self._attached,
             index=path,
-            index_bytes=len(content),
+            index_size_bytes=len(content),
             missing_end_offset=self._missing_end,
             is_backup_failing=self._log.tier.is_backup_failing,
         )
@@ -370,7 +370,7 @@ async def attach_restored(
         topic_id=topic_id,
         partition=partition.partition,
         index=path,
-        index_bytes=len(content),
+        index_size_bytes=len(content),
         restored_start_offset=saved.log_start,
         missing_end_offset=missing_end,
     )

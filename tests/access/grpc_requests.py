@@ -78,7 +78,7 @@ def attach_tier(world: World) -> Requests:
     Path(log.location, path).parent.mkdir(exist_ok=True)
     Path(log.location, entry.path(0)).write_bytes(segment)
     Path(log.location, path).write_bytes(index)
-    return backup.AttachTierRequest(topic_id=world.topic_id, index=path, index_bytes=len(index))
+    return backup.AttachTierRequest(topic_id=world.topic_id, index=path, index_size_bytes=len(index))
 
 
 def consume(world: World) -> Requests:

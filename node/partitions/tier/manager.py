@@ -131,8 +131,8 @@ class TierManager:
         is_own = name is not None and name.is_index and (name.topic_id, name.partition) == partition.key
         if name is None or not is_own or name.sequence <= request.former_sequence:
             raise PenstockError(Reason.INVALID_ARGUMENT, "index is not the name of a later index of this partition")
-        if not 0 < request.index_bytes <= MAX_INDEX_BYTES:
-            raise PenstockError(Reason.INVALID_ARGUMENT, f"index_bytes is not in 1..{MAX_INDEX_BYTES}")
+        if not 0 < request.index_size_bytes <= MAX_INDEX_BYTES:
+            raise PenstockError(Reason.INVALID_ARGUMENT, f"index_size_bytes is not in 1..{MAX_INDEX_BYTES}")
         known = _tier(partition).loaded_index() if _tier(partition).pointer.index == request.index else None
         index = known or await self._read_index(request)
         await self._change(partition, lambda: self._with_index(partition, request, name.sequence, index), deadline_s)
@@ -141,7 +141,7 @@ class TierManager:
             await partition.trim_log(index.end, deadline_s - loop_s())
 
     async def _read_index(self, request: pb.AttachTierRequest) -> TierIndex:
-        part = index_part(request.index, request.index_bytes)
+        part = index_part(request.index, request.index_size_bytes)
         try:
             return (await part.parse(await self.cache.fetch(part.path, 0, part.length)))[0]
         except BackupError as error:
@@ -162,7 +162,7 @@ class TierManager:
         pointer = self._with_start(partition, request.restored_start_offset)
         if problem := _misfit(partition, pointer, request.former_sequence, index):
             raise PenstockError(Reason.EXPECTED_OFFSET_MISMATCH, f"partition {partition.name}: {problem}")
-        pointer.index, pointer.index_bytes, pointer.sequence = request.index, request.index_bytes, sequence
+        pointer.index, pointer.index_size_bytes, pointer.sequence = request.index, request.index_size_bytes, sequence
         pointer.end_offset, pointer.end_epoch = index.end, index.end_epoch
         pointer.size_bytes, pointer.max_timestamp_ms = index.size_between(0, index.end), index.max_time_ms
         return _with_findings(pointer, request)

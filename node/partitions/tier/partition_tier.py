@@ -125,7 +125,11 @@ class PartitionTier:
     def _get_index(self, wake: Wake | None) -> TierIndex | None:
         pointer = self.pointer
         if pointer.index != self._index.path:
-            found = self._cache.get(index_part(pointer.index, pointer.index_bytes), wake) if pointer.index else NO_INDEX
+            found = (
+                self._cache.get(index_part(pointer.index, pointer.index_size_bytes), wake)
+                if pointer.index
+                else NO_INDEX
+            )
             if found is None:
                 return None
             self._index = found
@@ -257,7 +261,7 @@ class PartitionTier:
             if start < end:
                 entry = next((await self._until(partial(self._index_with, start))).entries(start))
                 await self._cache.fetch(entry.path(self._shell.key.partition), entry.size_bytes - 1, 1)
-                await self._cache.fetch(self.pointer.index, self.pointer.index_bytes - 1, 1)
+                await self._cache.fetch(self.pointer.index, self.pointer.index_size_bytes - 1, 1)
                 await self._until(partial(self._index_with, offset := end - 1))
             if failed is not None:
                 await self._until(partial(self._read, PartitionReadRequest(offset := failed, 1, 0), end))

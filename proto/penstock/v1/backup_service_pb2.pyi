@@ -173,7 +173,7 @@ class TierPointer(_message.Message):
     START_OFFSET_FIELD_NUMBER: _builtins.int
     START_EPOCH_FIELD_NUMBER: _builtins.int
     INDEX_FIELD_NUMBER: _builtins.int
-    INDEX_BYTES_FIELD_NUMBER: _builtins.int
+    INDEX_SIZE_BYTES_FIELD_NUMBER: _builtins.int
     SEQUENCE_FIELD_NUMBER: _builtins.int
     END_OFFSET_FIELD_NUMBER: _builtins.int
     END_EPOCH_FIELD_NUMBER: _builtins.int
@@ -193,7 +193,7 @@ class TierPointer(_message.Message):
     """The following fields describe the index. They are 0 or empty until the first one is attached.
     the name of its object
     """
-    index_bytes: _builtins.int
+    index_size_bytes: _builtins.int
     sequence: _builtins.int
     """rises with each index"""
     end_offset: _builtins.int
@@ -216,7 +216,7 @@ class TierPointer(_message.Message):
         start_offset: _builtins.int = ...,
         start_epoch: _builtins.int = ...,
         index: _builtins.str = ...,
-        index_bytes: _builtins.int = ...,
+        index_size_bytes: _builtins.int = ...,
         sequence: _builtins.int = ...,
         end_offset: _builtins.int = ...,
         end_epoch: _builtins.int = ...,
@@ -227,7 +227,7 @@ class TierPointer(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_epoch", b"end_epoch", "end_offset", b"end_offset", "index", b"index", "index_bytes", b"index_bytes", "is_backup_failing", b"is_backup_failing", "max_timestamp_ms", b"max_timestamp_ms", "missing_end_offset", b"missing_end_offset", "partition", b"partition", "sequence", b"sequence", "size_bytes", b"size_bytes", "start_epoch", b"start_epoch", "start_offset", b"start_offset", "topic_id", b"topic_id", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_epoch", b"end_epoch", "end_offset", b"end_offset", "index", b"index", "index_size_bytes", b"index_size_bytes", "is_backup_failing", b"is_backup_failing", "max_timestamp_ms", b"max_timestamp_ms", "missing_end_offset", b"missing_end_offset", "partition", b"partition", "sequence", b"sequence", "size_bytes", b"size_bytes", "start_epoch", b"start_epoch", "start_offset", b"start_offset", "topic_id", b"topic_id", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -395,7 +395,7 @@ class AttachTierRequest(_message.Message):
     PARTITION_FIELD_NUMBER: _builtins.int
     FORMER_SEQUENCE_FIELD_NUMBER: _builtins.int
     INDEX_FIELD_NUMBER: _builtins.int
-    INDEX_BYTES_FIELD_NUMBER: _builtins.int
+    INDEX_SIZE_BYTES_FIELD_NUMBER: _builtins.int
     RESTORED_START_OFFSET_FIELD_NUMBER: _builtins.int
     MISSING_END_OFFSET_FIELD_NUMBER: _builtins.int
     IS_BACKUP_FAILING_FIELD_NUMBER: _builtins.int
@@ -404,7 +404,7 @@ class AttachTierRequest(_message.Message):
     former_sequence: _builtins.int
     """of the pointer that is replaced"""
     index: _builtins.str
-    index_bytes: _builtins.int
+    index_size_bytes: _builtins.int
     restored_start_offset: _builtins.int
     """Only for a topic that is being restored: its log has no records, and the tier takes their place from this offset on."""
     missing_end_offset: _builtins.int
@@ -417,14 +417,14 @@ class AttachTierRequest(_message.Message):
         partition: _builtins.int = ...,
         former_sequence: _builtins.int = ...,
         index: _builtins.str = ...,
-        index_bytes: _builtins.int = ...,
+        index_size_bytes: _builtins.int = ...,
         restored_start_offset: _builtins.int | None = ...,
         missing_end_offset: _builtins.int = ...,
         is_backup_failing: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_restored_start_offset", b"_restored_start_offset", "restored_start_offset", b"restored_start_offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_restored_start_offset", b"_restored_start_offset", "former_sequence", b"former_sequence", "index", b"index", "index_bytes", b"index_bytes", "is_backup_failing", b"is_backup_failing", "missing_end_offset", b"missing_end_offset", "partition", b"partition", "restored_start_offset", b"restored_start_offset", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_restored_start_offset", b"_restored_start_offset", "former_sequence", b"former_sequence", "index", b"index", "index_size_bytes", b"index_size_bytes", "is_backup_failing", b"is_backup_failing", "missing_end_offset", b"missing_end_offset", "partition", b"partition", "restored_start_offset", b"restored_start_offset", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__restored_start_offset: _TypeAlias = _typing.Literal["restored_start_offset"]  # noqa: Y015
     _WhichOneofArgType__restored_start_offset: _TypeAlias = _typing.Literal["_restored_start_offset", b"_restored_start_offset"]  # noqa: Y015

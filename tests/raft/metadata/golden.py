@@ -539,7 +539,7 @@ def _tier_change(world: World, name: str, partition: int = 0, sequence: int = 0)
     former = world.image.tiers.get(topic.topic_id, {}).get(partition, TierPointer())
     tier = TierPointer(topic_id=topic.topic_id, partition=partition, version=former.version, start_offset=5)
     if sequence:
-        tier.index, tier.index_bytes, tier.sequence = f"index-{sequence}", 100, sequence
+        tier.index, tier.index_size_bytes, tier.sequence = f"index-{sequence}", 100, sequence
         tier.start_epoch, tier.end_offset, tier.end_epoch = 1, 10 * sequence, 2
         tier.size_bytes, tier.max_timestamp_ms = 1_000 * sequence, 1_700_000_000_000
     leader_epoch = topic.partitions[partition].leader_epoch

@@ -58,7 +58,7 @@ async def forked(folder):
 async def attach_entries(world, entries, former_sequence):
     path, content = index_object(TierObjectName(*KEY, former_sequence + 1), entries)
     await world.repository.store.write(path, content)
-    asked = AttachTierRequest(former_sequence=former_sequence, index=path, index_bytes=len(content))
+    asked = AttachTierRequest(former_sequence=former_sequence, index=path, index_size_bytes=len(content))
     await world.attach_tier(PLACE, asked)
 
 
