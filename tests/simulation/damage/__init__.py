@@ -1,4 +1,17 @@
-"""Whole clusters on the real store, in which blocks of all nodes are damaged while everything else fails too."""
+"""Whole clusters on the real store, in which blocks of all nodes are damaged while everything else fails too.
+
+Blocks of any topic are damaged on any node, running or stopped, often on all at once (`harm`). Kills, power losses,
+elections and moves come between, some just as a repair is written. The world undoes damage that would cost a record or
+a tombstone its last copy (`fairness`).
+
+All usual invariants hold; they read the blocks as they were written. No node may end, no reader may get RECORDS_LOST,
+and health may not say `healthy` while a repair has failed. When the faults are over, scrubbers and repairs alone must
+make every store whole.
+
+One world in eight also destroys all copies of some records (`loss`). Readers must get what is before them, then
+RECORDS_LOST with their range, then the rest. Writes go on, and nothing is given up until the operator does it. Then
+exactly those records are missing.
+"""
 
 import tempfile
 from pathlib import Path

@@ -1,4 +1,19 @@
-"""Makes the faults that stay, and lifts them as an operator would."""
+"""Makes the faults that stay, and lifts them as an operator would.
+
+    firewall_drops, firewall_refuses   a rule against the connections that one node opens to another; with _new, it
+                                       spares those that are established
+    packets_dropped, half_lost         one direction of a link loses all packets, or half of them
+    small_only                         one direction loses the packets above 1,400 bytes
+    delayed, flapping, resets          one direction takes up to 4 s, is dead part of the time, or is reset repeatedly
+    mixed_links                        several of these
+    frozen, crash_loop                 the process stands still most of the time, or dies every few seconds
+    store_hangs, journal_hangs         the commits of the store, or of the Raft journal, never return; disks_hang: both
+    slow_store, disk_full              each commit of the store takes 0.5 to 20 s; appends are refused
+    wrong_clock, wrong_address         the clock is off by up to a day; the node advertises another one's peer address
+    old_copy, twin_empty, twin_copy    the node runs on a snapshot of its disks; a second process has its id
+
+A link fault hits any subset of the directions of a node's links. A node on a snapshot is the only faulty one.
+"""
 
 from functools import partial
 

@@ -1,4 +1,15 @@
-"""Whole clusters into which a model of Kafka, or another cluster, is mirrored, while everything fails that can fail."""
+"""Whole clusters into which a model of Kafka, or another cluster, is mirrored, while everything fails that can fail.
+
+The real `run`, `move-group`, `promote` and `promote --force` work against one, three or four nodes. Their processes are
+killed, frozen or cut off at any write, run twice, and race each other. Producers and consumers move meanwhile.
+
+The source is a model of three Kafka brokers. It has transactions, compaction, retention, clean and unclean elections,
+deposed brokers that go on answering, topics that are new or created again, groups and schemas. In every fifth world the
+source is a second cluster of real nodes instead (`sites`).
+
+`audit` compares all that the cluster commits with every history that the source has had. When the faults are over, each
+partition must catch up or be stopped for a true cause, and each topic must be promoted and written to.
+"""
 
 from tests.simulation.cluster.plan import Action, from_json, to_json
 from tests.simulation.cluster.world import Result

@@ -1,4 +1,9 @@
-"""Seeded, deterministic lives of queues: the real coordinator between models of its logs, its node and its workers."""
+"""Seeded, deterministic lives of queues: the real coordinator between models of its logs, its node and its workers.
+
+Topics and queues are trimmed, compacted, purged, retried, altered and created again. The limits are so small that a few
+dozen records fill a queue, its cache and its log. When the faults are over, each queue must finish without standing
+still for 15 simulated seconds. The worlds of `tests.simulation.queueing` use the same `audit`.
+"""
 
 import logging
 import traceback

@@ -1,6 +1,14 @@
 """A world of the store alone: its real code on a simulated volume, beside the store in memory (`expected`).
 
 The world is the writer's thread. Checkpoints and readers are jobs, which go on between any two of its actions.
+
+Its limits are so small that a few dozen batches fill several segments. Around any system call that changes a file, the
+process may die, power may fail, the disk may fill up, or the call may fail. This covers all operations, including
+recovery and migration, at all durability levels.
+
+After a restart, each log must be as it was after the last acknowledged group of writes, or after one in flight. Below
+level `commit`, it must be no older than the last sync. Damage must be reported or harmless, and after a day no deleted
+record or orphaned file may remain.
 """
 
 import contextlib

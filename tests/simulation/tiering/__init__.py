@@ -1,4 +1,15 @@
-"""Whole clusters with tiered topics. Real backups save and prune all the time, while nodes and the location fail."""
+"""Whole clusters with tiered topics. Real backups save and prune all the time, while nodes and the location fail.
+
+These are the worlds of `tests.simulation.queueing` with tiered topics, whose disks keep next to nothing. One in four
+runs on the real store. A backup is killed or frozen at any of its requests, and a second one runs beside it. For some
+hosts or for all, the location hangs, fails, is slow, garbles a read, or confirms a write of which it has kept half.
+
+Readers must get each committed record with its offset, time and epoch, and no other (`clients`). `invariants` watches
+the starts of the logs and the location. When the faults are over, a backup must succeed and health must become green.
+
+Every third world then gets a fault that stays (`lasting`): one node, all nodes or all hosts lose the location, the
+backup never runs again, or a segment is missing.
+"""
 
 import contextlib
 import os
