@@ -283,7 +283,7 @@ def throttle(
 ) -> int:
     """Show or set how fast nodes copy partitions that move. It applies at once, and stays until it is reset.
 
-    Setting it raises the feature level to 16, so versions before 0.16 can no longer join.
+    Setting it raises the feature level to 16, so nodes that do not support that level can no longer join.
 
     \b
     Example: penstock cluster throttle 100M
