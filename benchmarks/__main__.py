@@ -21,8 +21,10 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
-from benchmarks import archive, machine, plan, registry, report
-from benchmarks.disks import NoDiskError, check_disk
+from benchmarks import archive, plan, registry, report
+from benchmarks.common import machine
+from benchmarks.common.disks import NoDiskError, check_disk
+from benchmarks.programs import programs
 from benchmarks.suite import Suite, SuiteDependencies, uninterrupted
 from benchmarks.summary import Summary
 from benchmarks.workloads import Workload, workloads
@@ -79,7 +81,7 @@ def _parser() -> argparse.ArgumentParser:
     shown.add_argument("--out", type=Path, help="write report.txt and the plots to this folder")
     shown.add_argument("--soak", type=Path, help="the file of benchmarks.soak")
     shown.set_defaults(work=_report)
-    listed = commands.add_parser("list", help="the systems and the workloads")
+    listed = commands.add_parser("list", help="the systems, the workloads, and the other benchmarks")
     listed.set_defaults(work=_list)
     return parser
 
@@ -171,6 +173,9 @@ def _list(_: argparse.Namespace) -> int:
     sys.stdout.write("systems: " + ", ".join(registry.MODULES) + "\nworkloads:\n")
     for workload in workloads(short=False):
         sys.stdout.write(f"  {workload.name}: {_describe(workload)}\n")
+    sys.stdout.write("programs (python -m benchmarks.NAME --help):\n")
+    for program in programs():
+        sys.stdout.write(f"  {program.name}: {program.summary}\n")
     return 0
 
 

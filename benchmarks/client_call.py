@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from benchmarks.archive import ProcessCost
-from benchmarks.procfs import SERVERS_VARIABLE, usages
+from benchmarks.common.procfs import SERVERS_VARIABLE, usages
 from benchmarks.result import Load
 from benchmarks.system import System
 from benchmarks.workloads import Workload

@@ -10,7 +10,7 @@ import resource
 import time
 from collections.abc import AsyncIterator, Callable
 
-from benchmarks.procfs import servers_cpu_s
+from benchmarks.common.procfs import servers_cpu_s
 from benchmarks.result import Load
 from benchmarks.workloads import Workload
 from penstock.client.bench.histogram import LatencyHistogram

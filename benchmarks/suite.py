@@ -18,8 +18,8 @@ from pathlib import Path
 
 from benchmarks.archive import Results, Run
 from benchmarks.client_call import DRIVE, CallError, fill, measured
+from benchmarks.common.quiet import wait_quiet
 from benchmarks.plan import Estimate, Turn
-from benchmarks.quiet import wait_quiet
 from benchmarks.registry import prepare_client
 from benchmarks.summary import figures
 from benchmarks.system import System, UnavailableError

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from benchmarks.aims import Judgement, judge, number
-from benchmarks.machine import interpreter_of
+from benchmarks.common.machine import interpreter_of
 from benchmarks.summary import CEILING, LATENCY_KINDS, ON_JVM, Spread, Summary
 from benchmarks.warmth import describe
 from benchmarks.workloads import ROUNDS

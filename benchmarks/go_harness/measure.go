@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// The variable with the process ids of the servers: see benchmarks/procfs.py.
+	// The variable with the process ids of the servers: see benchmarks/common/procfs.py.
 	serversVariable = "BENCHMARK_SERVER_PIDS"
 	// USER_HZ, the unit of the times in /proc.
 	ticksPerSecond = 100

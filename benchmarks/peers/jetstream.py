@@ -16,7 +16,7 @@ choice, so the workloads' acks `leader` and `all` are the same here.
   NATS' documentation recommends this against power loss. (The stream's own file, behind the log, is synced when the log
   is truncated.) With one replica, the stream's file is synced.
 
-The client is NATS' own for Go; the Python one is much slower (`jetstream_python`). `throughput` uses fast ingest
+The client is NATS' own for Go; the Python one is much slower. `throughput` uses fast ingest
 (nats-server 2.14, orbit.go): for each stream a goroutine with one endless batch, cumulative acknowledgements, and flow
 control by the server. `open_loop` and `tail` use PublishAsync, with an acknowledgement per message, and `series` uses
 Publish. The client does not form batches: each record is a message, on the wire and in the log, so `batch_bytes` and

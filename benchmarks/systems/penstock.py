@@ -9,9 +9,9 @@ from pathlib import Path
 
 import uvloop
 
+from benchmarks.common.queue_calls import Queue, new_queue
 from benchmarks.lanes import Lanes
 from benchmarks.pace import Pace, Stopwatch, payload
-from benchmarks.queue_calls import Queue, new_queue
 from benchmarks.result import Load
 from benchmarks.system import Driver, System, UnavailableError
 from benchmarks.systems import penstock_queues, penstock_senders

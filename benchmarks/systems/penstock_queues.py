@@ -4,9 +4,9 @@ from base64 import b64encode
 
 import uvloop
 
+from benchmarks.common.queue_calls import new_queue
 from benchmarks.go_programs import TAKE_CLIENT
 from benchmarks.pace import payload
-from benchmarks.queue_calls import new_queue
 from benchmarks.result import Load
 from benchmarks.workloads import Workload
 from penstock.v1.producer_service_pb2 import PublishRecord, PublishRequest

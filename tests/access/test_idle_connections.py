@@ -10,7 +10,7 @@ from dataclasses import replace
 import grpc
 import pytest
 
-from benchmarks.procfs import PROC, usage
+from benchmarks.common.procfs import PROC, usage
 from penstock.client.certificates.names import CLIENT_AUTHORITY
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import ADMINISTRATOR, make_plan

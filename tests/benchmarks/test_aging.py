@@ -2,8 +2,8 @@
 
 import pytest
 
-from benchmarks.aging import WARM_UP_BYTES, Round
-from benchmarks.aging_nodes import kafka_settings
+from benchmarks.storage.aging import WARM_UP_BYTES, Round
+from benchmarks.storage.aging_nodes import kafka_settings
 from penstock.storage import StoreOptions
 
 MIB = 1 << 20

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from benchmarks.failover_phases import Try, moments_in
+from benchmarks.availability.failover_phases import Try, moments_in
 
 KILLED_S = datetime(2026, 12, 20, 12, 0, 0, tzinfo=UTC).timestamp()
 

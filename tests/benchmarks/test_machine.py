@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.disks import NoDiskError, check_disk, filesystem, sync_latency
-from benchmarks.machine import describe, interpreter_of
-from benchmarks.procfs import Usage, usage
-from benchmarks.quiet import STEP_S, TIMEOUT_S, wait_quiet
+from benchmarks.common.disks import NoDiskError, check_disk, filesystem, sync_latency
+from benchmarks.common.machine import describe, interpreter_of
+from benchmarks.common.procfs import Usage, usage
+from benchmarks.common.quiet import STEP_S, TIMEOUT_S, wait_quiet
 
 MOUNTS = r"""21 1 8:1 / / rw - ext4 /dev/sda rw
 22 21 0:5 / /mem rw shared:1 - tmpfs tmpfs rw
@@ -38,7 +38,7 @@ def test_the_file_system_of_a_folder(tmp_path: Path) -> None:
 
 
 def test_memory_is_refused_as_a_disk(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("benchmarks.disks.filesystem", lambda _: "tmpfs")
+    monkeypatch.setattr("benchmarks.common.disks.filesystem", lambda _: "tmpfs")
     with pytest.raises(NoDiskError, match="in memory"):
         check_disk(Path("/mem"))
 
@@ -49,7 +49,7 @@ def test_syncs_are_measured_and_leave_nothing(tmp_path: Path) -> None:
 
 
 def test_the_machine_is_described(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("benchmarks.machine.check_disk", lambda _: "ext4")
+    monkeypatch.setattr("benchmarks.common.machine.check_disk", lambda _: "ext4")
     found = describe(tmp_path)
     assert found["cores"] >= 1
     assert interpreter_of(found).startswith(f"CPython {platform.python_version()}")

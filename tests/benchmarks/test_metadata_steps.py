@@ -2,7 +2,7 @@
 
 import random
 
-from benchmarks.metadata_steps import large_image, steps
+from benchmarks.metadata.metadata_steps import large_image, steps
 
 
 async def test_each_step_has_a_time() -> None:

@@ -5,9 +5,10 @@ from dataclasses import replace
 
 import pytest
 
-from benchmarks import registry, stuck_job
+from benchmarks import registry
 from benchmarks.aims import judge
 from benchmarks.client_call import measured
+from benchmarks.consumers import stuck_job
 from benchmarks.plan import COMPARED, QUICK_LEFT_OUT, can
 from benchmarks.summary import Summary
 from benchmarks.table import tables

@@ -3,7 +3,7 @@
 import pytest
 import uvloop
 
-from benchmarks.request_path import WAYS, cost
+from benchmarks.requests.request_path import WAYS, cost
 
 
 @pytest.mark.parametrize(("way", "most"), [("Publish", 40), ("Kafka's protocol", 125)])

@@ -2,7 +2,7 @@
 
 import pytest
 
-from benchmarks import procfs
+from benchmarks.common import procfs
 from benchmarks.lanes import Lanes
 from tests.benchmarks.fakes import workload
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from benchmarks.soak_load import Schedule
-from benchmarks.soak_summary import Sample, lines, summarize
+from benchmarks.load.soak_load import Schedule
+from benchmarks.load.soak_summary import Sample, lines, summarize
 
 
 def sample(at_s: float, memory: float) -> Sample:

@@ -11,7 +11,7 @@ from unittest import mock
 
 import pytest
 
-from benchmarks.metadata_steps import large_image
+from benchmarks.metadata.metadata_steps import large_image
 from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.network import api_messages
 from penstock.node.services.admin.cluster_service import ClusterService

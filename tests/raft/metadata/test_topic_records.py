@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from benchmarks.metadata_steps import large_image
+from benchmarks.metadata.metadata_steps import large_image
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.raft.metadata import machine, records
 from penstock.raft.metadata.image import TopicInfo

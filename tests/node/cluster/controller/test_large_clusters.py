@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from benchmarks.metadata_steps import large_image
+from benchmarks.metadata.metadata_steps import large_image
 from penstock.node.cluster.controller import placement
 from penstock.node.cluster.controller.election import PendingElectionTracker, better_leader, needs_leader
 from penstock.protocol.topology import ClusterTopology

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from benchmarks.metadata_steps import kafka_context, large_image
+from benchmarks.metadata.metadata_steps import kafka_context, large_image
 from penstock.node.listeners.kafka import metadata
 from penstock.node.listeners.kafka.api import RequestContext
 from penstock.node.listeners.kafka.messages.metadata import METADATA_RESPONSE, MetadataRequest, MetadataRequestTopic

@@ -1,0 +1,1 @@
+"""How long clients wait when a node fails."""

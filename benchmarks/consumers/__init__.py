@@ -1,0 +1,1 @@
+"""What consumer groups, subscriptions and queues cost."""

@@ -1,0 +1,1 @@
+"""How a cluster behaves under too much load, and under load for a long time."""

@@ -1,0 +1,1 @@
+"""How fast a mirror copies another cluster, and how closely it follows."""

@@ -1,0 +1,29 @@
+"""Finds the benchmarks that are programs of their own. It does not import them, since each needs other packages."""
+
+import ast
+from pathlib import Path
+from typing import NamedTuple
+
+from benchmarks import SUBJECTS
+
+HERE = Path(__file__).parent
+
+
+class Program(NamedTuple):
+    """A benchmark that is started with `python -m benchmarks.NAME`."""
+
+    name: str
+    summary: str
+    """The first line of its docstring."""
+
+
+def programs() -> list[Program]:
+    """Return the modules whose docstring shows their own command, subject by subject."""
+    paths = [HERE / "limit.py", HERE / "publishing.py"]
+    paths += [path for subject in SUBJECTS for path in sorted((HERE / subject).glob("*.py"))]
+    found = []
+    for path in paths:
+        docstring = ast.get_docstring(ast.parse(path.read_bytes())) or ""
+        if f"python -m benchmarks.{path.stem}" in docstring:
+            found.append(Program(path.stem, docstring.partition("\n")[0]))
+    return found

@@ -1,0 +1,1 @@
+"""What a large store costs: old data, deletion, repair and tiered storage."""
