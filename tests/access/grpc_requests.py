@@ -31,8 +31,8 @@ from penstock.v1 import schema_service_pb2 as schema
 from penstock.v1 import topic_service_pb2 as topic
 from penstock.v1 import transaction_service_pb2 as transaction
 from tests.access.world import RECORD, SCHEMA, World
-from tests.cluster.mirror_calls import stored
-from tests.cluster.transacting import transactional_batch
+from tests.cluster.mirrors.mirror_calls import stored
+from tests.cluster.transactions.transacting import transactional_batch
 
 Requests = Message | Sequence[Message]
 UNCOMMITTED = common.ISOLATION_READ_UNCOMMITTED

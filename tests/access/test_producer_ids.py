@@ -15,7 +15,7 @@ from tests.access.callers import Caller
 from tests.access.grpc_call import GrpcCall
 from tests.access.kafka_requests import MS, NO_ID
 from tests.access.world import World
-from tests.cluster.transacting import transactional_batch
+from tests.cluster.transactions.transacting import transactional_batch
 from tests.kafka.access.raw_client import RawClient
 
 MAY_NOT_USE_THE_ID = 53

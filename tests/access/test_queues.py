@@ -13,8 +13,8 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 from tests.cluster.conftest import CALM
-from tests.cluster.operating_queues import FEW_PARTITIONS, Jobs, Shell, until
-from tests.cluster.queueing import DONE, EXTEND, GIVE_UP, OK
+from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs, Shell, until
+from tests.cluster.queues.queueing import DONE, EXTEND, GIVE_UP, OK
 from tests.nodes import formatted, running
 
 pytestmark = pytest.mark.long

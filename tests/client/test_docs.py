@@ -17,7 +17,7 @@ def examples(page: str) -> list[str]:
 
 
 IN_GROUPS = [one for one in examples("client.md") if "group=" in one]
-"""These run on real nodes: tests/cluster/test_group_blocking.py. Those of delivery.md: test_group_process.py there."""
+"""These run on real nodes: tests/cluster/groups/test_group_blocking.py. test_group_process.py runs delivery.md."""
 ALL_EXAMPLES = [*examples("client.md"), *examples("delivery.md")]
 FORKING = [example for example in ALL_EXAMPLES if "PENSTOCK_BOOTSTRAP" in example]
 """These are modules of programs that others run: test_servers.py, test_log_handlers.py."""

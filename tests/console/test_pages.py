@@ -17,7 +17,7 @@ from penstock.v1 import topic_service_pb2 as topics
 from penstock.v1.queue_service_pb2 import CreateQueueRequest
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.access.console_caller import ConsoleCaller
-from tests.cluster.operating_queues import until
+from tests.cluster.queues.operating_queues import until
 from tests.console.conftest import PASSWORD, WAIT_MS, Site, log_in
 
 pytestmark = pytest.mark.long

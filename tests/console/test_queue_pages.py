@@ -11,7 +11,7 @@ from penstock.v1 import producer_service_pb2 as producer
 from penstock.v1 import queue_service_pb2 as pb
 from penstock.v1 import topic_service_pb2 as topics
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
-from tests.cluster.queueing import AGAIN, DONE, GIVE_UP, seconds
+from tests.cluster.queues.queueing import AGAIN, DONE, GIVE_UP, seconds
 from tests.console.conftest import WAIT_MS, log_in
 
 pytestmark = pytest.mark.long

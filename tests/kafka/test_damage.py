@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from penstock.client.local.cluster import DevCluster
-from tests.cluster.test_damage import write_and_damage
+from tests.cluster.storage.test_damage import write_and_damage
 from tests.garbage import LEAVES_SOCKETS_OPEN
 
 confluent_kafka = pytest.importorskip("confluent_kafka")

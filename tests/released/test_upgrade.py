@@ -24,9 +24,9 @@ from penstock.protocol.errors import PenstockError
 from penstock.v1.topic_service_pb2 import CreateTopicRequest
 from penstock.v1.topic_service_pb2_grpc import TopicServiceStub
 from tests.cluster.conftest import CALM
-from tests.cluster.grouping import Nodes, failure_of
-from tests.cluster.mirror_calls import Mirrored
-from tests.cluster.queueing import OK, raw_queue
+from tests.cluster.groups.grouping import Nodes, failure_of
+from tests.cluster.mirrors.mirror_calls import Mirrored
+from tests.cluster.queues.queueing import OK, raw_queue
 from tests.cluster.reading import healthy, read_all, until
 from tests.cluster.writing import check
 from tests.nodes import running

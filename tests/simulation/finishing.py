@@ -11,14 +11,14 @@ from penstock.node.requests.queues import changes, router, trimmer
 from penstock.storage import PartitionKey
 from penstock.v1 import producer_service_pb2, topic_service_pb2
 from penstock.v1 import queue_service_pb2 as pb
-from tests.simulation import queueing
 from tests.simulation.cluster.plan import Options
 from tests.simulation.cluster.process import ClientProcess
 from tests.simulation.cluster.world import World
 from tests.simulation.outcomes.caller import Caller
 from tests.simulation.outcomes.world import OutcomeMachine
-from tests.simulation.queueing.clients import JOBS, OperatorClient
-from tests.simulation.queueing.world import QueueWorld
+from tests.simulation.queues import queueing
+from tests.simulation.queues.queueing.clients import JOBS, OperatorClient
+from tests.simulation.queues.queueing.world import QueueWorld
 
 TOPIC, DEAD = "mails", "dead"
 AT_ONCE = {"finished_retention_time": {}}

@@ -5,9 +5,9 @@ from collections import Counter
 import pytest
 
 from penstock.node.coordinators.queue import operations
-from tests.simulation import queueing, queues
+from tests.simulation import queues
 from tests.simulation.members.mutants import _rewritten
-from tests.simulation.queues import mutants
+from tests.simulation.queues import mutants, queueing
 
 RARE_SEED = 30
 """A mutant that is first found beyond this seed may need hundreds of worlds after a change of the code."""

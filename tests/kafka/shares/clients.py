@@ -10,7 +10,7 @@ from collections import Counter
 
 import pytest
 
-from tests.cluster.queueing import raw_queue, seconds
+from tests.cluster.queues.queueing import raw_queue, seconds
 from tests.kafka.clients import programs
 from tests.kafka.clients.java import Java
 

@@ -2,7 +2,7 @@
 
 import time
 
-from tests.cluster.queueing import PATIENCE_S
+from tests.cluster.queues.queueing import PATIENCE_S
 from tests.kafka.access.raw_client import RawClient
 
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)

@@ -6,7 +6,7 @@ from collections import Counter
 
 from confluent_kafka import AcknowledgeType, ShareConsumer
 
-from tests.cluster.queueing import PATIENCE_S, raw_queue, seconds
+from tests.cluster.queues.queueing import PATIENCE_S, raw_queue, seconds
 
 
 def share_consumer(kafka, queue, **settings):

@@ -9,7 +9,7 @@ import pytest
 
 from penstock.client import Admin
 from penstock.node.listeners.kafka.errors import ErrorCode
-from tests.cluster.queueing import PATIENCE_S, raw_queue, seconds
+from tests.cluster.queues.queueing import PATIENCE_S, raw_queue, seconds
 from tests.kafka.access.raw_client import RawClient
 from tests.kafka.shares.members import (
     ACCEPT,

@@ -1,4 +1,4 @@
-"""When a node does not pass a call on. tests/cluster/test_one_address.py has the calls that it does."""
+"""When a node does not pass a call on. tests/cluster/network/test_one_address.py has the calls that it does."""
 
 from types import SimpleNamespace
 

@@ -91,7 +91,7 @@ KINDS = {
         Kind("members", "tests.simulation.members", seeds=2000, chunk=100),
         Kind("transactions", "tests.simulation.transactions", seeds=3000, chunk=100),
         Kind("queues", "tests.simulation.queues", seeds=1000, chunk=25),
-        Kind("queueing", "tests.simulation.queueing", seeds=100, chunk=5),
+        Kind("queueing", "tests.simulation.queues.queueing", seeds=100, chunk=5),
         Kind("tiering", "tests.simulation.tiering", seeds=100, chunk=5),
         Kind("outcomes", "tests.simulation.outcomes", seeds=100, chunk=5),
         Kind("mirror", "tests.simulation.mirror", seeds=200, chunk=10),

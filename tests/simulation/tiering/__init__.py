@@ -1,6 +1,6 @@
 """Whole clusters with tiered topics. Real backups save and prune all the time, while nodes and the location fail.
 
-These are the worlds of `tests.simulation.queueing` with tiered topics, whose disks keep next to nothing. One in four
+These are the worlds `queueing` with tiered topics, whose disks keep next to nothing. One in four
 runs on the real store. A backup is killed or frozen at any of its requests, and a second one runs beside it. For some
 hosts or for all, the location hangs, fails, is slow, garbles a read, or confirms a write of which it has kept half.
 

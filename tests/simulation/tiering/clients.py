@@ -14,7 +14,7 @@ from penstock.storage import PartitionKey
 from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.process import ALLOWED, ClientProcess, LoopClock
 from tests.simulation.cluster.workload import TOPICS
-from tests.simulation.queueing.clients import JOBS
+from tests.simulation.queues.queueing.clients import JOBS
 from tests.simulation.tiering.location import ADDRESS, LocationClient
 
 ALL_TOPICS = (*TOPICS, JOBS)

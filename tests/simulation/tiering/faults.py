@@ -2,7 +2,7 @@
 
 from penstock.client.backup.backup_format import FOLDER
 from penstock.client.backup.repository import NOTICE
-from tests.simulation.queueing.world import QueueFaults
+from tests.simulation.queues.queueing.world import QueueFaults
 from tests.simulation.tiering import location
 from tests.simulation.tiering.plan import STAYS
 

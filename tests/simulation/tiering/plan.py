@@ -7,9 +7,9 @@ from unittest import mock
 
 from penstock.client.backup import backup_format, backup_plan, tier_format, tier_job
 from penstock.node.partitions.tier import manager
-from tests.simulation import queueing
 from tests.simulation.cluster import plan as every_plan
 from tests.simulation.cluster.plan import WARM_UP_S, Action
+from tests.simulation.queues import queueing
 
 TIER_KINDS = {
     "kill_backup": 5,

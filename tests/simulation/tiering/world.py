@@ -12,8 +12,8 @@ from tests.simulation.cluster.invariants import ElectableHoldAllCommitted
 from tests.simulation.cluster.machine import SimPlatform
 from tests.simulation.lasting.demands import Demands
 from tests.simulation.lasting.machines import METRICS_PORT, PageListener
-from tests.simulation.queueing.clients import JOBS
-from tests.simulation.queueing.world import QueueMachine, QueueWorld
+from tests.simulation.queues.queueing.clients import JOBS
+from tests.simulation.queues.queueing.world import QueueMachine, QueueWorld
 from tests.simulation.tiering.clients import BackupService, HistoryReader
 from tests.simulation.tiering.faults import TierFaults
 from tests.simulation.tiering.invariants import TIER_INVARIANTS, TiersAreWhole

@@ -1,4 +1,4 @@
-"""Schemas from registries with Confluent's API. tests/cluster/test_mirror_schemas.py reads a real one."""
+"""Schemas from registries with Confluent's API. tests/cluster/mirrors/test_mirror_schemas.py reads a real one."""
 
 import asyncio
 import base64

@@ -15,7 +15,7 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.command import MIRROR_LEVEL
 from penstock.v1 import common_pb2
 from penstock.v1 import topic_service_pb2 as v1
-from tests.cluster.mirror_calls import ORIGIN, setting
+from tests.cluster.mirrors.mirror_calls import ORIGIN, setting
 from tests.node.cluster.controller.controller_driver import ControllerDriver, T, refusal
 from tests.node.cluster.controller.test_event_log import told
 

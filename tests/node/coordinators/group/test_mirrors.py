@@ -22,7 +22,7 @@ from penstock.raft.metadata.image import GroupPartition, MetadataImage
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.v1 import group_service_pb2 as groups
 from penstock.v1 import mirror_service_pb2 as pb
-from tests.cluster.mirror_calls import reason, setting
+from tests.cluster.mirrors.mirror_calls import reason, setting
 from tests.node.coordinators.group.test_local_coordinators import (
     PARTITION,
     TOPIC,

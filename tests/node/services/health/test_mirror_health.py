@@ -8,7 +8,7 @@ from penstock.node.listeners.metrics.families import MAX_MIRRORS, mirror_metrics
 from penstock.node.process.scheduling import TURN_ITEMS
 from penstock.node.services.health.mirror_health import ROUND_MS, MirrorHealthMonitor
 from penstock.raft.metadata.image import MetadataImage
-from tests.cluster.mirror_calls import setting
+from tests.cluster.mirrors.mirror_calls import setting
 from tests.node.coordinators.group.test_local_coordinators import TOPIC, WALL_MS
 from tests.node.coordinators.group.test_mirrors import FRESH, STOPPED, mirrored
 

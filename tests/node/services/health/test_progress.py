@@ -115,7 +115,7 @@ def test_a_node_that_does_not_serve_says_so_until_the_moment_it_does():
 
 
 def coordinator(kind, state=CoordinatorState.ACTIVE, **parts):
-    """Return a coordinator with what the monitor looks at. tests/cluster/test_standing_still.py has real ones."""
+    """Return a coordinator with what the monitor looks at. tests/cluster/operations has tests with real ones."""
     made = object.__new__(kind)
     vars(made).update(state=state, partition=Replica().partition, **parts)
     return made

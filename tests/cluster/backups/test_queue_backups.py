@@ -1,0 +1,306 @@
+"""Queues in backups and restores, on real nodes."""
+
+import asyncio
+import json
+from contextlib import contextmanager
+
+import grpc
+import pytest
+
+from penstock.client import TopicPartition, blocking
+from penstock.client.backup.backup_job import ATTEMPTS, BackupJob
+from penstock.client.backup.cluster import BackupAdmin
+from penstock.client.backup.errors import BackupError
+from penstock.client.backup.queue_plan import PAGE_JOBS
+from penstock.client.backup.rate_limiter import ByteRateLimiter
+from penstock.client.backup.repository import BackupRepository
+from penstock.client.backup.restore_job import RestoreJob, RestoreOptions
+from penstock.client.local.plan import make_plan
+from penstock.client.local.ports import free_ports
+from penstock.internal.v1.metadata_pb2 import MetadataCommand
+from penstock.node.cluster.controller.shell import MAX_PRODUCER_IDS
+from tests.cluster.conftest import CALM
+from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs, Shell, tapped, until
+from tests.cluster.queues.queueing import AGAIN, GIVE_UP, PATIENCE_S, seconds
+from tests.cluster.reading import POLL_S
+from tests.nodes import formatted, running
+
+pytestmark = pytest.mark.long
+
+
+@contextmanager
+def new_node(folder):
+    with running(formatted(folder, make_plan(free_ports(2), limits=CALM | FEW_PARTITIONS))) as cluster:
+        yield cluster.bootstrap
+
+
+@pytest.fixture(scope="module")
+def bootstrap(tmp_path_factory):
+    with new_node(tmp_path_factory.mktemp("node")) as address:
+        yield address
+
+
+@pytest.fixture
+def admin(bootstrap):
+    """Each test begins without topics and queues."""
+    with blocking.Admin(bootstrap) as opened:
+        wipe(opened)
+        yield opened
+
+
+@pytest.fixture
+def jobs(bootstrap):
+    with grpc.insecure_channel(bootstrap) as channel:
+        yield Jobs(bootstrap, channel)
+
+
+@pytest.fixture
+def shell(capsys, bootstrap):
+    return Shell(capsys, bootstrap)
+
+
+@pytest.fixture
+def saved(shell, admin, jobs, tmp_path):
+    """A backup in which job 0 is done, 1 is given up, 2 is taken, and 3 waits."""
+    taken = jobs.create(admin, 4).take(3)
+    jobs.settle(taken[:1])
+    jobs.settle(taken[1:2], GIVE_UP)
+    jobs.until(given_up=1, dying=0)
+    shell("backup", "create", tmp_path)
+    return tmp_path
+
+
+def wipe(admin):
+    for queue in admin.list_queues():
+        admin.delete_queue(queue.name, force=True)
+    for topic in admin.list_topics():
+        admin.delete_topic(topic.name)
+
+
+def document_of(place):
+    return json.loads(max((place / "backups").iterdir()).read_text())
+
+
+def with_tap(bootstrap, place, tap, *, restores):
+    async def work():
+        async with tapped(BackupAdmin(bootstrap), tap) as cluster:
+            parts = cluster, BackupRepository(str(place)), ByteRateLimiter(None), lambda: 0.0
+            if restores:
+                return await RestoreJob(*parts).run(await parts[1].find(None), RestoreOptions(), validate_only=False)
+            return await BackupJob(*parts).run(())
+
+    return asyncio.run(work())
+
+
+def test_a_new_cluster_goes_on_where_the_queue_was(shell, admin, jobs, tmp_path, capsys):
+    held = PAGE_JOBS + 100
+    taken = jobs.create(admin, 10 + held + 5, ordered=True, max_deliveries=7).take(10 + held)
+    jobs.settle(taken[:1], GIVE_UP)
+    jobs.until(given_up=1, dying=0)
+    assert admin.retry_jobs(jobs.queue).retried == 1
+    jobs.settle([*jobs.take(1), *taken[4:10]])
+    jobs.settle(taken[1:2], GIVE_UP)
+    jobs.settle(taken[2:3], AGAIN, delay=seconds(3600))
+    jobs.settle(taken[3:4], AGAIN)
+    jobs.until(given_up=2, dying=0)
+    admin.create_queue("unused", start_duration_ms=5_000)
+    place = tmp_path / "backups"
+    assert shell("backup", "create", place)["queues"] == 2
+    assert document_of(place)["format"] == 2
+    assert [one["name"] for one in document_of(place)["backup"]["topics"]] == [jobs.dead, jobs.topic]
+    with new_node(tmp_path / "new") as address, blocking.Admin(address) as new, grpc.insecure_channel(address) as to:
+        restore = Shell(capsys, address)
+        assert restore("backup", "restore", place, "--dry-run")["queues"] == [jobs.queue, "unused"]
+        assert new.list_queues() == []
+        assert restore("backup", "restore", place)["notes"] == []
+        assert [one.settings for one in new.list_queues()] == [one.settings for one in admin.list_queues()]
+        worker = Jobs(address, to, jobs.queue)
+        assert worker.take_all(1 + held + 5) == [(3, 2), *((offset, 1) for offset in range(10, 10 + held + 5))]
+        worker.until(waiting=1, delayed=1)
+        assert restore("queue", "retry", jobs.queue)["retried"] == 1
+        assert worker.take_all(1) == [(1, 1)]
+
+
+def test_a_job_that_is_given_up_during_the_backup_is_not_lost(bootstrap, shell, admin, jobs, tmp_path):
+    taken = jobs.create(admin, 1).take(1)
+
+    async def tap(method, _, call):
+        if method.endswith("ReadQueueState"):
+            await asyncio.to_thread(lambda: (jobs.settle(taken, GIVE_UP), jobs.until(given_up=1, dying=0)))
+        return await call()
+
+    with_tap(bootstrap, tmp_path, tap, restores=False)
+    wipe(admin)
+    shell("backup", "restore", tmp_path)
+    assert admin.retry_jobs(jobs.queue).retried == 1
+
+
+def test_a_backup_gets_through_a_start_that_keeps_moving_and_says_so(shell, admin, jobs, tmp_path, monkeypatch):
+    gone, read = ATTEMPTS + 2, BackupJob._read
+    taken = sorted(jobs.create(admin, gone + 3).take(gone), key=lambda job: job.offset)
+    admin.alter_topic(jobs.topic, {"finished_retention_ms": 3_600_000})
+
+    async def overtaken(job, extent, position):
+        if extent.topic.name == jobs.topic and position.offset < gone:
+            jobs.settle([taken[position.offset]])
+            await job.cluster.trim_topic(jobs.topic, position.offset + 1)
+        return await read(job, extent, position)
+
+    monkeypatch.setattr(BackupJob, "_read", overtaken)
+    shell("backup", "create", tmp_path, "--topics", jobs.dead)
+    (note,) = shell("backup", "create", tmp_path, "--keep", "1")["notes"]
+    assert len(asyncio.run(BackupRepository(str(tmp_path)).names())) == 2
+    assert f"{jobs.topic}, partition 0, offsets 0 to {gone - 1}: deleted while the backup ran" in note
+    wipe(admin)
+    shell("backup", "restore", tmp_path)
+    assert jobs.take_all(3) == [(offset, 1) for offset in range(gone, gone + 3)]
+    until(lambda: admin.describe_queue(jobs.queue).summary.counts.vanished == gone)
+
+
+def test_topics_under_other_names(shell, admin, jobs, saved):
+    copied = shell("backup", "restore", saved, "--rename", f"{jobs.topic}=copy")
+    assert (copied["queues"], admin.describe_queue(jobs.queue).summary.topics) == ([], (jobs.topic,))
+    assert "does not get copy" in copied["notes"][0]
+    wipe(admin)
+    shell("backup", "restore", saved, "--rename", f"{jobs.topic}=new", "--rename", f"{jobs.dead}=new-dead")
+    assert admin.describe_queue(jobs.queue).summary.settings.dead_letter_topic == "new-dead"
+    assert admin.retry_jobs(jobs.queue).retried == 1
+    jobs.topic = "new"
+    assert jobs.take_all(3) == [(1, 1), (2, 1), (3, 1)]
+
+
+@pytest.mark.parametrize("copy", ["deleted", "kept"])
+def test_letters_are_retried_in_the_real_topic_after_a_trial_restore(shell, admin, jobs, tmp_path, copy):
+    jobs.create(admin, 1)
+    shell("backup", "create", tmp_path)
+    admin.delete_topic(jobs.topic)
+    shell("backup", "restore", tmp_path, "--rename", f"{jobs.topic}=trial")
+    if copy == "deleted":
+        admin.delete_topic("trial")
+    shell("backup", "restore", tmp_path, "--topics", jobs.topic)
+    jobs.settle(jobs.take(1), GIVE_UP)
+    jobs.until(given_up=1, dying=0)
+    assert admin.retry_jobs(jobs.queue).retried == 1
+    assert jobs.take_all(1) == [(0, 1)]
+
+
+def test_a_deleted_topic_comes_back_into_its_queue_when_the_workers_have_stopped(shell, admin, jobs, saved):
+    admin.delete_topic(jobs.topic)
+    admin.create_topic("other", 1)
+    jobs.call("Take", topics=["other"], wait=seconds(0))
+    restore = ("backup", "restore", saved, "--topics", jobs.topic)
+    assert "it has workers" in shell.refusal(*restore)
+    assert jobs.topic not in [one.name for one in admin.list_topics()]
+    admin.delete_queue(jobs.queue, force=True)  # in the place of a wait for its worker to be forgotten
+    admin.create_queue(jobs.queue, ["other"], dead_letter_topic=jobs.dead, max_deliveries=9)
+    assert "keeps its settings" in shell(*restore)["notes"][0]
+    summary = admin.describe_queue(jobs.queue).summary
+    assert (summary.settings.max_deliveries, summary.topics) == (9, ("other", jobs.topic))
+    assert admin.retry_jobs(jobs.queue).retried == 1
+    assert jobs.take_all(3) == [(1, 1), (2, 1), (3, 1)]
+
+
+def test_a_dead_letter_topic_that_is_not_restored(shell, admin, jobs, saved):
+    admin.delete_topic(jobs.dead)
+    jobs.settle([one for one in jobs.take(1) if one.offset == 3], GIVE_UP, reason="late")
+    shell("backup", "create", saved / "without")
+    wipe(admin)
+    assert f"--topics {jobs.dead}" in shell.refusal("backup", "restore", saved, "--topics", jobs.topic)
+    assert admin.list_topics() == []
+    assert "it begins empty" in shell("backup", "restore", saved / "without")["notes"][0]
+    jobs.until(dying=0, open=1)
+    assert admin.retry_jobs(jobs.queue).retried == 1
+    assert jobs.take_all(2) == [(2, 1), (3, 1)]
+
+
+def test_a_dead_letter_topic_alone_comes_back_with_what_was_retried(shell, admin, jobs, tmp_path):
+    jobs.create(admin, 2)
+    jobs.settle(jobs.take(1), GIVE_UP)
+    jobs.until(given_up=1, dying=0)
+    assert admin.retry_jobs(jobs.queue).retried == 1
+    retried, other = sorted(jobs.take(2), key=lambda job: job.offset)
+    jobs.settle([retried])
+    jobs.settle([other], GIVE_UP)
+    jobs.until(given_up=2, dying=0)
+    shell("backup", "create", tmp_path)
+    admin.delete_topic(jobs.dead)
+    restore = ("backup", "restore", tmp_path, "--topics", jobs.dead)
+    jobs.call("Take", topics=[jobs.topic], wait=seconds(0))
+    assert "it has workers" in shell.refusal(*restore)
+    until(lambda: not admin.describe_queue(jobs.queue).workers)
+    assert shell(*restore)["queues"] == [jobs.queue]
+    assert admin.retry_jobs(jobs.queue).retried == 1
+    assert jobs.take_all(1) == [(1, 1)]
+
+
+def test_an_interrupted_restore_goes_on(bootstrap, shell, admin, jobs, saved):
+    async def tap(method, _, call):
+        if method.endswith("RestoreQueueState"):
+            raise ConnectionError
+        return await call()
+
+    wipe(admin)
+    with pytest.raises(ConnectionError):
+        with_tap(bootstrap, saved, tap, restores=True)
+    assert shell("backup", "restore", saved)["notes"] == []
+    assert jobs.take_all(2) == [(2, 1), (3, 1)]
+
+
+def test_groups_and_queues_that_have_taken_each_others_names(shell, admin, jobs, saved):
+    admin.alter_offsets("readers", {TopicPartition(jobs.topic, 0): 1})
+    shell("backup", "create", saved)
+    admin.delete_group("readers")
+    wipe(admin)
+    admin.create_topic("other", 1)
+    admin.alter_offsets(jobs.queue, {TopicPartition("other", 0): 0})
+    admin.create_queue("readers")
+    assert "'readers' is the name of a queue" in shell.refusal("backup", "restore", saved, "--no-queues")
+    restore = ("backup", "restore", saved, "--skip-groups", "readers")
+    assert "is a consumer group" in shell.refusal(*restore)
+    restored = shell(*restore, "--no-queues")
+    assert (restored["queues"], len(restored["topics"]), restored["groups"]) == ([], 2, 0)
+    assert "'readers' is left out" in restored["notes"][0]
+    admin.delete_group(jobs.queue)
+
+
+@pytest.mark.parametrize("start", ["earliest", "latest"])
+def test_a_damaged_state_is_found_before_any_change(shell, admin, jobs, saved, start):
+    admin.alter_queue(jobs.queue, start=start)
+    shell("backup", "create", saved)
+    (queue,) = document_of(saved)["backup"]["queues"]
+    (saved / "metadata" / queue["state"]).write_bytes(b"")
+    wipe(admin)
+    assert f"which jobs of queue {jobs.queue!r} are done" in shell.refusal("backup", "restore", saved)
+    assert admin.list_topics() == []
+    assert shell("backup", "restore", saved, "--skip-damaged", code=10)["lost_queues"] == [jobs.queue]
+    jobs.until(waiting=4)
+    assert len(jobs.take_all(4)) == 4
+
+
+def test_a_cluster_whose_version_has_no_queues(bootstrap, shell, admin, jobs, saved):
+    async def tap(method, _, call):
+        return await call(method.replace("QueueService", "UnknownService"))
+
+    assert with_tap(bootstrap, saved / "older", tap, restores=False).queues == ()
+    assert shell("backup", "create", saved / "some", "--topics", jobs.dead)["queues"] == 0
+    assert document_of(saved / "older")["format"] == document_of(saved / "some")["format"] == 1
+    wipe(admin)
+    with pytest.raises(BackupError, match=r"has no queues.*--no-queues"):
+        with_tap(bootstrap, saved, tap, restores=True)
+    with_tap(bootstrap, saved / "older", tap, restores=True)
+    assert len(admin.list_topics()) == 2
+
+
+async def test_more_producer_ids_are_restored_than_the_controller_allocates_at_once(bootstrap):
+    """A cluster has so many after a few changes of controllers."""
+
+    async def allocated():
+        return sum(MetadataCommand.FromString(one).allocate_producer_ids.count for one in await cluster.read_metadata())
+
+    block = MetadataCommand(allocate_producer_ids={"count": 2 * MAX_PRODUCER_IDS + 1})
+    async with BackupAdmin(bootstrap) as cluster:
+        before = await allocated()
+        await cluster.restore_metadata([block.SerializeToString()], validate_only=False)
+        async with asyncio.timeout(PATIENCE_S):
+            while await allocated() <= before + 2 * MAX_PRODUCER_IDS:  # noqa: ASYNC110  the node applies it later
+                await asyncio.sleep(POLL_S)

@@ -1,0 +1,1 @@
+"""Consumer groups on real nodes: the service, consumers, process() and commands."""

@@ -1,0 +1,1 @@
+"""Real nodes join, leave and move, and partitions move between them."""

@@ -1,0 +1,1 @@
+"""How clients and real nodes reach each other: addresses, listeners, TLS and tokens."""

@@ -1,0 +1,99 @@
+"""The commands that the manual shows in blocks, typed as they stand there, in a cluster of four nodes with users."""
+
+import contextlib
+import io
+import json
+import re
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from penstock.client.cli import run
+from penstock.client.local.cluster import DevCluster
+from penstock.client.local.plan import make_plan
+from penstock.client.local.ports import free_ports
+from tests.docs.repository import ROOT
+from tests.nodes import formatted, running
+
+pytestmark = pytest.mark.long
+
+LEFT_OUT = {
+    "penstock topic create orders": "it was typed before all others",
+    "penstock topic create mails --": "it was typed before all others",
+    "penstock dev ": "it starts and stops clusters of its own: tests/client/cli/tools/test_dev.py",
+    "penstock topic trim mails ": "it needs a full disk, and the offset that `topic describe` names then",
+    "penstock queue job ": "it needs these jobs and this worker: tests/cluster/queues/test_queue_commands.py",
+    "penstock backup restore": "it needs an empty cluster: tests/cluster/backups/test_backup.py",
+    "penstock mirror ": "it needs a source: test_mirror_commands.py, tests/client/cli/mirror/test_options.py",
+    "penstock cluster restart-check --machine": "it needs named machines: tests/cluster/replication/test_machines.py",
+    "penstock broker drain --machine": "it needs named machines, and a spare one",
+    "penstock broker undrain --machine": "it needs named machines: tests/cluster/replication/test_machines.py",
+    "penstock topic reassignments --watch": "it goes on until it is interrupted",
+    "penstock consume orders --from-beginning --decode": "it goes on until it is interrupted",
+}
+TUTORIAL = ROOT / "docs" / "tutorial.md"
+"""Its commands build on each other: tests/docs/test_tutorial.py follows it."""
+CODES = {"penstock schema check order.avsc --subject orders-value": {0, 1}, "penstock cluster restart-check": {0, 10}}
+"""What may be answered to a question, where that is not only 0."""
+FILES = {
+    "orders.csv": "customer,amount\n" + "".join(f"{number},3\n" for number in range(30)),
+    "orders.json": json.dumps([{"customer": {"id": "anna"}, "created": "2026-01-31T00:00:00Z"}]),
+    "order.avsc": json.dumps({"type": "record", "name": "Order", "fields": [{"name": "amount", "type": "int"}]}),
+}
+PREPARED = (
+    "topic create orders --partitions 3",
+    "produce orders orders.csv --input csv --key customer",
+    "consume orders --group billing --from-beginning --exit-at-end",
+    "schema register order.avsc --subject orders-value",
+    "user create billing",
+    "topic create mails --partitions 3",
+    "produce mails orders.csv --input csv",
+)
+
+
+def documented() -> list[str]:
+    """Return the commands in the order of the pages; one that stands on several pages once."""
+    found: dict[str, None] = {}
+    for page in [ROOT / "README.md", *sorted(set((ROOT / "docs").rglob("*.md")) - {TUTORIAL})]:
+        for block in re.findall(r"^```\w*\n(.*?)^```", page.read_text(), re.MULTILINE | re.DOTALL):
+            lines = re.findall(r"^(?:\$ )?(penstock .*?)(?: +#.*)?$", block, re.MULTILINE)
+            found |= dict.fromkeys(line.partition(" && ")[0].partition(" | ")[0] for line in lines)
+    return [line for line in found if not line.startswith(tuple(LEFT_OUT))]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevCluster]:
+    security = {"access_control": "on", "administrators": ["admin"]}
+    made = formatted(tmp_path_factory.mktemp("manual"), make_plan(free_ports(8), secure=True, security=security))
+    with running(made):
+        yield made
+
+
+@pytest.fixture(scope="module")
+def folder(cluster: DevCluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """Where the commands are typed. It has the files that they name."""
+    path = tmp_path_factory.mktemp("typed")
+    for name, text in FILES.items():
+        (path / name).write_text(text)
+    with pytest.MonkeyPatch.context() as patched, contextlib.chdir(path):
+        for name, value in {**cluster.client_environment, "PENSTOCK_BOOTSTRAP": cluster.bootstrap}.items():
+            patched.setenv(name, value)
+        for line in PREPARED:
+            assert run(shlex.split(line)) == 0, line
+        yield path
+
+
+@pytest.mark.parametrize("line", documented())
+def test_a_command_of_the_manual_works(
+    line: str, folder: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"s3cret\n")))
+    typed, _, file = re.sub(r" /(backups|tmp)\b", rf" {folder}/\1", line).partition(" > ")
+    code = run(shlex.split(typed)[1:])
+    out, err = capsys.readouterr()
+    if file:
+        (folder / file).write_text(out)
+    allowed = next((codes for start, codes in CODES.items() if line.startswith(start)), {0})
+    assert code in allowed, f"{line}\n{out}{err}"

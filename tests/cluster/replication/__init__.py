@@ -1,0 +1,1 @@
+"""Records outlast real nodes that are killed, paused, wiped or restarted."""

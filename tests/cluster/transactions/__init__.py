@@ -1,0 +1,1 @@
+"""Transactions on real nodes: the service, the Python client and commands."""
