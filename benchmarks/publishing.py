@@ -1,7 +1,7 @@
 """Measures single calls of Publish, as the workloads `senders-*` do, but with any numbers, and on Penstock alone.
 
     python -m benchmarks.publishing [--senders 1 32 128] [--partitions 6] [--record-bytes 100] [--seconds 5]
-                                    [--rounds 3] [--kafka-port] [--path DIR]
+                                    [--keys 0] [--rounds 3] [--kafka-port] [--path DIR]
 
 Needs Go. Prints the median of the rounds: records a second, how long a call takes, and the nodes' processor time for
 each call.
@@ -43,13 +43,14 @@ def main() -> None:
     parser.add_argument("--partitions", type=int, default=6)
     parser.add_argument("--record-bytes", type=int, default=100)
     parser.add_argument("--seconds", type=float, default=5.0)
+    parser.add_argument("--keys", type=int, default=0, help="how many different keys the records have")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--kafka-port", action="store_true", help="call at the port for Kafka's clients")
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to measure")
     asked = parser.parse_args()
     print(interpreter(), flush=True)
     workload = Workload("singles", "senders", asked.partitions, 3, ACKS_ALL, asked.record_bytes)
-    workload = replace(workload, seconds=asked.seconds, warm_seconds=WARM_S)
+    workload = replace(workload, seconds=asked.seconds, warm_seconds=WARM_S, keys=asked.keys)
     system = PenstockForKafka() if asked.kafka_port else PenstockSystem()
     system.name = PenstockSystem.name  # chooses the client
     with tempfile.TemporaryDirectory(prefix="penstock-bench-", dir=asked.path) as folder:

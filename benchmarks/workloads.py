@@ -96,6 +96,8 @@ class Workload:
     """How much a producer holds that is not acknowledged yet. 0: as the client's settings say."""
     per_take: int = 0
     """The most jobs that a worker takes at a time."""
+    keys: int = 0
+    """For `senders`: each record has one of this many keys, drawn at random, which chooses its partition. 0: no key."""
 
     def to_json(self) -> dict[str, Any]:
         """As a JSON object."""
@@ -166,6 +168,7 @@ def workloads(*, short: bool) -> list[Workload]:
         *(replace(w, name=f"transactions-{w.per_round}", kind="transactions") for w in together),
         # (h) many clients. The buffers are small, so that they hold only a part of the records.
         *(replace(many, name=f"senders-{clients}", clients=clients) for clients in (1, 32, 128)),
+        replace(many, name="senders-128-keys", clients=128, keys=1_000),
         replace(many, name="commits-500", kind="commits", partitions=10, clients=500, records=20_000),
         replace(counted(producers, 600_000), buffer_bytes=1024 * KIB),
         # (i) queues: a backlog, and how soon a waiting worker has a new job, beside a waiting consumer

@@ -36,6 +36,7 @@ type Workload struct {
 	Clients     int     `json:"clients"`
 	BufferBytes int     `json:"buffer_bytes"`
 	PerTake     int     `json:"per_take"`
+	Keys        int     `json:"keys"`
 }
 
 // Begin reads the workload into a Workload, or into a struct that embeds one.

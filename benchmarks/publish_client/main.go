@@ -8,6 +8,7 @@ package main
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"os"
 	"strings"
 
@@ -21,11 +22,11 @@ type workload struct {
 	harness.Workload
 	// Method is the full name, as /package.Service/Method.
 	Method string `json:"method"`
-	// Request is the serialized request; base64 in JSON.
-	Request []byte `json:"request"`
+	// Requests are serialized requests, in base64 in JSON. Each call sends one of them, drawn at random.
+	Requests [][]byte `json:"requests"`
 }
 
-// Bytes as they are: every call has the same request, and its status says whether it has succeeded.
+// codec sends bytes as they are, and reads no response: the status of a call says whether it has succeeded.
 type codec struct{}
 
 func (codec) Marshal(message any) ([]byte, error) { return message.([]byte), nil }
@@ -45,7 +46,9 @@ func main() {
 			grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDefaultCallOptions(grpc.ForceCodec(codec{})))
 		harness.Check(err)
 		defer connection.Close()
-		operations[sender] = func() error { return connection.Invoke(context.Background(), asked.Method, asked.Request, nil) }
+		operations[sender] = func() error {
+			return connection.Invoke(context.Background(), asked.Method, asked.Requests[rand.IntN(len(asked.Requests))], nil)
+		}
 	}
 	harness.Report(harness.ClosedLoop(&asked.Workload, asked.RecordBytes, operations))
 }

@@ -1,6 +1,7 @@
 """The kind `senders` on Penstock: unary calls of Publish, from a program in Go, so that the client is not the limit.
 
-The senders are spread evenly over the nodes. Their records have no key and no partition, so the node chooses one.
+The senders are spread evenly over the nodes. Their records name no partition, so the node chooses one: by the key, if
+there is one. A sender always calls the same node, which passes the record on unless it leads that partition.
 """
 
 from base64 import b64encode
@@ -16,6 +17,8 @@ METHOD = "/penstock.v1.ProducerService/Publish"
 
 def drive(bootstrap: str, workload: Workload) -> Load:
     """Run the workload. Raises ClientError if a call fails."""
-    request = PublishRequest(topic=workload.name, records=[PublishRecord(value=payload(workload))])
-    call = {"method": METHOD, "request": b64encode(request.SerializeToString()).decode()}
+    value = payload(workload)
+    records = [PublishRecord(key=b"key-%d" % key, value=value) for key in range(workload.keys)]
+    requests = [PublishRequest(topic=workload.name, records=[one]) for one in records or [PublishRecord(value=value)]]
+    call = {"method": METHOD, "requests": [b64encode(request.SerializeToString()).decode() for request in requests]}
     return PUBLISH_CLIENT.drive(bootstrap, {**workload.to_json(), **call})

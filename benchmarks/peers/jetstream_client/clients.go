@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"math/rand/v2"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -23,7 +24,8 @@ func connectAll(bootstrap string, workload *Workload) ([]jetstream.JetStream, er
 	return clients, nil
 }
 
-// senders has sender i publish to stream i mod partitions, one message at a time.
+// senders has sender i publish to stream i mod partitions, one message at a time. With keys, each message
+// goes to the stream of a key that is drawn at random.
 func senders(bootstrap string, workload *Workload) (*harness.Load, error) {
 	clients, err := connectAll(bootstrap, workload)
 	if err != nil {
@@ -31,9 +33,12 @@ func senders(bootstrap string, workload *Workload) (*harness.Load, error) {
 	}
 	data, operations := harness.Payload(workload.RecordBytes), make([]harness.Operation, len(clients))
 	for sender, js := range clients {
-		subject := workload.subject(sender % workload.Partitions)
 		operations[sender] = func() error {
-			_, err := js.Publish(context.Background(), subject, data)
+			key := sender
+			if workload.Keys > 0 {
+				key = rand.IntN(workload.Keys)
+			}
+			_, err := js.Publish(context.Background(), workload.subject(key%workload.Partitions), data)
 			return err
 		}
 	}

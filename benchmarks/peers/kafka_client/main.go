@@ -10,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"strings"
 
@@ -37,7 +38,8 @@ func main() {
 	}
 }
 
-// senders has sender i write to partition i mod partitions, one record at a time.
+// senders has sender i write to partition i mod partitions, one record at a time. With keys, each record goes to
+// the partition of a key that is drawn at random.
 func senders(seeds kgo.Opt, workload *harness.Workload) (*harness.Load, error) {
 	value := harness.Payload(workload.RecordBytes)
 	operations := make([]harness.Operation, workload.Clients)
@@ -47,9 +49,13 @@ func senders(seeds kgo.Opt, workload *harness.Workload) (*harness.Load, error) {
 			return nil, err
 		}
 		defer client.Close()
-		partition := int32(sender % workload.Partitions)
 		operations[sender] = func() error {
-			return client.ProduceSync(context.Background(), &kgo.Record{Partition: partition, Value: value}).FirstErr()
+			record := &kgo.Record{Partition: int32(sender % workload.Partitions), Value: value}
+			if workload.Keys > 0 {
+				key := rand.IntN(workload.Keys)
+				record.Key, record.Partition = fmt.Appendf(nil, "key-%d", key), int32(key%workload.Partitions)
+			}
+			return client.ProduceSync(context.Background(), record).FirstErr()
 		}
 	}
 	return harness.ClosedLoop(workload, workload.RecordBytes, operations)
