@@ -31,10 +31,10 @@ from penstock.client.network.metadata import MetadataUpdater
 
 TOPIC = "orders"
 PATIENCE_S = 60.0
-"""For each wait; a cluster that needs longer is broken."""
+"""The timeout of each wait. A cluster that needs longer is broken."""
 POLL_S = 0.05
 QUIET_S = 0.5
-"""Load without any fault before each kill."""
+"""The load runs without any fault for this long before each kill."""
 
 
 @dataclass(slots=True)
@@ -55,9 +55,9 @@ class Load:
     news: asyncio.Event = field(default_factory=asyncio.Event)
     calm: LatencyHistogram = field(default_factory=LatencyHistogram)
     disturbed: LatencyHistogram = field(default_factory=LatencyHistogram)
-    """From sending to the acknowledgement, for QUIET_S before each kill, and until QUIET_S after the failover."""
+    """`calm` has the latencies of the QUIET_S before each kill, and `disturbed` those until QUIET_S after failover."""
     histogram: LatencyHistogram | None = None
-    """The one for the records that are sent now. None: the killed node is coming back."""
+    """The histogram for the records that are sent now. It is None while the killed node restarts."""
     failures: list[BaseException] = field(default_factory=list)
 
     async def run(self) -> None:
@@ -99,7 +99,7 @@ class Load:
         end()
 
     def learned(self) -> None:
-        """The producer has new metadata."""
+        """Note the time for each partition that has a new leader in the producer's metadata."""
         for partition, (former, leadership) in enumerate(zip(self.former, self._leaders(), strict=False)):
             if leadership.leader_epoch > former.leader_epoch and leadership.leader != NO_LEADER:
                 self.known.setdefault(partition, time.time())
@@ -155,7 +155,7 @@ class Trial:
         self._cluster.wait_serving([node_id])
 
     async def _settled(self) -> ClusterDescription:
-        """Return the cluster once all replicas are in sync, and the first of each partition leads."""
+        """Describe the cluster once all replicas are in sync, and each partition has its preferred leader."""
         async with asyncio.timeout(PATIENCE_S):
             while True:
                 try:

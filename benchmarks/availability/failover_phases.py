@@ -1,4 +1,4 @@
-"""What took how long while a dead node was replaced, according to the logs of the others. Pure.
+"""Splits the time of a failover into phases, according to the logs of the surviving nodes. Pure.
 
 Times are seconds of the wall clock, which all processes of a machine share. A try has these moments, in order; one that
 no log mentions counts as reached with the next one:
@@ -56,7 +56,7 @@ class Try:
         return found
 
     def told(self) -> str:
-        """Return a line: the longest phase is the cause."""
+        """Describe the try in one line, which names the longest phase as the cause."""
         phases = self.phases()
         cause = max(phases, key=phases.__getitem__)
         parts = ", ".join(f"{name} {seconds * 1000:.0f}" for name, seconds in phases.items() if seconds >= 0.001)
@@ -74,7 +74,7 @@ def usual_phases(tries: Sequence[Try]) -> str:
 def moments_in(lines: Iterable[str], node_id: int, killed_s: float) -> dict[str, float]:
     """Return when each moment was reached after the kill of this node, according to lines of the others' logs.
 
-    That is its last line: two nodes may lead the partitions of the dead one.
+    The last matching line counts, because two nodes may take over the partitions of the dead one.
     """
     found: dict[str, float] = {}
     for line in lines:

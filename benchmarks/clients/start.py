@@ -1,4 +1,4 @@
-"""What it costs to start a program or a command: CPU time, user and system, with compiled bytecode.
+"""Measures the CPU time (user and system) to start a program or a command, with compiled bytecode.
 
 Start it with `.venv/bin/python -m benchmarks.start [CHECKOUT ...]`. Several checkouts take turns, so it also compares
 them on a busy machine.
@@ -20,7 +20,7 @@ ASYNCIO = "from penstock.client import Producer"
 
 
 def programs(bootstrap: str, topic: str) -> dict[str, list[str]]:
-    """Return Python's arguments for each."""
+    """Return the name of each measured program, and the arguments of Python that start it."""
     producer, send = f"Producer({bootstrap!r}) as producer", f"producer.send({topic!r}, b'x')"
     main = f"import asyncio\nasync def main():\n async with {producer}: await (await {send})\nasyncio.run(main())"
     return {

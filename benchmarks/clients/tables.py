@@ -1,4 +1,4 @@
-"""Records for each second of the client's processor time, from a topic to an Arrow table.
+"""Measures how many records the client reads from a topic into an Arrow table per second of its processor time.
 
 `read_table` takes turns with a loop on confluent-kafka that is tuned by hand: it knows the one schema, skips the
 registry and the deserializers, and builds columns. Rates and ratios are the medians of the rounds.

@@ -15,7 +15,7 @@ from penstock.client.local.ports import free_ports
 def new_cluster(nodes: int, path: Path | None, *, kafka: bool = False) -> Iterator[DevCluster]:
     """Run a new cluster in a directory of its own below `path`. Both are gone at the end.
 
-    `kafka`: with ports for Kafka's clients.
+    With `kafka`, the nodes also listen for Kafka's clients.
     """
     with tempfile.TemporaryDirectory(prefix="penstock-bench-", dir=path) as folder:
         ports = free_ports(3 * nodes if kafka else 2 * nodes)

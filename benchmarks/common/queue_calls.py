@@ -1,4 +1,4 @@
-"""The calls of a queue's workers, by the generated stub at the queue's coordinator."""
+"""Makes the calls of a queue's workers. They go through the generated stub, directly to the queue's coordinator."""
 
 import contextlib
 from collections.abc import AsyncIterator, Sequence
@@ -24,7 +24,7 @@ class Queue:
 
     name: str
     node_id: int
-    """The coordinator."""
+    """The node that coordinates the queue."""
     address: str
     stub: "QueueServiceAsyncStub"
 
@@ -48,7 +48,7 @@ class Queue:
         _check((await answer_of(self.stub.Settle(request, timeout=CALL_TIMEOUT_S))).results, done)
 
     async def counts(self) -> pb.QueueCounts:
-        """Return what the coordinator says of the jobs."""
+        """Return the coordinator's counts of the queue's jobs."""
         request = pb.DescribeQueueRequest(queue=self.name)
         response: pb.DescribeQueueResponse = await answer_of(self.stub.DescribeQueue(request, timeout=CALL_TIMEOUT_S))
         return response.summary.counts

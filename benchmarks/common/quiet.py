@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from benchmarks.common.procfs import Usage, usages
 
 QUIET_SHARE = 0.05
-"""Share of a core for each server, on average. An idle JVM uses about 2 %."""
+"""Servers count as idle if each uses less than this share of a core on average. An idle JVM uses about 2 %."""
 STEP_S = 0.5
 TIMEOUT_S = 15.0
 

@@ -38,9 +38,9 @@ IDLE_S = 10.0
 JOINING = 100
 """How many members join at the same time."""
 CALM = {"session_timeout_ms": 10_000, "replica_lag_max_ms": 10_000}
-"""Long, so that no coordinator moves on a busy machine: the members of this benchmark do not join again."""
+"""These timeouts are long, so that no coordinator moves on a busy machine. This benchmark's members cannot rejoin."""
 SESSION_S = 120
-"""Long for the same reason. The cost of a heartbeat does not depend on it."""
+"""The members' session timeout is long for the same reason. The cost of a heartbeat does not depend on it."""
 OWN_CHANNEL = ("grpc.use_local_subchannel_pool", 1)
 
 
@@ -159,7 +159,7 @@ def check(results: Sequence[pb.OffsetCommitResult]) -> None:
 
 
 async def commits(arguments: argparse.Namespace, cluster: Cluster) -> None:
-    """See the module."""
+    """Measure the latency and the CPU time of offset commits at a steady rate."""
     topic = await cluster.topic("committed", arguments.size)
     groups = [f"group-{number}" for number in range(arguments.groups)]
     tasks: list[asyncio.Task[None]] = []
@@ -239,7 +239,7 @@ async def beats(member: Member, interval: float) -> None:
 
 
 async def heartbeats(arguments: argparse.Namespace, cluster: Cluster) -> None:
-    """See the module."""
+    """Measure the nodes' CPU time while members only send heartbeats."""
     await cluster.coordinator("first")
     await asyncio.sleep(IDLE_S)
     idle = await _cores(cluster, IDLE_S)

@@ -81,7 +81,7 @@ class Round:
     interrupted: int
     quiet: list[float]
     another: list[float]
-    """While a member of another group joined."""
+    """The gaps while a member of another group joined."""
     staying: list[float]
     moving: list[float]
 
@@ -190,7 +190,7 @@ async def _load(cluster: DevCluster, partitions: int, rate: float) -> AsyncItera
 
 
 async def measure(arguments: argparse.Namespace, cluster: DevCluster) -> list[Round]:
-    """Start a cluster and run the benchmark on it."""
+    """Put the cluster under load, and run all rounds."""
     async with _load(cluster, arguments.partitions, arguments.rate), Nursery() as nursery:
         return await Trial(arguments, cluster, nursery).run()
 
@@ -216,7 +216,7 @@ def report(arguments: argparse.Namespace, rounds: list[Round]) -> None:
 
 
 def main() -> None:
-    """Run it."""
+    """Entry point."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--members", type=int, default=8)
     parser.add_argument("--partitions", type=int, default=48)

@@ -6,7 +6,7 @@ Each measurement has a new cluster of three nodes, and a topic of one partition 
 100 B. Memory is what the coordinator's node has for itself (RssAnon). It includes cached records.
 
 1. The first job stays leased, while workers in Python settle --jobs behind it.
-2. The queue meets --delayed jobs that are due tomorrow, each with a key of its own. Once unordered, once ordered.
+2. The queue reads --delayed jobs that are due tomorrow, each with its own key. This runs unordered and ordered.
 """
 
 import argparse
@@ -43,21 +43,21 @@ DAY_MS = 86_400_000
 
 @dataclass(frozen=True, slots=True)
 class Sizes:
-    """Bytes at one time."""
+    """One sample of the coordinator's memory and log, in bytes."""
 
     memory: int
     log: int
-    """One replica of `__queues`."""
+    """The size of one replica of `__queues`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stuck:
-    """What the jobs behind a stuck one took."""
+    """The time and the memory that it took to settle the jobs behind a stuck one."""
 
     jobs: int
     seconds: float
     sizes: Sequence[Sizes]
-    """From before the first job until after the last."""
+    """The samples, from before the first job until after the last."""
 
     def __str__(self) -> str:
         def course(values: Sequence[int]) -> str:
@@ -120,7 +120,7 @@ async def behind_a_stuck_job(cluster: DevCluster, jobs: int) -> Stuck:
         counts = await queue.counts()
         if (counts.done, counts.open, counts.leased) != (jobs, 1, 1):
             raise RuntimeError(f"the queue counts otherwise: {counts}")
-        await queue.settle(stuck)  # its lease has lasted
+        await queue.settle(stuck)  # this fails if the job's lease has expired
     return Stuck(jobs, seconds, sizes)
 
 
@@ -150,7 +150,7 @@ async def _work_off(queue: Queue, left: set[int]) -> float:
 
 
 async def open_jobs(cluster: DevCluster, jobs: int, *, ordered: bool) -> str:
-    """Let a queue meet so many delayed jobs, and say what they take."""
+    """Let a queue read this many delayed jobs, and describe the memory and log space that they take."""
     await fill(cluster.bootstrap, jobs, delayed=True)
     settings = QueueSettings(ordered=ordered, max_open=MAX_OPEN_JOBS)
     async with Admin(cluster.bootstrap) as admin, new_queue(cluster.bootstrap, NAME, settings) as queue:

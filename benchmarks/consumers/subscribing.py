@@ -1,4 +1,4 @@
-"""Measures what it costs that a node reads for its client: Subscribe beside the Python client's consumer.
+"""Compares the cost of Subscribe, where a node reads for its client, with that of the Python client's consumer.
 
     python -m benchmarks.subscribing [--nodes 3] [--megabytes 100] [--record-bytes 100 1024] [--rounds 3]
 
@@ -30,7 +30,7 @@ AT_ONCE = 10_000
 
 
 class Reading(NamedTuple):
-    """One run."""
+    """The result of reading a topic once."""
 
     records_s: float
     client_us: float
@@ -49,7 +49,7 @@ async def with_consumer(servers: str, topic: str) -> int:
 
 
 async def with_stubs(servers: str, topic: str) -> int:
-    """Do the same with Subscribe at the first node."""
+    """Read the topic to its end with Subscribe at the first node. Return the number of records."""
     request = consumer_service_pb2.SubscribeRequest(topics=[topic], until_end=True)
     async with grpc.aio.insecure_channel(servers.partition(",")[0]) as channel:
         stream = consumer_service_pb2_grpc.ConsumerServiceStub(channel).Subscribe(request)

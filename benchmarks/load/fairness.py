@@ -56,12 +56,12 @@ class Trial:
         seconds = HEAD_START_S + self._arguments.seconds
         async with SubprocessProducerPool(
             self._servers, replace(self._heavy, phase=BenchmarkPhase(seconds=seconds + 60))
-        ) as crew:
-            await crew.warm_up()
-            load = asyncio.create_task(crew.measure())
+        ) as pool:
+            await pool.warm_up()
+            load = asyncio.create_task(pool.measure())
             await asyncio.sleep(HEAD_START_S)
             found = (await sender.run(self._quiet.phase)).latency
-            crew.stop()
+            pool.stop()
             tally = (await load).tally
             self.heavy_bytes_s.append(tally.bytes / (tally.last_ns - tally.first_ns) * 1e9)
         return found

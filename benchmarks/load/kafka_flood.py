@@ -1,6 +1,7 @@
-"""Producers with Kafka's client (librdkafka) at full speed, each in a process of its own. For `overload`.
+"""Producers with Kafka's client (librdkafka) at full speed, each in its own process. `overload` runs them.
 
-A process says "ready", begins at a line on its input, and prints what became of its records. It ends with its input.
+A process prints "ready", starts to send when it reads a line, and prints what became of its records. It exits when its
+input ends.
 """
 
 import asyncio
@@ -43,7 +44,7 @@ class Flood:
         self._processes = processes
 
     async def measure(self) -> Flooded:
-        """Let them send, and wait until each knows the end of all its records."""
+        """Let the producers send, and wait until all their records are acknowledged or have failed."""
         began = time.monotonic()
         inputs = [process.stdin for process in self._processes if process.stdin is not None]
         for pipe in inputs:

@@ -39,7 +39,7 @@ class Peaks:
         self.bytes = dict.fromkeys(self._pids, 0)
 
     async def watch(self) -> None:
-        """Look until cancelled."""
+        """Sample the nodes' memory until cancelled."""
         while True:
             for node_id, pid in self._pids.items():
                 self.bytes[node_id] = max(self.bytes[node_id], usage(pid).rss_anon)
@@ -69,16 +69,16 @@ async def measure(cluster: DevCluster, arguments: argparse.Namespace) -> Benchma
     options: ProducerOptions = {"batch_bytes": arguments.batch_bytes}
     phase = BenchmarkPhase(seconds=arguments.seconds)
     plan = BenchmarkPlan(TOPIC, PARTITIONS, RECORD_BYTES, phase, options=options, producers=arguments.producers)
-    async with SubprocessProducerPool(cluster.bootstrap, plan) as crew:
-        await crew.warm_up()
+    async with SubprocessProducerPool(cluster.bootstrap, plan) as pool:
+        await pool.warm_up()
         beside = [asyncio.create_task(work) for work in (peaks.watch(), stall(cluster, arguments.stall))]
-        tally = (await crew.measure()).tally
+        tally = (await pool.measure()).tally
         for task in beside:
             task.cancel()
         await asyncio.wait(beside)
         for task in beside:
             if not task.cancelled():
-                task.result()  # raises: a node has ended
+                task.result()  # this raises if a node has ended
     print(f"at most: {peaks}")
     return tally
 

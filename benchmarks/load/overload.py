@@ -30,11 +30,11 @@ PARTITIONS = 12
 RETENTION_BYTES = 128 << 20
 FEW, FEW_S = (2, 4), 15.0
 BUFFER_BYTES = 64 << 20
-"""Of a producer by default."""
+"""The default size of a producer's buffer."""
 
 
 class Marks(NamedTuple):
-    """What rises when something happens in the cluster."""
+    """Counters that rise when a node rejoins, a leader or an ISR changes, or records are written."""
 
     node_epochs: list[int]
     partition_epochs: int
@@ -42,7 +42,7 @@ class Marks(NamedTuple):
 
     @classmethod
     async def of(cls, admin: Admin) -> "Marks":
-        """Ask the cluster."""
+        """Read the counters from the cluster."""
         brokers = (await admin.describe_cluster()).brokers
         partitions = (await admin.describe_topic(HEAVY)).partitions
         ends = await admin.list_offsets(HEAVY, "latest")
@@ -71,15 +71,18 @@ async def load(
     heavy = BenchmarkPlan(
         HEAVY, PARTITIONS, RECORD_BYTES, phase, options={"buffer_bytes": buffer_bytes}, producers=producers
     )
-    async with SubprocessProducerPool(cluster.bootstrap, heavy) as crew:
-        await crew.warm_up()
-        measured, latency = await asyncio.gather(crew.measure(), small_producer(cluster.bootstrap, seconds))
+    async with SubprocessProducerPool(cluster.bootstrap, heavy) as pool:
+        await pool.warm_up()
+        measured, latency = await asyncio.gather(pool.measure(), small_producer(cluster.bootstrap, seconds))
     tally = measured.tally
     return Flooded(tally.done, tally.failed + tally.unknown, tally.bytes / tally.seconds if tally.done else 0), latency
 
 
 async def small_producer(servers: str, seconds: float) -> dict[str, float]:
-    """Run it in a session of its own, as each node has one: Linux shares the processors between sessions first."""
+    """Run the small producer, and return its latency.
+
+    Like each node it gets its own session, because Linux divides the processors between sessions first.
+    """
     options = f"--topic {SMALL} --rate 100 --record-bytes 100 --linger-ms 0 --warmup 0 --duration {seconds}"
     command = [sys.executable, "-m", "penstock", "bench", "produce", *options.split(), "--format", "json"]
     process = await asyncio.create_subprocess_exec(
@@ -136,7 +139,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--producers", type=int, nargs="+", default=[50, 200])
     parser.add_argument("--seconds", type=float, default=300)
-    parser.add_argument("--buffers-mib", type=int, default=0, help="of all producers together; default: 64 for each")
+    parser.add_argument("--buffers-mib", type=int, default=0, help="all producers' buffers together; default: 64 each")
     parser.add_argument("--kafka", action="store_true", help="the many producers use Kafka's client and protocol")
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to use")
     arguments = parser.parse_args()

@@ -5,9 +5,9 @@
 
 Every 10 s the program writes the memory and CPU of each node and of this process (the client) to FILE, as JSON, with
 the numbers of records acknowledged, read and failed. At the end it compares the last quarter of the time with the
-second. The load is in `soak_load`. Ctrl-C and SIGTERM end the run early and keep the results so far. The
-cluster's data (about 1 MB a second at the default rate, for all nodes together) is below DIR, a disk, and removed at
-the end. One setting is not the default: the nodes' cache of recent batches is smaller, so that it is full before the
+second. The load is in `soak_load`. Ctrl-C and SIGTERM end the run early and keep the results so far. The cluster's
+data (about 1 MB a second at the default rate, for all nodes together) is below DIR, a disk, and removed at the end.
+One setting is not the default: the nodes' cache of recent batches is smaller, so that it is full before the
 second quarter begins. A cache that is still filling would look like a leak.
 
 Exit codes: 0 flat, 1 not flat or a node ended, 2 could not start, 3 ended before two quarters could be compared.
@@ -142,7 +142,7 @@ def _parse() -> argparse.Namespace:
     parser.add_argument("--minutes", type=float, default=60.0)
     parser.add_argument("--rate", type=int, default=2_000, help="records a second, over all topics")
     parser.add_argument("--record-bytes", type=int, default=100)
-    parser.add_argument("--tail-cache-mb", type=int, default=16, help="of each node, in MiB")
+    parser.add_argument("--tail-cache-mb", type=int, default=16, help="each node's cache of recent batches, in MiB")
     parser.add_argument("--out", type=Path, default=Path("bench-results/soak.json"))
     parser.add_argument("--folder", type=Path, default=Path(tempfile.gettempdir()), help="where the nodes' data goes")
     return parser.parse_args()
@@ -156,7 +156,7 @@ def main() -> int:
     """Run the soak and return the exit code."""
     arguments = _parse()
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
-    signal.signal(signal.SIGTERM, _interrupt)  # until the load runs
+    signal.signal(signal.SIGTERM, _interrupt)  # `Soak.run` replaces this handler
     arguments.out.parent.mkdir(parents=True, exist_ok=True)
     try:
         machine = describe(arguments.folder)

@@ -22,7 +22,7 @@ from penstock.protocol.errors import PenstockError
 TURN_S = 0.01
 BACKLOG_S = 1.0
 LINGER_MS = 100.0
-"""High, since commits cost the most CPU and latency does not matter here: other work can run beside a soak."""
+"""Producers linger long, because commits cost the most CPU and latency does not matter. So a soak leaves cores free."""
 VISIT_EVERY_S = 60.0
 VISIT_WRITES = 100
 VISIT_READS = 50_000
@@ -58,7 +58,7 @@ class Schedule:
         self._rate = rate
         self._next = 0
         self.skipped = 0
-        """Numbers that were overdue by more than BACKLOG_S."""
+        """How many records were not sent because they were overdue by more than BACKLOG_S."""
 
     def due(self, elapsed_s: float) -> range:
         """Return the numbers that have become due since the last call."""
@@ -100,7 +100,7 @@ class MixedLoad:
         self._bootstrap = bootstrap
         self._rate = rate
         self._read_before: set[str] = set()
-        rng = random.Random(1)  # noqa: S311 - the same each time
+        rng = random.Random(1)  # noqa: S311 - each run writes the same values
         # half of each value is compressible
         self._values = [
             rng.randbytes(record_bytes - record_bytes // 2) + bytes(record_bytes // 2) for _ in range(VALUES)

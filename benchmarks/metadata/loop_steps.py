@@ -1,4 +1,4 @@
-"""Measures the longest step of the event loop in a node that has much of everything. None should take 100 ms.
+"""Measures the longest step of the event loop in a node with many topics, groups and request ids.
 
     python -m benchmarks.loop_steps [--request-ids 1000000] [--groups 10000] [--topics 1000] [--path DIR]
 
@@ -6,9 +6,9 @@ Node 1 is the only voter, leads all topics (one partition each), and coordinates
 no members). Topics and groups are made by calls. The request ids are written into its store while it is stopped, all
 into one partition, whose records are then removed. Node 2 joins later, and gets that partition by a seed.
 
-For each thing that is done, a line has its duration and the longest step (see `watched_node`): in processor time of the
+For each operation, a line has its duration and the longest step (see `watched_node`): in processor time of the
 loop's thread, and on the clock, which includes waiting for other threads and processes. The last column is the longest
-garbage collection of any thread. The exit code is 1 if a step or a collection took more processor time than LIMIT_MS.
+garbage collection of any thread. The exit code is 1 if a step or a collection took more than 100 ms of processor time.
 """
 
 import argparse
@@ -57,20 +57,20 @@ IDS = TopicPartition("topic-0", 0)
 """The partition with the request ids."""
 AT_ONCE = 50
 ASKED_GROUPS = 100
-"""So many reach all coordinators."""
+"""Asking for this many groups reaches all coordinators."""
 IDS_IN_A_COMMIT = 10_000
 KAFKA_GROUPS = 1_000
-"""The most that a node takes in one request."""
+"""A node describes at most this many groups in one request."""
 CALL_LIMIT_MS = 120_000
 LIMIT_S = 1_800
 POLL_S = 0.5
 AFTER_S = 0.5
-"""What follows an answer in this time counts too."""
+"""Steps within this time after an operation count for the operation too."""
 SNAPSHOT_ENTRIES: int = RaftConfig.__dataclass_fields__["snapshot_entries"].default  # type: ignore[assignment]  # has one
 
 
 class Sizes(NamedTuple):
-    """How much the node has."""
+    """How many request ids, groups and topics the node has."""
 
     request_ids: int
     groups: int
@@ -138,7 +138,7 @@ def _admin(cluster: DevCluster) -> Admin:
 
 
 class Table:
-    """Prints a line for each thing that is done, and each node that runs."""
+    """Prints a line for each operation and each running node."""
 
     def __init__(self, cluster: DevCluster) -> None:
         self._cluster = cluster
@@ -147,7 +147,7 @@ class Table:
 
     @contextlib.asynccontextmanager
     async def line(self, what: str) -> AsyncIterator[None]:
-        """Measure what is done inside."""
+        """Measure the operation in the body of the `with` statement."""
         began_s = time.monotonic()
         yield
         took_s = time.monotonic() - began_s
@@ -162,7 +162,7 @@ class Table:
             print(f"{what:40}{node_id:5}{took_s:9.1f}{cpu_ms:10.0f}{clock_ms:14.0f}{collection_ms:12.0f}", flush=True)
 
 
-# ---- what is done
+# ---- the operations
 
 
 async def start(cluster: DevCluster, table: Table) -> None:
@@ -246,9 +246,9 @@ async def replica(cluster: DevCluster, table: Table) -> None:
 
 
 async def expiry(cluster: DevCluster, table: Table, request_ids: int) -> None:
-    """Start the nodes again so that all ids are due, and wait until one of the last is no duplicate any more.
+    """Restart the nodes so that all request ids expire, and wait until one of the last is no longer a duplicate.
 
-    They go by time and then by producer id. Each is asked for only once, because the leader keeps it in its cache then.
+    Ids expire in the order of time and then of producer id. Each is tried only once, because the leader then caches it.
     """
     newest = map(_request_id, range((request_ids - 1) // IDS_IN_A_COMMIT * IDS_IN_A_COMMIT, request_ids))
     last = sorted(newest, key=lambda request_id: request_stamp(request_id).producer_id, reverse=True)

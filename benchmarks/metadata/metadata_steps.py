@@ -1,9 +1,10 @@
-"""What the steps cost that look at all metadata of a large cluster. CPU time of one thread, on the real cores.
+"""Measures the CPU time of the steps that look at all metadata of a large cluster.
 
     python -m benchmarks.metadata_steps [--nodes 100] [--topics 10000] [--partitions 10] [--rounds 5]
 
-Each line has the longest stretch without a pause, and all stretches together: medians of the rounds. The garbage
-collector is off meanwhile. Partitions have three replicas on random nodes, and the first one leads.
+The product's own code runs in one thread, on generated metadata. Each line has the longest stretch without a pause, and
+all stretches together, as medians of the rounds. The garbage collector is off meanwhile. Partitions have three
+replicas on random nodes, and the first one leads.
 """
 
 import argparse

@@ -43,14 +43,14 @@ LOAD = 1_000
 HEARTBEAT_S = 3.0
 POLL_S = 0.05
 SETTLE_S = 3.0
-"""What a change leaves to do is done after this time, except where a line says how long it took."""
+"""The nodes get this time to finish background work after a change, before they are measured at rest."""
 STEP_LIMIT_S = 600.0
 """A step that takes longer ends with an error."""
 
 
 @dataclass(frozen=True, slots=True)
 class Scale:
-    """How much there is in a step."""
+    """The numbers of topics, bytes, connections and members in a step."""
 
     step: int
 
@@ -101,7 +101,7 @@ class Nodes:
 
 
 def _cpu_s(before: Mapping[str, Usage], after: Mapping[str, Usage]) -> float:
-    """Return the CPU time between two moments. A process that is new has used all of its own since then."""
+    """Return the CPU time between two moments. A process that started in between counts with all its time."""
     return sum(one.cpu_s - (before[pid].cpu_s if pid in before else 0) for pid, one in after.items())
 
 
@@ -125,7 +125,7 @@ async def several(count: int, at_once: int, work: Callable[[int], Awaitable[obje
 
 
 async def topics(nodes: Nodes, scale: Scale, seconds: float) -> None:
-    """See the module."""
+    """Create many topics, then measure the nodes at rest, under load, and while one is stopped or killed."""
     async with Admin(nodes.cluster.bootstrap) as admin:
         creating = several(
             scale.topics, CREATED_AT_ONCE, lambda number: admin.create_topic(f"topic-{number}", PARTITIONS_PER_TOPIC)
@@ -188,7 +188,7 @@ async def _partitions(admin: Admin) -> list[PartitionDescription]:
 
 
 async def size(nodes: Nodes, scale: Scale, seconds: float) -> None:
-    """See the module."""
+    """Fill one large topic, then measure the nodes at rest, under load, and while one is stopped or killed."""
     async with Admin(nodes.cluster.bootstrap) as admin:
         await admin.create_topic("topic-0", PARTITIONS_PER_TOPIC)
         phase = BenchmarkPhase(records=scale.topic_bytes // RECORD_BYTES)
@@ -205,7 +205,7 @@ async def size(nodes: Nodes, scale: Scale, seconds: float) -> None:
 
 
 async def connections(nodes: Nodes, scale: Scale, seconds: float) -> None:
-    """See the module."""
+    """Measure what it costs to open many connections, and to keep them idle."""
     await asyncio.sleep(SETTLE_S)
     show("without clients", await nodes.during(seconds))
     addresses = [node.client for node in nodes.cluster.plan.nodes]
@@ -230,7 +230,7 @@ async def connections(nodes: Nodes, scale: Scale, seconds: float) -> None:
 
 
 async def group(nodes: Nodes, scale: Scale, seconds: float) -> None:
-    """See the module."""
+    """Measure how long a large group takes to join, and what its heartbeats cost."""
     cluster = Cluster(nodes.cluster)
     tasks: list[asyncio.Task[None]] = []
     try:

@@ -29,7 +29,7 @@ class Step(NamedTuple):
     """A turn of the loop, or a garbage collection."""
 
     ended_s: float
-    """Monotonic: the same clock in all processes."""
+    """This is monotonic time, whose clock is the same in all processes."""
     cpu_s: float
     wall_s: float
     is_collection: bool
@@ -51,7 +51,7 @@ class _Stopwatch:
 
 
 class WatchedLoop(event_loop.NodeEventLoop):
-    """See the module."""
+    """An event loop that logs its long turns and garbage collections."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -36,7 +36,7 @@ class Form(NamedTuple):
     small_mb: float
     rounds: int
     warm_ups: int
-    """Copies of each data set by MirrorMaker 2 that do not count. They warm Kafka's JVM too."""
+    """MirrorMaker 2 copies each data set this often before anything is measured. That warms Kafka's JVM too."""
     lag_s: float
     memory_mb: float
     many_partitions: int

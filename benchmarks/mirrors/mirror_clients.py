@@ -1,4 +1,4 @@
-"""The producers and the consumer of `benchmarks.mirror`. They are confluent-kafka's, whichever the cluster."""
+"""The producers and the consumer of `benchmarks.mirror`. They use confluent-kafka with Kafka and with Penstock."""
 
 import time
 from typing import NamedTuple
@@ -23,18 +23,18 @@ class DataSet(NamedTuple):
     topic: str
     partitions: int
     megabytes: float
-    """Of values."""
+    """The size of all values together."""
     record_bytes: int
     batch_records: int
 
     @property
     def records(self) -> int:
-        """How many it has."""
+        """The number of records in the topic."""
         return int(self.megabytes * 1e6) // self.record_bytes
 
 
 class Sightings(NamedTuple):
-    """What a client has seen."""
+    """When a client saw each record, and the CPU time that it used."""
 
     at: dict[tuple[int | None, int | None], float]
     """The monotonic time of each record, by partition and offset. The clock is the same in all processes."""

@@ -1,4 +1,4 @@
-"""The clusters of `benchmarks.mirror`, and its measurements on them: one copy, and one stretch of following."""
+"""The clusters of `benchmarks.mirror`, and its two measurements on them: a first copy, and the lag."""
 
 import multiprocessing
 import os
@@ -30,7 +30,7 @@ RESTORE, KAFKA, PENSTOCK, MIRROR_MAKER = "backup restore", "from Kafka", "from P
 PENSTOCK_COMMAND = (sys.executable, "-m", "penstock.client.cli")
 POLL_S = 0.05
 WARM_S = 3
-"""So many seconds of records come before those whose lag counts."""
+"""The records of these first seconds are a warm-up, and their lag does not count."""
 
 
 class Copier(NamedTuple):
@@ -44,23 +44,23 @@ class Copy(NamedTuple):
     """One copy of a data set."""
 
     mb_s: float
-    """From the first records in the target to the last."""
+    """The speed from the arrival of the first records in the target to that of the last."""
     whole_s: float
-    """With the copier's start, and the creation of the topic."""
+    """The total time, including the copier's start and the creation of the topic."""
     cpu_ms_mb: dict[str, float]
-    """By process, in the time of `mb_s`."""
+    """The CPU time of each process in ms per MB, over the same period as `mb_s`."""
     peak_bytes: int
     """The copier's resident memory."""
 
 
 class Lag(NamedTuple):
-    """One stretch of following."""
+    """The result of mirroring a topic while it is written."""
 
     latency: LatencyHistogram
     rate: float
     """Records per second that the source has acknowledged."""
     cores: dict[str, float]
-    """By process: its CPU time over the time of the stretch."""
+    """The cores that each process used on average."""
 
 
 class Sites(ExitStack):
@@ -101,7 +101,7 @@ class Sites(ExitStack):
         clients.fill(self._kafka.bootstrap, data)
 
     def spread(self, data: DataSet) -> None:
-        """Bring the very batches that Kafka has to the other source, and into a backup."""
+        """Copy Kafka's batches unchanged to the Penstock source, and from there into a backup."""
         source = self._source.bootstrap
         with blocking.Admin(source) as admin, self._command(source, *self._mirror(KAFKA, data.topic)) as copier:
             _wait_for(lambda: _records(admin, data.topic), data.records, copier)
@@ -112,7 +112,7 @@ class Sites(ExitStack):
             subprocess.run([*PENSTOCK_COMMAND, *arguments, "-b", source], capture_output=True, check=True)  # noqa: S603  ours
 
     def copy(self, way: str, data: DataSet, options: Sequence[str] = ()) -> Copy:
-        """Copy a data set into a new topic of the target, and delete that. `options`: of `penstock mirror run`."""
+        """Copy a data set into a new topic of the target, and delete that. `options` go to `penstock mirror run`."""
         prefix = next(self._prefixes)
         name = f"{prefix}.{data.topic}"
         self._settle()
@@ -147,8 +147,8 @@ class Sites(ExitStack):
             after, read = usages(pids), reading.result()
         self._admin.delete_topic(topic)
         latency, times = LatencyHistogram(), list(written.at.values())
-        for place, at in list(written.at.items())[rate * WARM_S :]:
-            latency.record(int((read.at[place] - at) * 1e6))
+        for partition_and_offset, at in list(written.at.items())[rate * WARM_S :]:
+            latency.record(int((read.at[partition_and_offset] - at) * 1e6))
         cpu_s = {process: after[process].cpu_s - before[process].cpu_s for process in pids}
         cpu_s |= {"producer": written.cpu_s, "consumer": read.cpu_s}
         took_s = times[-1] - times[0]

@@ -36,7 +36,7 @@ from penstock.v1 import producer_service_pb2 as pb
 
 WARM_ROUNDS = 3
 BATCHES_PER_TICK = 500
-"""Nodes tick by the clock. Here they do not, because a busy machine would have more ticks for each batch."""
+"""Real nodes tick by the clock. These tick by batches, or a busy machine would have more ticks for each batch."""
 
 
 class Load:
@@ -72,7 +72,7 @@ class Client:
     """The stream of a producer to one leader."""
 
     def __init__(self, node: WiredNode, view: Any, load: Load) -> None:
-        server: Any  # the stream takes it for gRPC's
+        server: Any  # it stands in for gRPC's context of the stream
         self._wire, server = wires(read_request, pb.ProduceResponse.FromString)
         self._load = load
         self._due: list[int] = []

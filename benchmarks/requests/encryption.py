@@ -4,7 +4,7 @@
 
 In each round and with each kind of client, a producer fills a new topic as fast as it can, and then a consumer reads
 it: in one cluster, then in the other. The clusters differ in TLS alone, to clients and between nodes. The program
-prints the medians of the rates and of the CPU time of nodes and client, and what share of the plain rate TLS leaves.
+prints the medians of the rates and of the CPU time of nodes and client, and the ratio of the two rates.
 """
 
 import argparse
@@ -20,7 +20,7 @@ from penstock.client.bench.machine import interpreter, patient_gc
 
 PLAIN, TLS = "plain", "TLS"
 Results = dict[tuple[str, str], list[Result]]
-"""By the work and the cluster, one for each round."""
+"""The keys are the kind of client and the cluster. Each list has one result for each round."""
 
 
 async def measure(clients: dict[str, Client], topic: Topic, rounds: int, sides: dict[str, Side]) -> Results:

@@ -18,7 +18,7 @@ STALLED_S = 60.0
 POLL_S = 0.1
 POLL_RECORDS = 10_000
 POLL_EVERY = 1_000
-"""Records between two looks for deliveries."""
+"""The producer polls for delivery reports after this many records."""
 
 
 class Servers(NamedTuple):
@@ -31,7 +31,7 @@ class Servers(NamedTuple):
 
 
 class Topic(NamedTuple):
-    """The same work for all clients."""
+    """A topic to fill and to read. It is the same for all kinds of clients."""
 
     name: str
     records: int

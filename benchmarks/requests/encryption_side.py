@@ -17,15 +17,15 @@ from penstock.client.local.ports import free_ports
 
 NODES = 3
 RIGHTS = {"access_control": "off", "administrators": []}
-"""They are checked in neither cluster."""
+"""Access control is off in both clusters, so that they differ only in TLS."""
 
 
 class Result(NamedTuple):
-    """One producer or consumer. CPU time is in milliseconds for each megabyte of values."""
+    """The result of one producer or consumer. CPU time is in milliseconds for each megabyte of values."""
 
     mb_s: float
     node_ms_mb: float
-    """Of all nodes."""
+    """The CPU time of all nodes together."""
     client_ms_mb: float
 
 
@@ -76,7 +76,7 @@ async def _create(servers: str, topic: Topic) -> None:
 
 @contextmanager
 def _environment(variables: Mapping[str, str]) -> Iterator[None]:
-    """Set variables that are not set otherwise, from which Penstock's clients learn how to connect."""
+    """Set the variables that tell Penstock's clients how to connect, and remove them at the end."""
     os.environ.update(variables)
     try:
         yield

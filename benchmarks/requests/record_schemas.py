@@ -1,4 +1,4 @@
-"""What it costs a leader to check a batch, with and without a check of schemas. CPU time of one process, interleaved.
+"""Measures the CPU time that a leader needs to check a batch, with and without schema validation, by turns.
 
 Start it with `.venv/bin/python -m benchmarks.record_schemas`.
 """

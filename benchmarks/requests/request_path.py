@@ -48,7 +48,7 @@ PARTITIONS = 6
 VALUE = bytes(100)
 WARM_ROUNDS = 3
 COMMIT_TURNS = 8
-"""Of the event loop, until a partition acknowledges a batch."""
+"""A partition acknowledges a batch after this many turns of the event loop."""
 
 Send = Callable[[], Awaitable[object]]
 """Sends a record, and waits for its acknowledgement."""
@@ -66,7 +66,7 @@ class Logs:
         self.view = MetadataCache(replace(image_of(PARTITIONS), feature_level=KAFKA_LEVEL))
 
     def locator(self, node_id: int) -> PartitionLocator:
-        """Return what finds these partitions in a node."""
+        """Return a locator that finds these partitions in a node."""
         replicas: Any = SimpleNamespace(find=lambda _: self)
         return PartitionLocator(node_id, self.view, replicas, lambda: True)
 
@@ -94,7 +94,7 @@ class Channel:
         self._service: Any = LeaderForwardService(publisher, SimpleNamespace())  # type: ignore[arg-type]  # nothing is read
 
     def get_state(self) -> grpc.ChannelConnectivity:
-        """It is connected."""
+        """Report that the channel is connected."""
         return grpc.ChannelConnectivity.READY
 
     def time_remaining(self) -> None:
@@ -146,7 +146,7 @@ class Socket(asyncio.Transport):
         return self._answer
 
     def writelines(self, list_of_data: Any) -> None:
-        """The node answers."""
+        """Receive the node's response."""
         self._answer.set_result(b"".join(list_of_data))
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:

@@ -26,7 +26,7 @@ TOPIC = bytes(15) + b"t"
 LAG_MAX_MS = 3_600_000
 """The machine may be so busy that followers fall behind. They must stay in sync, or nothing is measured."""
 MESSAGES = 4
-"""In a queue. Then the sender waits, as it does when gRPC's window is full."""
+"""A queue holds this many messages. Then the sender waits, as it does when gRPC's window is full."""
 FAILED = 70
 
 
@@ -43,7 +43,7 @@ class Wire:
         return self._parse(await self._inbox.get())
 
     async def write(self, message: Any) -> None:
-        """Send a message, or bytes that are one."""
+        """Send a message, which may be serialized already."""
         await self._outbox.put(message if isinstance(message, bytes) else message.SerializeToString())
 
     def cancel(self) -> None:
@@ -81,7 +81,7 @@ class WiredNode:
     """Store, writer and replicas of one node."""
 
     def __init__(self, node_id: int, folder: Path, nodes: "dict[int, WiredNode]", *, in_loop: bool) -> None:
-        """`in_loop`: commit in a later turn of the loop, unseen by a profiler. Then each run has the same commits."""
+        """With `in_loop`, commits run in the event loop, hidden from a profiler, and are the same in each run."""
         path = folder / str(node_id)
         Store.format(path, cluster_id="c", node_id=node_id)
         store, loop = Store.open(path, StoreOptions()), asyncio.get_running_loop()
@@ -166,7 +166,7 @@ async def start(folder: Path, image: MetadataImage, *, in_loop: bool = False) ->
     for node in nodes.values():
         node.replicas.apply(image, node.node_id)
     keys = [PartitionKey(TOPIC, info.partition) for info in image.topics[TOPIC].partitions]
-    while not all(_leads(nodes[leader_of(key.partition)], key) for key in keys):  # noqa: ASYNC110 - of many replicas
+    while not all(_leads(nodes[leader_of(key.partition)], key) for key in keys):  # noqa: ASYNC110 - no common event
         await asyncio.sleep(0.01)
     return nodes
 

@@ -35,7 +35,7 @@ GIGABYTE = 10**9
 OLD_BATCH_BYTES = 16 * KIB
 LARGE_BATCH_BYTES = 256 * KIB
 WARM_UP_BYTES = 80 * MIB
-"""More than Penstock's journal takes. So it has its full length afterwards."""
+"""The warm-up writes more than Penstock's journal holds, so that the journal has its full length afterwards."""
 RETURNED = 0.9
 """Space counts as returned when this share of what was deleted has left the disk."""
 MIXED = (KIB,) * 8 + (4 * KIB,) * 4 + (16 * KIB,) * 4 + (64 * KIB,) * 2 + (256 * KIB, 900 * KIB)
@@ -59,7 +59,7 @@ def _latencies(times: list[float]) -> str:
 
 
 def _with_progress(name: str, batches: Iterable[Batch], size: int) -> Iterator[Batch]:
-    """Pass batches of this total size on. Say every ten seconds how far they are."""
+    """Yield the batches, which have `size` bytes in total, and print the progress every ten seconds."""
     began = said = time.monotonic()
     done = 0
     for batch in batches:
@@ -71,11 +71,11 @@ def _with_progress(name: str, batches: Iterable[Batch], size: int) -> Iterator[B
 
 
 def _fill(client: Client, topics: list[str], partitions: int, size: int) -> int:
-    """Write this much to each topic, to all partitions side by side. Return the batches of a partition."""
+    """Write `size` bytes to each topic, to all partitions in turn. Return the number of batches in a partition."""
     each = max(1, size // partitions // OLD_BATCH_BYTES)
-    places = [(topic, partition, OLD_BATCH_BYTES) for partition in range(partitions) for topic in topics]
-    total, began = each * len(places) * OLD_BATCH_BYTES, time.monotonic()
-    client.write(_with_progress("writing", islice(cycle(places), each * len(places)), total))
+    batches = [(topic, partition, OLD_BATCH_BYTES) for partition in range(partitions) for topic in topics]
+    total, began = each * len(batches) * OLD_BATCH_BYTES, time.monotonic()
+    client.write(_with_progress("writing", islice(cycle(batches), each * len(batches)), total))
     _say(f"wrote {total / GIGABYTE:.2f} GB in batches of 16 KiB: {total / 1e6 / (time.monotonic() - began):.0f} MB/s")
     return each
 
@@ -110,7 +110,7 @@ def deleting(node: Node, size: int) -> None:
 
 
 def _restarted(node: Node) -> tuple[Client, list[float]]:
-    """Start the node without its cache, and warm it up. Return a client, and the ms of small batches afterwards."""
+    """Restart the node with a cold page cache and warm it up. Return a client and the latencies of small batches."""
     node.start_uncached()
     client = Client(node.bootstrap)
     _probe_for(3, client)
@@ -126,7 +126,7 @@ def _large_ms(client: Client, topic: str, size: int) -> float:
 
 
 def _probe_for(seconds: float, client: Client) -> list[float]:
-    """Write small batches, one after the other. Return the ms of each."""
+    """Write small batches, one after the other. Return the latency of each in ms."""
     deadline, times = time.monotonic() + seconds, [client.timed(PROBE)]
     while time.monotonic() < deadline:
         times.append(client.timed(PROBE))
@@ -134,7 +134,7 @@ def _probe_for(seconds: float, client: Client) -> list[float]:
 
 
 def _remove(name: str, node: Node, size: int, remove: Callable[[Client], None]) -> Client:
-    """Remove so many bytes while small batches are written, until the space is returned or no more of it is."""
+    """Remove `size` bytes, and write small batches until the disk space is free or stops being freed."""
     client, calm = _restarted(node)
     disk, read, began = node.disk_bytes(), disk_io(node.pid).read, time.monotonic()
     remove(client)
@@ -209,7 +209,7 @@ class Round(NamedTuple):
 
     mb_per_s: float
     times_ms: list[float]
-    """Of small batches by another producer: one at a time, and at most one in PROBE_INTERVAL_S."""
+    """The latencies of another producer, which sends one small batch at a time, at most one in PROBE_INTERVAL_S."""
     memory_mib: list[float]
     """The node's resident memory without mapped files, every tenth of a second."""
 
@@ -277,7 +277,7 @@ def _sample(measure: Callable[[], float], interval_s: float, ended: threading.Ev
 
 
 def _mixed(topics: list[str], partitions: int, size: int) -> Iterator[Batch]:
-    chance = random.Random(2)  # noqa: S311  the same in each round
+    chance = random.Random(2)  # noqa: S311  each round writes the same batches
     while size > 0:
         batch = chance.choice(topics), chance.randrange(partitions), chance.choice(MIXED)
         size -= batch[2]
@@ -290,7 +290,7 @@ MEASUREMENTS = {
     "small": (small, 0.1),
     "turnover": (turnover, 15.0),
 }
-"""With their default sizes in GB."""
+"""Each measurement has a function and a default size in GB."""
 KAFKA_GIGABYTES = {"small": 0.005}
 """Kafka syncs once for each batch, which takes long. It has no journal to fill, so less gives the same ratios."""
 

@@ -42,8 +42,8 @@ class Client:
         self._admin = AdminClient(self._settings)
         self._probe = Producer(self._settings | _PRODUCER)
         self._producers: list[Producer] = []
-        self._places: dict[tuple[str, int], int] = {}  # which of them writes to a partition
-        self._random = random.Random(1)  # noqa: S311  only places in _RANDOM
+        self._producer_of: dict[tuple[str, int], int] = {}  # the index of the producer that writes to each partition
+        self._random = random.Random(1)  # noqa: S311  it only picks offsets into _RANDOM
 
     def create(self, topic: str, partitions: int, settings: dict[str, str] | None = None) -> None:
         """Create a topic with one replica of each partition."""
@@ -86,15 +86,15 @@ class Client:
     def write(self, batches: Iterable[Batch]) -> None:
         """Write as fast as the node takes them, and wait for all. A partition has one producer."""
         for batch in batches:
-            place = self._places.setdefault(batch[:2], len(self._places) % PRODUCERS)
-            if place == len(self._producers):
+            index = self._producer_of.setdefault(batch[:2], len(self._producer_of) % PRODUCERS)
+            if index == len(self._producers):
                 self._producers.append(Producer(self._settings | _PRODUCER))
-            self._send(self._producers[place], batch)
+            self._send(self._producers[index], batch)
         for producer in self._producers:
             _flush(producer)
 
     def timed(self, batch: Batch) -> float:
-        """Write one batch by a producer of its own. Return the ms until its acknowledgement."""
+        """Write one batch by a producer of its own. Return its latency in ms."""
         began = time.perf_counter()
         self._send(self._probe, batch)
         _flush(self._probe)

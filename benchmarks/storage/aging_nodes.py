@@ -35,12 +35,12 @@ def kafka_settings(partition_bytes: int) -> dict[str, str]:
 
 
 class Node(ABC):
-    """Call `create`, and in any case `stop`. It can be started again."""
+    """A node under test. Call `create` first, and always `stop` at the end. A stopped node can be started again."""
 
     bootstrap: str
     data: Path
     deletes_within_s: int
-    """If it has returned no space for so long, it will not return any soon."""
+    """If the node has freed no disk space for this long, it will not free any soon."""
 
     @abstractmethod
     def create(self, partition_bytes: int) -> None:
@@ -52,12 +52,12 @@ class Node(ABC):
 
     @abstractmethod
     def stop(self) -> None:
-        """Stop it in order, and the second node."""
+        """Shut the node down cleanly, and the second node too."""
 
     @property
     @abstractmethod
     def pid(self) -> int:
-        """Its process."""
+        """The id of the node's process."""
 
     def disk_bytes(self) -> int:
         """Return what its partition data takes on the disk."""

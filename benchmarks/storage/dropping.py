@@ -55,7 +55,7 @@ class Samples:
             await asyncio.sleep(SAMPLE_S)
 
     def take_one(self) -> None:
-        """The largest value of any node."""
+        """Take one sample. It has the largest value of any node."""
         nodes = self.cluster.node_ids
         self.disk_bytes.append(max(disk_bytes(self.cluster.data_dir(node) / "store") for node in nodes))
         children = {_pid(self.cluster, node): compactors(_pid(self.cluster, node)) for node in nodes}

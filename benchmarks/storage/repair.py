@@ -50,7 +50,7 @@ async def _fill(bootstrap: str, records: int) -> None:
 
 
 async def _settled(admin: Admin) -> None:
-    """Wait until all replicas are in sync, and the first of each partition leads."""
+    """Wait until all replicas are in sync, and each partition has its preferred leader."""
     async with asyncio.timeout(PATIENCE_S):
         while True:
             with suppress(PenstockError):  # it is not settled yet
@@ -87,17 +87,18 @@ async def _longest_wait_s(bootstrap: str, first: int, last: int) -> float:
 
 async def _repair(cluster: DevCluster, leader: int, segment: Path, harm: Callable[[Path, int], None]) -> str:
     """Damage a segment of the leader, read its records twice, and return the figures."""
-    places = {int(found[1]): found.start() for found in RECORD.finditer(await asyncio.to_thread(segment.read_bytes))}
+    content = await asyncio.to_thread(segment.read_bytes)
+    positions = {int(found[1]): found.start() for found in RECORD.finditer(content)}  # in the file, by offset
     log = cluster.log_path(leader)
     known = len(REPAIRED.findall(log.read_text()))
-    harm(segment, places[statistics.median_low(places)])
-    waited_s = await _longest_wait_s(cluster.bootstrap, min(places), max(places))
+    harm(segment, positions[statistics.median_low(positions)])
+    waited_s = await _longest_wait_s(cluster.bootstrap, min(positions), max(positions))
     async with asyncio.timeout(PATIENCE_S):
         while not REPAIRED.findall(log.read_text())[known:]:  # noqa: ASYNC110  it is another process's log
             await asyncio.sleep(POLL_S)
-    usual_s = await _longest_wait_s(cluster.bootstrap, min(places), max(places))
+    usual_s = await _longest_wait_s(cluster.bootstrap, min(positions), max(positions))
     copied = sum(map(int, REPAIRED.findall(log.read_text())[known:]))
-    size = f"a segment with {len(places) * len(PADDING) / 1e6:.0f} MB: {copied / 1e6:.2f} MB copied"
+    size = f"a segment with {len(positions) * len(PADDING) / 1e6:.0f} MB: {copied / 1e6:.2f} MB copied"
     return f"{size}; the reader waited at most {waited_s:.2f} s, and {usual_s:.2f} s when it read them again"
 
 
@@ -172,7 +173,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--gigabytes", type=float, default=5, help="size of the partition, at least 0.3")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=10, help="of each phase")
+    parser.add_argument("--seconds", type=float, default=10, help="duration of each phase")
     parser.add_argument("--rate", type=int, default=500, help="small records per second")
     parser.add_argument("--path", type=Path, default=None, help="directory on the disk to measure")
     arguments = parser.parse_args()

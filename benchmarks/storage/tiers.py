@@ -2,8 +2,8 @@
 
     python -m benchmarks.tiers LOCATION [--store-megabytes 1000] [--rounds 3]
 
-LOCATION is an empty folder or prefix of a bucket. The service saves every second while a producer writes. Then the node
-is restarted, and by turns a consumer reads from the tier, and as much of a topic that is on the disk alone.
+LOCATION is an empty folder or prefix of a bucket. `backup create` saves to it every second while a producer writes.
+Then the node is restarted, and a consumer alternately reads from the tier and from a topic that is only on the disk.
 """
 
 import argparse
