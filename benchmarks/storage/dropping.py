@@ -16,6 +16,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
@@ -71,16 +72,15 @@ def _pid(cluster: DevCluster, node_id: int) -> int:
 
 
 def compactors(parent: int) -> list[int]:
-    """The processes that compact for a node."""
+    """Return the processes that compact for a node.
+
+    It asks only for the node's children. A scan of all processes would take milliseconds from the measuring loop.
+    """
     found = []
-    for entry in PROC.iterdir():
-        if entry.name.isdigit():
-            try:
-                is_child = int((entry / "stat").read_text().rpartition(")")[2].split()[1]) == parent
-                if is_child and COMPACTOR in (entry / "cmdline").read_bytes().decode(errors="replace"):
-                    found.append(int(entry.name))
-            except OSError:
-                continue
+    for thread in (PROC / str(parent) / "task").iterdir():
+        with suppress(FileNotFoundError, ProcessLookupError):  # the thread or a child has just ended
+            children = (thread / "children").read_text().split()
+            found += [int(pid) for pid in children if COMPACTOR.encode() in (PROC / pid / "cmdline").read_bytes()]
     return found
 
 
@@ -108,7 +108,7 @@ async def retention(arguments: argparse.Namespace, cluster: DevCluster) -> None:
         values = [os.urandom(RECORD_BYTES) for _ in range(TURN_RECORDS)]
         marks = [(0, time.perf_counter())]
         async with Producer(cluster.bootstrap, linger_ms=5, batch_bytes=arguments.batch_kib * 1024) as producer:
-            written = 0
+            written, sampled_s = 0, 0.0
             while written < total:
                 taken = producer.send_many_nowait("churn", values)
                 written += taken * RECORD_BYTES
@@ -116,7 +116,9 @@ async def retention(arguments: argparse.Namespace, cluster: DevCluster) -> None:
                 if written >= total * len(marks) / 4:
                     await producer.flush()
                     marks.append((written, time.perf_counter()))
-                samples.take_one()
+                if written >= total or time.monotonic() - sampled_s >= SAMPLE_S:
+                    samples.take_one()
+                    sampled_s = time.monotonic()
         rates = [(b[0] - a[0]) / (b[1] - a[1]) / 1e6 for a, b in pairwise(marks)]
         settled = samples.disk_bytes[len(samples.disk_bytes) // 4 :]
     live = keep * arguments.partitions
