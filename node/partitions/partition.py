@@ -176,10 +176,13 @@ class Partition:
     def last_stable_offset(self) -> int:
         """First offset of an undecided transaction, or else the high watermark (rule 38). The leader decides it."""
         core = self.shell.core
-        start = 0 if core is None else core.log.log_start_offset
-        if core is not None and core.follower is not None:
-            return max(core.follower.leader_stable or 0, start)
-        return max(self._participant.last_stable_offset, start)
+        if core is None:
+            return 0
+        if core.follower is not None:
+            stable = core.follower.leader_stable or 0
+        else:
+            stable = self._participant.last_stable_offset if self._participant.is_used else core.log.high_watermark
+        return max(stable, core.log.log_start_offset)
 
     @property
     def log_start_offset(self) -> int:
