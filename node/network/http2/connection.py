@@ -24,12 +24,13 @@ LINGER_S = 1.0
 """How long the peer has to take the last frames of a connection that is closed."""
 LAST_LOOK_S = 0.1
 """Extra time after a wait for the peer has expired. If this process was stalled, the answer may be there, unread."""
-PING_ACK_DELAY_S = 0.1
-"""How long the answer to BANDWIDTH_PING waits for other frames to travel with, if the last write was small."""
+PING_ACK_DELAY_S = 1.0
+"""How long the answer to BANDWIDTH_PING is held back while all writes are small."""
 SMALL_WRITE_BYTES = 4_096
 BANDWIDTH_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
-"""gRPC for Go sends this after each response, without a timeout (`bdpPing`). Answering at once would double the writes
-of small calls, which tell it nothing of the bandwidth. Other pings may have a short timeout."""
+"""gRPC for Go sends this after each response, unless the last one is unanswered, and waits without a timeout
+(`bdpPing`). Answering each would double the reads and writes of small calls, which tell it nothing of the bandwidth.
+Other pings may have a short timeout."""
 _BANDWIDTH_PING_ACK = b"\0\0\x08\x06\x01\0\0\0\0" + BANDWIDTH_PING  # RFC 9113, 6.7
 
 
@@ -107,7 +108,7 @@ class Http2Connection(asyncio.Protocol, ABC):
         """The timer for the greeting, the next ping, its answer, or the end of lingering."""
         self._written_bytes = 0  # the size of the last write
         self._delayed_ack: asyncio.TimerHandle | None = None
-        """Set while the answer to BANDWIDTH_PING waits. It goes before whatever is written next."""
+        """Set while the answer to BANDWIDTH_PING waits. It goes before the next large write."""
 
     # ---- what differs between server and client
 
@@ -188,7 +189,8 @@ class Http2Connection(asyncio.Protocol, ABC):
                 break
             if data:
                 self._written_bytes = len(data)
-                self.transport.write(data if self._delayed_ack is None else self._take_delayed() + data)
+                is_ack_due = self._delayed_ack is not None and len(data) > SMALL_WRITE_BYTES
+                self.transport.write(self._take_delayed() + data if is_ack_due else data)
             if len(data) < FULL_OUTPUT_BYTES:
                 break
         if self._events and not self._is_dispatching:

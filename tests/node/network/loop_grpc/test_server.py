@@ -224,7 +224,7 @@ def test_an_option_without_effect_is_refused(option: tuple[str, int]) -> None:
 BANDWIDTH_PING = frame(ends.PING, http2.BANDWIDTH_PING)
 
 
-async def test_the_answer_to_a_ping_for_bandwidth_travels_with_the_next_small_response(monkeypatch) -> None:
+async def test_the_answer_to_a_ping_for_bandwidth_waits_for_a_large_response(monkeypatch) -> None:
     monkeypatch.setattr(http2, "PING_ACK_DELAY_S", 3_600)
     async with serving() as served, raw_client(served.address) as client:
         client.writer.write(call(1, "Echo", message(b"")))
@@ -232,9 +232,11 @@ async def test_the_answer_to_a_ping_for_bandwidth_travels_with_the_next_small_re
         (connection,) = served.server.connections
         spy = connection.transport = Mock(wraps=connection.transport)
         client.writer.write(BANDWIDTH_PING + call(3, "Echo", message(b"")))
-        assert (await client.next(ends.PING)).payload == http2.BANDWIDTH_PING
         assert (await client.next(ends.DATA)).stream == 3
-        assert spy.write.call_count == 1
+        assert [http2.BANDWIDTH_PING in written.args[0] for written in spy.write.call_args_list] == [False]
+        client.writer.write(call(5, "Zeros", message(b"10000")))
+        assert (await client.next(ends.PING)).payload == http2.BANDWIDTH_PING
+        assert (await client.next(ends.DATA)).stream == 5
 
 
 async def test_other_pings_are_answered_at_once_and_so_is_one_after_a_large_response(monkeypatch) -> None:
@@ -247,7 +249,8 @@ async def test_other_pings_are_answered_at_once_and_so_is_one_after_a_large_resp
         assert (await client.next(ends.PING)).payload == http2.BANDWIDTH_PING
 
 
-async def test_a_ping_for_bandwidth_is_answered_although_nothing_else_is_sent() -> None:
+async def test_a_ping_for_bandwidth_is_answered_although_nothing_else_is_sent(monkeypatch) -> None:
+    monkeypatch.setattr(http2, "PING_ACK_DELAY_S", 0.01)
     async with serving() as served, raw_client(served.address) as client:
         assert await client.round_trip()
         for _ in range(2):
