@@ -23,8 +23,8 @@ import uvloop
 from benchmarks.drive import tune_process
 from benchmarks.requests.wired_nodes import NODES, TOPIC, image_of
 from penstock.client.bench.machine import interpreter
-from penstock.internal.v1 import forward_pb2
 from penstock.node.cluster.forwarding import Forwarder
+from penstock.node.cluster.multiplexer import MultiplexService
 from penstock.node.guard.access.audit import NoAuditLog
 from penstock.node.guard.quotas.meter import QuotaManager
 from penstock.node.listeners.kafka.api import HandlerDependencies, HandlerState
@@ -34,12 +34,12 @@ from penstock.node.network.in_flight_limit import InFlightLimit
 from penstock.node.partitions import AppendRequest, AppendResult, Done
 from penstock.node.process.clock import wall_ms
 from penstock.node.requests.locator import PartitionLocator
-from penstock.node.services.records.publish import LeaderForwardService, PublishHandler
+from penstock.node.services.records.publish import FORWARD_METHOD, PublishHandler
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.batch import NewRecord, ProducerStamp, build
 from penstock.protocol.kafka_batch import kafka_prefix
 from penstock.protocol.payload import to_kafka
-from penstock.raft.metadata.command import KAFKA_LEVEL
+from penstock.raft.metadata.command import KAFKA_LEVEL, SUPPORTED_LEVEL
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import common_pb2
 from penstock.v1 import producer_service_pb2 as pb
@@ -63,7 +63,9 @@ class Logs:
         self.records = 0
         self._waiting: list[Done] = []
         self._loop = asyncio.get_running_loop()
-        self.view = MetadataCache(replace(image_of(PARTITIONS), feature_level=KAFKA_LEVEL))
+        image = image_of(PARTITIONS)
+        nodes = {node_id: replace(node, supported_level=SUPPORTED_LEVEL) for node_id, node in image.nodes.items()}
+        self.view = MetadataCache(replace(image, nodes=nodes, feature_level=KAFKA_LEVEL))
 
     def locator(self, node_id: int) -> PartitionLocator:
         """Return a locator that finds these partitions in a node."""
@@ -87,26 +89,43 @@ class Logs:
             done(result)
 
 
+class StreamEnd:
+    """One end of a gRPC stream: the client's call, or the server's context."""
+
+    def __init__(self, incoming: "asyncio.Queue[Any]", outgoing: "asyncio.Queue[Any]") -> None:
+        self._incoming, self._outgoing = incoming, outgoing
+
+    def read(self) -> Awaitable[Any]:
+        """Return the next message of the other end."""
+        return self._incoming.get()
+
+    async def write(self, message: Any) -> None:
+        """Serialize a message, and let the other end read it."""
+        self._outgoing.put_nowait(message.FromString(message.SerializeToString()))
+
+    def cancel(self) -> None:
+        """Do nothing: the stream ends with the event loop."""
+
+
 class Channel:
-    """Reaches the service for calls that are passed on to a node. It is also the context of each such call."""
+    """A stand-in for the channel to a node, on which other nodes pass calls on."""
 
     def __init__(self, publisher: PublishHandler) -> None:
-        self._service: Any = LeaderForwardService(publisher, SimpleNamespace())  # type: ignore[arg-type]  # nothing is read
+        self._service = MultiplexService({FORWARD_METHOD: publisher.append_multiplexed})
+        self._handlers: list[asyncio.Task[None]] = []
 
     def get_state(self) -> grpc.ChannelConnectivity:
         """Report that the channel is connected."""
         return grpc.ChannelConnectivity.READY
 
-    def time_remaining(self) -> None:
-        """The caller has no deadline."""
-
-    def unary_unary(self, *_: object, **__: object) -> Callable[..., Awaitable[Any]]:
+    def stream_stream(self, *_: object, **__: object) -> Callable[[], StreamEnd]:
         """Return the only method that is called."""
-        return self._forward
+        return self._open
 
-    async def _forward(self, request: forward_pb2.ForwardPublishRequest, **_: object) -> Any:
-        response = await self._service.ForwardPublish(request.FromString(request.SerializeToString()), self)
-        return response.FromString(response.SerializeToString())
+    def _open(self) -> StreamEnd:
+        requests, responses = asyncio.Queue[Any](), asyncio.Queue[Any]()
+        self._handlers.append(asyncio.create_task(self._service.Multiplex(None, StreamEnd(requests, responses))))
+        return StreamEnd(responses, requests)
 
 
 def by_publish(logs: Logs, senders: int) -> list[Send]:

@@ -1,7 +1,7 @@
-"""Multiplexes unary calls between two nodes on one stream, since more may wait than a connection has streams.
+"""Multiplexes unary calls between two nodes on one stream.
 
-Calls that are made at the same time share a message. A call whose caller leaves is cancelled at the other node, and so
-are all calls of a stream that breaks. Loop thread only.
+So more calls may wait than a connection has streams, and calls that are made at the same time share a message. A call
+whose caller leaves is cancelled at the other node, and so are all calls of a stream that breaks. Loop thread only.
 """
 
 import asyncio
@@ -15,8 +15,10 @@ import grpc
 from penstock.internal.v1 import multiplex_pb2 as pb
 from penstock.internal.v1 import multiplex_pb2_grpc as services
 from penstock.node.process.wakeup import Wakeup
+from penstock.protocol.calls import from_call
 from penstock.protocol.errors import PenstockError, from_status, to_status
 from penstock.protocol.reasons import Reason
+from penstock.raft.addressee import WRONG_ADDRESSEE
 
 _log = logging.getLogger("penstock.node.cluster.multiplexer")
 
@@ -70,25 +72,29 @@ class _ClientStream:
             else:
                 self._late.pop(number, None)
 
-    def _fail(self, number: int, text: str) -> None:
+    def _fail(self, number: int, text: str, *, is_refused: bool = False) -> None:
         future = self._unanswered.get(number)
         if future is not None and not future.done():
-            reason = Reason.OUTCOME_UNKNOWN if self._unsent.pop(number, None) is None else Reason.LEADER_NOT_AVAILABLE
+            is_sent = self._unsent.pop(number, None) is None
+            reason = Reason.OUTCOME_UNKNOWN if is_sent and not is_refused else Reason.LEADER_NOT_AVAILABLE
             future.set_exception(PenstockError(reason, text))
 
-    def abort(self, text: str) -> None:
-        """End the stream and all its calls."""
+    def abort(self, text: str, *, is_refused: bool = False) -> None:
+        """End the stream and all its calls. With `is_refused`, the server has read none of them."""
         self.is_broken = True
         if self._task is not asyncio.current_task():
             self._task.cancel()
         for number in list(self._unanswered):
-            self._fail(number, text)
+            self._fail(number, text, is_refused=is_refused)
 
     async def _run(self, channel: grpc.aio.Channel) -> None:
         try:
             await self._exchange(services.MultiplexServiceStub(channel).Multiplex())
-        except (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError):
-            pass  # the last two mean that the channel or the call had ended
+        except grpc.aio.AioRpcError as error:
+            if _is_from_stranger(error):
+                self.abort("another node or program has the address of that node", is_refused=True)
+        except (grpc.aio.UsageError, asyncio.InvalidStateError):
+            pass  # the channel or the call had ended
         finally:
             self.abort("the connection to the other node has broken")
 
@@ -132,6 +138,11 @@ class _ClientStream:
                 await call.write(message)
 
 
+def _is_from_stranger(error: grpc.aio.AioRpcError) -> bool:
+    """Return whether a stream was refused before its handler began, because it had reached the wrong server."""
+    return error.code() is grpc.StatusCode.UNIMPLEMENTED or WRONG_ADDRESSEE in from_call(error).metadata
+
+
 class MultiplexClient:
     """The client of the other nodes' MultiplexService. It has one stream on each channel."""
 
@@ -149,7 +160,7 @@ class MultiplexClient:
     ) -> Awaitable[bytes]:
         """Send a call for a Forwarder.
 
-        Raises the handler's error, OUTCOME_UNKNOWN, or LEADER_NOT_AVAILABLE if it was not sent.
+        Raises the handler's error, OUTCOME_UNKNOWN, or LEADER_NOT_AVAILABLE if no node has got it.
         """
         if self._is_closed:
             raise PenstockError(Reason.NOT_SERVING, "this node is stopping; try another one")

@@ -17,10 +17,12 @@ from penstock.internal.v1 import (
     raft_pb2_grpc,
     repair_pb2_grpc,
 )
+from penstock.internal.v1.multiplex_pb2_grpc import add_MultiplexServiceServicer_to_server
 from penstock.node.cluster.controller import controller_service
 from penstock.node.cluster.downtime_checks import KnownFaults
 from penstock.node.cluster.metadata_propagation import AppliedMetadataVersionService
 from penstock.node.cluster.metadata_restore import MetadataRestorer
+from penstock.node.cluster.multiplexer import MultiplexService
 from penstock.node.cluster.peers import AT_PEER_LISTENER
 from penstock.node.guard.quotas.interceptor import QuotaInterceptor
 from penstock.node.listeners.metrics.requests import GrpcRequestCounter
@@ -38,7 +40,7 @@ from penstock.node.services.admin.schema_service import SchemaService
 from penstock.node.services.admin.topic_service import TopicService
 from penstock.node.services.records.consumer_service import ConsumerService
 from penstock.node.services.records.producer_service import ProducerService
-from penstock.node.services.records.publish import LeaderForwardService
+from penstock.node.services.records.publish import FORWARD_METHOD, LeaderForwardService
 from penstock.node.services.rpc.addressee_check import (
     ClientTargetCheckInterceptor,
     PeerTargetCheckInterceptor,
@@ -89,7 +91,7 @@ class GrpcServers:
         self.schemas = self._add_schemas(stack)
         parts.access.add_service(self.client, reader)
         parts.transactions.add_services(self.client, self._peer_services)
-        parts.queues.add_services(self.client, self._peer_services, reader, parts.quotas)
+        parts.queues.add_service(self.client, reader, parts.quotas)
 
     def _runs(self, node_id: int) -> bool:
         return node_id in self._parts.links.table.running(monotonic_ms())
@@ -110,6 +112,8 @@ class GrpcServers:
         raft_pb2_grpc.add_RaftServiceServicer_to_server(parts.raft.servicer(), peer)
         controller_pb2_grpc.add_ControllerServiceServicer_to_server(controller_service(parts.controller), peer)
         forward_pb2_grpc.add_ForwardServiceServicer_to_server(LeaderForwardService(parts.publisher, parts.reads), peer)
+        multiplexed = parts.queues.peer_handlers() | {FORWARD_METHOD: parts.publisher.append_multiplexed}
+        add_MultiplexServiceServicer_to_server(MultiplexService(multiplexed), peer)
         parts.node_health.add_services(peer)
         links_pb2_grpc.add_LinkServiceServicer_to_server(parts.links, peer)
         repair_pb2_grpc.add_RepairServiceServicer_to_server(parts.repairs, peer)

@@ -9,11 +9,10 @@ from functools import partial
 
 import grpc
 
-from penstock.internal.v1.multiplex_pb2_grpc import add_MultiplexServiceServicer_to_server
 from penstock.node.cluster.controller import ControllerClient
 from penstock.node.cluster.forwarding import Forwarder
 from penstock.node.cluster.metadata_propagation import MetadataPropagationWaiter
-from penstock.node.cluster.multiplexer import MultiplexClient, MultiplexService
+from penstock.node.cluster.multiplexer import MultiplexClient, MultiplexedHandler
 from penstock.node.coordinators.internal_log.local_coordinators import (
     CoordinatorHostNode,
     LocalReplicaLookup,
@@ -92,14 +91,14 @@ class QueueSubsystem:
         self.router = QueueRouter(node_id, view, self.coordinators, parts.forwarder, self._peers)
         self.changes = QueueChanges(view, parts.controller, parts.others, self.coordinators, self.router)
 
-    def add_services(
-        self, clients: grpc.aio.Server, peers: grpc.aio.Server, reader: MetadataReader, quotas: QuotaManager
-    ) -> None:
-        """Add the public service to the client listener, and the calls of other nodes to the peer listener."""
+    def add_service(self, clients: grpc.aio.Server, reader: MetadataReader, quotas: QuotaManager) -> None:
+        """Add the public service to the client listener."""
         service = QueueService(self.router, self.changes, self._parts.locator, reader, quotas)
         clients.add_generic_rpc_handlers((service.handler(),))
-        handlers = self.router.handlers() | {leader_reads.METHOD: self._reads.answer}
-        add_MultiplexServiceServicer_to_server(MultiplexService(handlers), peers)
+
+    def peer_handlers(self) -> dict[str, MultiplexedHandler]:
+        """Return the handlers of other nodes' calls, for MultiplexService."""
+        return self.router.handlers() | {leader_reads.METHOD: self._reads.answer}
 
     def close(self) -> None:
         """The node stops."""

@@ -15,7 +15,7 @@ from penstock.protocol.topic_settings import TOPIC_SETTINGS
 from penstock.raft.metadata.image import MetadataImage
 from penstock.v1 import common_pb2 as common
 
-SUPPORTED_LEVEL = 17
+SUPPORTED_LEVEL = 18
 """Highest feature level that this version supports. A command with a new meaning needs a higher one."""
 
 REASSIGNMENT_LEVEL = 2
@@ -84,6 +84,9 @@ RESTART_LEVEL = 16
 
 TIER_LEVEL = 17
 """First feature level with tiered topics."""
+
+MULTIPLEXED_LEVEL = 18
+"""Nodes that support this level take forwarded calls of Publish on a stream, whatever the level of their cluster."""
 
 _LEVELS = {
     "genesis": 0,

@@ -7,12 +7,13 @@ import asyncio
 import math
 from collections.abc import Awaitable, Iterable, Sequence
 from functools import lru_cache, partial
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
 import grpc
 
 from penstock.internal.v1 import forward_pb2, forward_pb2_grpc
 from penstock.node.cluster.forwarding import LEADER_MOVES, Effect, Forwarder, leader_of
+from penstock.node.cluster.multiplexer import MultiplexClient
 from penstock.node.network.in_flight_limit import SMALL_BYTES, InFlightLimit
 from penstock.node.partitions import AppendRequest, AppendResult
 from penstock.node.process.clock import loop_s, monotonic_ms, wall_ms
@@ -28,6 +29,7 @@ from penstock.protocol.keys import partition_of
 from penstock.protocol.limits import MAX_BATCH_RECORDS
 from penstock.protocol.reasons import Outcome, Reason
 from penstock.protocol.tuples import new
+from penstock.raft.metadata.command import MULTIPLEXED_LEVEL
 from penstock.raft.metadata.image import PartitionInfo, TopicInfo
 from penstock.v1 import common_pb2
 from penstock.v1 import producer_service_pb2 as pb
@@ -102,11 +104,11 @@ def new_records(records: Records, now_ms: int) -> list[NewRecord]:
     return stored
 
 
-def response_of(own: PublishBatch, published: Published, response: pb.PublishResponse) -> pb.PublishResponse:
-    """Fill the response to a call for one partition, and return it."""
-    first, duplicate = published
-    for offset in range(first, first + len(own.records)):
-        response.records.add(partition=own.partition, offset=offset, duplicate=duplicate)
+def response_of(request: pb.PublishRequest, published: Published) -> pb.PublishResponse:
+    """Return the response to a request for one partition."""
+    (first, duplicate), partition, response = published, request.partition, pb.PublishResponse()
+    for offset in range(first, first + len(request.records)):
+        response.records.add(partition=partition, offset=offset, duplicate=duplicate)
     return response
 
 
@@ -141,6 +143,9 @@ def _error_of_call(failures: list[BaseException], parts: int) -> BaseException:
 TURN_BYTES = 16 * 1024
 """How much goes to a partition before records without keys go to the next one."""
 STUBS_KEPT = 64
+FORWARD_METHOD = "ForwardPublish"
+"""The name of the method in MultiplexService."""
+MULTIPLEXED_BYTES = 64 * 1024
 _GONE = {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
 _ELSEWHERE = LEADER_MOVES | {Reason.STALE_LEADER_EPOCH}
 
@@ -159,6 +164,7 @@ class PublishHandler:
         self._locator = locator
         self._forwarder, self._image = forwarder, lambda: locator.image
         self._stub_of = lru_cache(STUBS_KEPT)(forward_pb2_grpc.ForwardServiceStub)
+        self._streams = MultiplexClient()
         self.limit_s = limits.produce_timeout_max_ms / 1000
         self.unanswered = InFlightLimit(limits.produce_node_bytes)
         """Limits the unanswered bytes of all clients of this node."""
@@ -176,6 +182,7 @@ class PublishHandler:
         """End the calls that are left."""
         await self._forwarded.close()
         await self._led.close()
+        self._streams.close()
 
     async def publish(self, request: pb.PublishRequest, time_remaining_s: float | None) -> pb.PublishResponse:
         """Append the records of all partitions in parallel. All in-sync replicas must acknowledge them."""
@@ -197,13 +204,13 @@ class PublishHandler:
                 return merged(groups.values(), await asyncio.gather(*parts, return_exceptions=True))
             (request.partition,) = groups
             own = PublishBatch(request, records, size, topic, deadline)
-            return response_of(own, await self._share(own), pb.PublishResponse())
+            return response_of(request, await self._share(own))
         finally:
             self.unanswered.remove(size, is_small=is_small)
 
     async def _publish_part(self, part: pb.PublishRequest, topic: TopicInfo, deadline: float) -> pb.PublishResponse:
         own = PublishBatch(part, part.records[:], part.ByteSize(), topic, deadline)
-        return response_of(own, await self._share(own), pb.PublishResponse())
+        return response_of(part, await self._share(own))
 
     def _passes(self, topic: TopicInfo, records: Records) -> bool:
         """Check the records. Return False if a schema is unknown, which may just not have arrived yet."""
@@ -277,34 +284,49 @@ class PublishHandler:
 
     async def _pass_on(self, batch: PublishBatch, effect: Effect, info: PartitionInfo) -> Published:
         owner = leader_of(batch.topic, info, self._image)
+        send = self._send_multiplexed if self._may_multiplex(batch, info.leader) else self._send_unary
         try:
-            response = await self._forwarder.call(owner, partial(self._forward, batch), batch.deadline, effect)
+            first = await self._forwarder.call(owner, partial(send, batch), batch.deadline, effect)
         except PenstockError as error:
             if error.reason not in _GONE:
                 raise
             # One of the two nodes has old metadata. If it is this one, the next attempt finds nothing here either.
             text = f"node {info.leader} does not know partition {info.partition} of {batch.topic.name!r} yet"
             raise PenstockError(Reason.LEADER_NOT_AVAILABLE, text) from error
-        first = response.publish.records[0]  # the leader has appended them as one batch
         return new(Published, (first.offset, first.duplicate))
 
-    def _forward(self, batch: PublishBatch, channel: grpc.aio.Channel, _: float) -> Any:
-        records = batch.take()  # the request of a batch that has waited lacks them
-        request = batch.request if batch.records else part_of(batch.request, batch.partition, records)
-        forward = forward_pb2.ForwardPublishRequest(publish=request, topic_id=batch.topic.topic_id)
-        return self._stub_of(channel).ForwardPublish(forward, timeout=_time_left_s(batch.deadline))
+    def _may_multiplex(self, batch: PublishBatch, leader: int) -> bool:
+        """Whether a batch travels on the stream to its leader. A large one would hold up the others there."""
+        node = self._locator.image.nodes.get(leader)
+        return batch.size <= MULTIPLEXED_BYTES and node is not None and node.supported_level >= MULTIPLEXED_LEVEL
+
+    async def _send_multiplexed(self, batch: PublishBatch, channel: grpc.aio.Channel, _: float) -> pb.PublishedRecord:
+        """Send a batch to its leader, and return the position of its first record. The others follow it."""
+        timeout_s, request = _time_left_s(batch.deadline), _forward_request(batch).SerializeToString()
+        return pb.PublishedRecord.FromString(await self._streams.call(FORWARD_METHOD, request, channel, timeout_s))
+
+    async def _send_unary(self, batch: PublishBatch, channel: grpc.aio.Channel, _: float) -> pb.PublishedRecord:
+        """Like `_send_multiplexed`, by a call of its own."""
+        timeout_s, request = _time_left_s(batch.deadline), _forward_request(batch)
+        response = await self._stub_of(channel).ForwardPublish(request, timeout=timeout_s)
+        return cast("pb.PublishedRecord", response.publish.records[0])
+
+    async def append_multiplexed(self, data: bytes, timeout_s: float) -> bytes:
+        """Answer `_send_multiplexed` of another node."""
+        forward = forward_pb2.ForwardPublishRequest.FromString(data)
+        offset, duplicate = await self.append_here(forward.publish, forward.topic_id, timeout_s)
+        return pb.PublishedRecord(offset=offset, duplicate=duplicate).SerializeToString()
 
     async def append_here(
         self, request: pb.PublishRequest, topic_id: bytes, time_remaining_s: float | None
-    ) -> forward_pb2.ForwardPublishResponse:
+    ) -> Published:
         """Append the records that another node has passed on, to a partition that this node must lead."""
         size, deadline = request.ByteSize(), _deadline(time_remaining_s)
         await self.passed_on.hold(size)
         try:
             topic, _ = self._locator.known(topic_id, request.partition)
             own = PublishBatch(request, request.records[:], size, topic, min(deadline, loop_s() + self.limit_s))
-            response_of(own, await self._led.publish(own), (response := forward_pb2.ForwardPublishResponse()).publish)
-            return response
+            return await self._led.publish(own)
         finally:
             self.passed_on.remove(size, is_small=size <= SMALL_BYTES)
 
@@ -355,7 +377,8 @@ class LeaderForwardService(forward_pb2_grpc.ForwardServiceServicer):
         self, request: forward_pb2.ForwardPublishRequest, context: Context
     ) -> forward_pb2.ForwardPublishResponse:
         """Append on this node. Raises NOT_LEADER if it does not lead the partition."""
-        return await self._publisher.append_here(request.publish, request.topic_id, context.time_remaining())
+        published = await self._publisher.append_here(request.publish, request.topic_id, context.time_remaining())
+        return forward_pb2.ForwardPublishResponse(publish=response_of(request.publish, published))
 
     async def ForwardRead(  # noqa: N802  the generated name
         self, request: forward_pb2.ForwardReadRequest, context: Context
@@ -363,6 +386,13 @@ class LeaderForwardService(forward_pb2_grpc.ForwardServiceServicer):
         """Read on this node. Raises NOT_LEADER if it does not lead the partition."""
         del context
         return forward_pb2.ForwardReadResponse(batches=await self._reads.read_here(request))
+
+
+def _forward_request(batch: PublishBatch) -> forward_pb2.ForwardPublishRequest:
+    """Begin an attempt at another node: return its request, which must be sent without any further wait."""
+    records = batch.take()  # the request of a batch that has waited lacks them
+    request = batch.request if batch.records else part_of(batch.request, batch.partition, records)
+    return forward_pb2.ForwardPublishRequest(publish=request, topic_id=batch.topic.topic_id)
 
 
 def _deadline(time_remaining_s: float | None) -> float:

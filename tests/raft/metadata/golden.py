@@ -520,6 +520,16 @@ def history_17() -> World:
     return world
 
 
+def history_18() -> World:
+    """This level has no commands of its own. It is refused until all nodes support it."""
+    world = World.with_nodes(3, level=17)
+    world.supported_level = 18
+    for node_id in (1, 2, 3):
+        world.register(node_id)
+        world.do(raise_feature_level=pb.RaiseFeatureLevel(feature_level=18))
+    return world
+
+
 def _change_tiers(world: World) -> None:
     """Stale changes, which all have sequence 9, are refused. The other change of the same command is applied."""
     _set_tiers(world, _tier_change(world, "t", 2), _tier_change(world, "t", 0, sequence=1))
@@ -580,6 +590,7 @@ HISTORIES = {
     15: history_15,
     16: history_16,
     17: history_17,
+    18: history_18,
 }
 
 

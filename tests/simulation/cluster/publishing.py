@@ -4,11 +4,9 @@ import asyncio
 import contextlib
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
-from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
-from penstock.internal.v1.forward_pb2_grpc import ForwardServiceStub
 from penstock.node.services.records import publish
 from penstock.node.services.records.publish import PublishHandler
 from penstock.protocol.calls import answer_of
@@ -157,7 +155,8 @@ def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
     In some worlds nodes wait less than callers do, as with a low `produce_timeout_max_ms`. Otherwise a caller has
     nearly always left before it could hear what has become of its partitions.
     """
-    build, limit_s = publish.build, scheduler.rng("publish limit").choice(LIMITS_S)
+    build, forward_request = publish.build, publish._forward_request
+    limit_s = scheduler.rng("publish limit").choice(LIMITS_S)
 
     def host() -> str:
         return str(getattr(asyncio.get_running_loop(), "name", ""))
@@ -177,17 +176,15 @@ def watched(history: History, scheduler: Scheduler) -> Iterator[None]:
         history.attempts.append(Attempt(host(), _values(records), scheduler.now))
         return build(records, **more)
 
-    def stub(channel: Any) -> Any:
-        def forward(request: Any, **more: Any) -> Any:
-            history.attempts.append(Attempt(host(), _values(request.publish.records), scheduler.now))
-            return ForwardServiceStub(channel).ForwardPublish(request, **more)
-
-        return SimpleNamespace(ForwardPublish=forward)
+    def note_and_forward(batch: Any) -> Any:
+        request = forward_request(batch)
+        history.attempts.append(Attempt(host(), _values(request.publish.records), scheduler.now))
+        return request
 
     with (
         mock.patch.object(PublishHandler, "publish", handled(PublishHandler.publish)),
         mock.patch.object(PublishHandler, "append_here", handled(PublishHandler.append_here)),
         mock.patch.object(publish, "build", note_and_build),
-        mock.patch.object(publish, "forward_pb2_grpc", SimpleNamespace(ForwardServiceStub=stub)),
+        mock.patch.object(publish, "_forward_request", note_and_forward),
     ):
         yield

@@ -12,16 +12,25 @@ from google.protobuf.json_format import ParseDict
 from penstock.client.local.ports import free_ports
 from penstock.internal.v1 import forward_pb2 as forward
 from penstock.internal.v1 import forward_pb2_grpc
+from penstock.internal.v1.multiplex_pb2_grpc import add_MultiplexServiceServicer_to_server
+from penstock.node.cluster.multiplexer import MultiplexService
 from penstock.node.cluster.peers import channel_to
 from penstock.node.network import in_flight_limit
 from penstock.node.partitions import AppendRequest, AppendResult, Done
 from penstock.node.requests.locator import PartitionLocator
-from penstock.node.services.records.publish import LeaderForwardService, PublishHandler
+from penstock.node.services.records.publish import (
+    FORWARD_METHOD,
+    MULTIPLEXED_BYTES,
+    LeaderForwardService,
+    PublishHandler,
+)
 from penstock.node.services.rpc.status import ErrorStatusInterceptor
 from penstock.node.settings.config import Endpoint, NodeLimits
+from penstock.protocol.address import Address
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from penstock.raft.metadata.image import MetadataImage, PartitionInfo, TopicConfig, TopicInfo
+from penstock.raft.metadata.command import MULTIPLEXED_LEVEL
+from penstock.raft.metadata.image import MetadataImage, NodeInfo, PartitionInfo, TopicConfig, TopicInfo
 from penstock.v1 import producer_service_pb2 as pb
 from tests.node.cluster.forwarders import forwarder_over
 
@@ -39,6 +48,7 @@ class Leader(forward_pb2_grpc.ForwardServiceServicer):
         self.asked = 0
         self.refusals = [PenstockError(Reason.UNKNOWN_TOPIC, "no topic has this id")]
         self.published: list[pb.PublishRecord] = []
+        self.multiplexed = 0
 
     def on_unknown(self) -> None:
         """What happens then."""
@@ -54,15 +64,23 @@ class Leader(forward_pb2_grpc.ForwardServiceServicer):
         records = [pb.PublishedRecord(partition=0, offset=7)]
         return forward.ForwardPublishResponse(publish=pb.PublishResponse(records=records))
 
+    async def answer_multiplexed(self, data: bytes, timeout_s: float) -> bytes:
+        self.multiplexed += 1
+        response = await self.ForwardPublish(forward.ForwardPublishRequest.FromString(data), None)
+        return response.publish.records[0].SerializeToString()
 
-@pytest.fixture
-async def leader() -> Any:
+
+@pytest.fixture(params=[MULTIPLEXED_LEVEL - 1, MULTIPLEXED_LEVEL], ids=["unary", "multiplexed"])
+async def leader(request: pytest.FixtureRequest) -> Any:
     server, leader = grpc.aio.server(interceptors=(ErrorStatusInterceptor(),)), Leader()
+    add_MultiplexServiceServicer_to_server(MultiplexService({FORWARD_METHOD: leader.answer_multiplexed}), server)
+    node = NodeInfo(LEADER, 1, b"store", b"start", Address("h", 1), Address("p", 1), supported_level=request.param)
+    image = replace(IMAGE, nodes={LEADER: node})
     forward_pb2_grpc.add_ForwardServiceServicer_to_server(leader, server)
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
     async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
-        view, replicas = SimpleNamespace(image=IMAGE), SimpleNamespace(find=lambda key: None)
+        view, replicas = SimpleNamespace(image=image), SimpleNamespace(find=lambda key: None)
         locator = PartitionLocator(HERE, view, replicas, lambda: True)  # type: ignore[arg-type]  # what is asked of them
 
         def channel_to(node_id: int) -> grpc.aio.Channel:
@@ -71,6 +89,7 @@ async def leader() -> Any:
 
         leader.view, leader.publisher = view, PublishHandler(HERE, locator, forwarder_over(channel_to), NodeLimits())
         yield leader
+        await leader.publisher.close()
     await server.stop(None)
 
 
@@ -86,6 +105,14 @@ async def test_a_leader_that_has_not_heard_of_a_new_topic_is_asked_again(leader:
     response = await publish(leader)
     assert [record.offset for record in response.records] == [7]
     assert leader.asked == 2
+
+
+@pytest.mark.parametrize("size", [100, MULTIPLEXED_BYTES])
+async def test_only_small_batches_travel_on_the_stream_and_only_to_a_leader_that_takes_them(leader, size) -> None:
+    leader.refusals = []
+    await leader.publisher.publish(pb.PublishRequest(topic="t", records=[pb.PublishRecord(value=bytes(size))]), 60.0)
+    takes_them = leader.view.image.nodes[LEADER].supported_level == MULTIPLEXED_LEVEL
+    assert (leader.asked, leader.multiplexed) == (1, int(takes_them and size == 100))
 
 
 async def test_a_topic_that_is_deleted_meanwhile_is_unknown(leader: Any) -> None:
