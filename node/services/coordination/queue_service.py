@@ -11,7 +11,7 @@ from penstock.node.coordinators.queue.messages import ANSWER_BYTES, GONE, Settle
 from penstock.node.coordinators.queue.operations import check_count
 from penstock.node.guard.access.authorizer import PERMISSIONS
 from penstock.node.guard.quotas.interceptor import meter_of
-from penstock.node.guard.quotas.meter import QuotaManager
+from penstock.node.guard.quotas.meter import QuotaManager, QuotaMeter
 from penstock.node.guard.quotas.rules import CONSUMED
 from penstock.node.guard.quotas.throttling import PATIENCE_S, THROTTLE_KEY, debt_of, pause_of
 from penstock.node.network.addresses import host_of
@@ -52,6 +52,33 @@ def _keep_visible(items: MutableSequence[Any]) -> None:
         name = items[at] if isinstance(items[at], str) else items[at].topic
         if not permissions.may(OPERATION_DESCRIBE, RESOURCE_TYPE_TOPIC, name):
             del items[at]
+
+
+async def _within_quota(meter: QuotaMeter, context: Context, max_jobs: int, *, settles: bool) -> tuple[int, int]:
+    """Return the most jobs and bytes that a Take may get.
+
+    A client above its quota pauses first. If it has settlements, which must not wait, it gets no jobs instead.
+    """
+    max_bytes = meter.at_once(CONSUMED, ANSWER_BYTES)
+    if settles:
+        return 0 if debt_of(meter, CONSUMED)[0] else max_jobs, max_bytes
+    if pause_s := pause_of(meter, (CONSUMED,), min(PATIENCE_S, _timeout_s(context) / 2)):
+        context.set_trailing_metadata(((THROTTLE_KEY, str(round(1000 * pause_s))),))
+        await asyncio.sleep(pause_s)
+    return max_jobs, max_bytes
+
+
+def _of_queue(info: QueueInfo, queue_ids: Sequence[int], settlements: Sequence[Settlement]) -> list[Settlement]:
+    """Return the settlements that are of this queue, and not of an earlier one with its name (rule 58)."""
+    return [one for queue_id, one in zip(queue_ids, settlements, strict=True) if queue_id == info.queue_id]
+
+
+def _with_all_results(info: QueueInfo, queue_ids: Sequence[int], response: WorkerResponse) -> WorkerResponse:
+    """Return the response with the result GONE for each settlement that `_of_queue` has left out."""
+    if len(response.results) == len(queue_ids):
+        return response
+    results = iter(response.results)
+    return response._replace(results=[next(results) if one == info.queue_id else GONE for one in queue_ids])
 
 
 class QueueService:
@@ -95,26 +122,33 @@ class QueueService:
         began_s, (lease_ms, wait_ms) = loop_s(), check_take(request)
         queue_ids, settlements = settlements_of(request.settlements)
         topics = {topic.topic_id: topic.name for topic in self._topics(request.topics)}
-        max_jobs, max_bytes, meter = request.max_jobs or 1, ANSWER_BYTES, None
-        if self._quotas.measures or self._quotas.table():
-            meter = meter_of(self._quotas, context)
-            max_bytes = meter.at_once(CONSUMED, ANSWER_BYTES)
-            if settlements:
-                max_jobs = 0 if debt_of(meter, CONSUMED)[0] else max_jobs
-            elif pause_s := pause_of(meter, (CONSUMED,), min(PATIENCE_S, _timeout_s(context) / 2)):
-                context.set_trailing_metadata(((THROTTLE_KEY, str(round(1000 * pause_s))),))
-                await asyncio.sleep(pause_s)
+        meter = meter_of(self._quotas, context) if self._quotas.measures or self._quotas.table() else None
+        max_jobs, max_bytes = request.max_jobs or 1, ANSWER_BYTES
+        if meter is not None:
+            max_jobs, max_bytes = await _within_quota(meter, context, max_jobs, settles=bool(settlements))
+
         info = await self._queue_of(request.queue, queue_ids, request.queue_id)
         info = info or await self._changes.ensure(request.queue, QueueSettings(), _timeout_s(context))
+
         timeout_s, passed_ms = _timeout_s(context, MAX_TAKE_WAIT_MS / 1000), int(1000 * (loop_s() - began_s))
         wait_ms = min(wait_ms - passed_ms, int(1000 * max(timeout_s / 2, timeout_s - ANSWER_S)))
-        own = WorkerRequest(info.name, info.queue_id, request.worker or host_of(context.peer()), (), tuple(topics))
-        own = own._replace(max_jobs=max_jobs, max_bytes=max_bytes, lease_ms=lease_ms, is_busy=request.busy)
-        own = own if settlements or wait_ms <= 0 else own._replace(wait_ms=wait_ms)
-        response = await self._work(own, queue_ids, settlements, timeout_s)
+        own = WorkerRequest(
+            info.name,
+            info.queue_id,
+            request.worker or host_of(context.peer()),
+            _of_queue(info, queue_ids, settlements),
+            tuple(topics),
+            max_jobs=max_jobs,
+            max_bytes=max_bytes,
+            lease_ms=lease_ms,
+            wait_ms=0 if settlements else max(0, wait_ms),  # the results of settlements do not wait for jobs
+            is_busy=request.busy,
+        )
+        response = _with_all_results(info, queue_ids, await self._router.work(own, timeout_s))
         if meter is not None:
             meter.charge(CONSUMED, sum(job.size for job in response.jobs))
-        response = response._replace(waited_ms=response.waited_ms + passed_ms)
+        if passed_ms:
+            response = response._replace(waited_ms=response.waited_ms + passed_ms)
         return take_response(info.queue_id, response, topics, as_text=request.text, settings=info.settings)
 
     async def Settle(self, request: pb.SettleRequest, context: Context) -> pb.SettleResponse:  # noqa: N802
@@ -125,8 +159,8 @@ class QueueService:
         if info is None:
             check_name(self._locator.image, request.queue)
         else:
-            own = WorkerRequest(info.name, info.queue_id, "")
-            results = (await self._work(own, queue_ids, settlements, _timeout_s(context))).results
+            own = WorkerRequest(info.name, info.queue_id, "", _of_queue(info, queue_ids, settlements))
+            results = _with_all_results(info, queue_ids, await self._router.work(own, _timeout_s(context))).results
         return pb.SettleResponse(results=results)
 
     def _topics(self, names: Sequence[str]) -> list[TopicInfo]:
@@ -149,17 +183,6 @@ class QueueService:
             if any(other.queue_id in named for other in self._locator.image.queues.values() if other is not info):
                 raise PenstockError(Reason.INVALID_ARGUMENT, f"a receipt is of another queue than {name!r}")
         return info
-
-    async def _work(
-        self, request: WorkerRequest, queue_ids: Sequence[int], settlements: Sequence[Settlement], timeout_s: float
-    ) -> WorkerResponse:
-        """Pass on the settlements that are of this queue, and not of an earlier one with its name (rule 58)."""
-        own = [one for queue_id, one in zip(queue_ids, settlements, strict=True) if queue_id == request.queue_id]
-        response = await self._router.work(request._replace(settlements=own), timeout_s)
-        if len(own) == len(settlements):
-            return response
-        results = iter(response.results)
-        return response._replace(results=[next(results) if one == request.queue_id else GONE for one in queue_ids])
 
     async def FindQueueCoordinator(  # noqa: N802
         self, request: pb.FindQueueCoordinatorRequest, context: Context
