@@ -153,6 +153,7 @@ AIMS: dict[str, list[Part]] = {
         *_senders("senders-32"),
         *_senders("senders-128"),
         *_senders("senders-128", JETSTREAM),
+        *_senders("senders-128-keys", JETSTREAM),
     ],
     "500 members that commit offsets, by Kafka's protocol": [
         replace(_with_kafkas_client("commits-500", "records_s", 1.0), text="commits-500: commits/s of Kafka synced"),
@@ -175,12 +176,20 @@ AIMS: dict[str, list[Part]] = {
     ],
     "Kafka's own client (librdkafka), pointed at Penstock": [
         _with_kafkas_client("batch-64k", "mb_s", 5.0),
+        Part(
+            "batch-64k: bytes/s of those by gRPC",
+            ("penstock-kafka", "batch-64k", "mb_s"),
+            ((PRODUCT, "batch-64k", "mb_s"),),
+            0.7,
+            at_least=True,
+        ),
         _with_kafkas_client("batch-1024k", "mb_s", 2.0),
         _with_kafkas_client("small-rf3-all", "records_s", 1.5),
         _with_kafkas_client("open-5k", "p99_ms", 0.25, at_least=False),
         _with_kafkas_client("consume-batches", "records_s", 1.0),
     ],
     "50 workers of a queue that take 20 jobs at a time": [*_queue(KAFKA), *_queue(JETSTREAM)],
+    "the same workers with one job at a time": [_ratio("queue-1", "records_s", JETSTREAM, 0.8, at_least=True)],
     "a worker that waits for a job": [
         Part(
             "queue-wait: p50 of a consumer's",

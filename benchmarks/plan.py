@@ -23,6 +23,9 @@ QUICK_LEFT_OUT = {
     "one-100b": "much like small-rf3-all",
     "one-1k": "much like batch-64k",
     "batch-256k": "lies between its neighbours",
+    "batch-64k-not-idempotent": "only explains batch-64k",
+    "senders-128": "senders-128-keys is the harder case",
+    "empty-calls-128": "only explains senders-128",
     "tail-5k": "much like open-5k",
     "open-5k-keyless": "for the comparison with Kafka, whose JVMs are not warm in this form",
     "partitions-10": "much like open-5k",
@@ -37,7 +40,7 @@ QUICK_LEFT_OUT = {
 """Workloads that `make bench` leaves out to save time, and why they matter least."""
 WITH_TRANSACTIONS = (PRODUCT, "kafka", "kafka-synced")
 """The systems that can do the workloads of the kinds ROUNDS. The others have no transactions to compare with."""
-PRODUCT_ONLY = ("tail-wait", "queue-wait")
+PRODUCT_ONLY = ("tail-wait", "queue-wait", "empty-calls-128")
 """Workloads that are compared with each other, not between systems."""
 START_S = 8.0
 """First estimate of how long a cluster takes to start and stop."""
@@ -87,7 +90,7 @@ def can(system: str, workload: Workload) -> bool:
     """Whether a system can run a workload."""
     if workload.name in PRODUCT_ONLY:
         return system == PRODUCT
-    if workload.kind == "commits":
+    if workload.kind == "commits" or not workload.idempotent:
         return system in KAFKA_PROTOCOL
     if workload.kind in ("senders", "producers", "queue"):
         return system != CEILING

@@ -98,6 +98,10 @@ class Workload:
     """The most jobs that a worker takes at a time."""
     keys: int = 0
     """For `senders`: each record has one of this many keys, drawn at random, which chooses its partition. 0: no key."""
+    empty_calls: bool = False
+    """For `senders` on Penstock: each call is a health check, which shows what gRPC alone costs."""
+    idempotent: bool = True
+    """For Kafka's clients. An idempotent producer has at most five requests in flight on a connection."""
 
     def to_json(self) -> dict[str, Any]:
         """As a JSON object."""
@@ -151,6 +155,7 @@ def workloads(*, short: bool) -> list[Workload]:
         one,
         replace(counted(one, 300_000), name="one-1k", record_bytes=KIB),
         *(replace(large, name=f"batch-{size // KIB}k", batch_bytes=size) for size in (64 * KIB, 256 * KIB, 1024 * KIB)),
+        replace(large, name="batch-64k-not-idempotent", idempotent=False),
         # (d) many partitions, the same total rate
         replace(timed(paced, 2_000), name="partitions-10"),
         replace(timed(paced, 2_000), name="partitions-1000", partitions=1_000),
@@ -169,6 +174,7 @@ def workloads(*, short: bool) -> list[Workload]:
         # (h) many clients. The buffers are small, so that they hold only a part of the records.
         *(replace(many, name=f"senders-{clients}", clients=clients) for clients in (1, 32, 128)),
         replace(many, name="senders-128-keys", clients=128, keys=1_000),
+        replace(many, name="empty-calls-128", clients=128, empty_calls=True),
         replace(many, name="commits-500", kind="commits", partitions=10, clients=500, records=20_000),
         replace(counted(producers, 600_000), buffer_bytes=1024 * KIB),
         # (i) queues: a backlog, and how soon a waiting worker has a new job, beside a waiting consumer

@@ -13,10 +13,13 @@ from benchmarks.workloads import Workload
 from penstock.v1.producer_service_pb2 import PublishRecord, PublishRequest
 
 METHOD = "/penstock.v1.ProducerService/Publish"
+HEALTH_CHECK = "/grpc.health.v1.Health/Check"
 
 
 def drive(bootstrap: str, workload: Workload) -> Load:
     """Run the workload. Raises ClientError if a call fails."""
+    if workload.empty_calls:
+        return PUBLISH_CLIENT.drive(bootstrap, {**workload.to_json(), "method": HEALTH_CHECK, "requests": [""]})
     value = payload(workload)
     records = [PublishRecord(key=b"key-%d" % key, value=value) for key in range(workload.keys)]
     requests = [PublishRequest(topic=workload.name, records=[one]) for one in records or [PublishRecord(value=value)]]

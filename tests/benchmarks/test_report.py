@@ -123,7 +123,7 @@ def test_senders_are_judged_by_both_protocols() -> None:
     rates = {"penstock": 2000, "penstock-kafka": 1000, "kafka-synced": 1000, "jetstream-synced": 4000}
     runs = [run(system, "senders-128", 1, rate=rate) for system, rate in rates.items()]
     judged = judge(Summary(results([workload("senders-128", "senders")], runs)))
-    assert [entry.text for entry in judged if entry.part.startswith("senders-128")] == [
+    assert [entry.text for entry in judged if entry.part.startswith("senders-128:")] == [
         "reached: 2.00",
         "not reached: 1.00 instead of above 1.00",
         "not reached: 0.50 instead of above 1.00",

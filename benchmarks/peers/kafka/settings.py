@@ -29,7 +29,7 @@ def producer_settings(bootstrap: str, workload: Workload) -> Settings:
         "bootstrap.servers": bootstrap,
         "log_level": ERRORS,
         "acks": "all" if workload.acks == ACKS_ALL else "1",
-        "enable.idempotence": workload.acks == ACKS_ALL,
+        "enable.idempotence": workload.idempotent and workload.acks == ACKS_ALL,
         "compression.type": "none",
         "linger.ms": workload.linger_ms,
         "batch.size": workload.batch_bytes if workload.fixed_batches else DEFAULT_BATCH_BYTES,
