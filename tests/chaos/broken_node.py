@@ -1,14 +1,14 @@
 """`penstockd` with deliberate bugs of `make mutants` built in: python -m tests.chaos.broken_node MUTANT… -- start …"""
 
 import sys
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, ExitStack
 from functools import partial
-from unittest import mock
 
 from penstock.node import main as penstockd
 from penstock.raft import cluster, journal
 from tests.chaos import broken_dropping, broken_groups, broken_queues, broken_store
+from tests.mutation import Mutant, applied
 from tests.node.partitions.followers.mutants import CHANGES
 from tests.simulation.cluster import mutants as whole
 from tests.simulation.consensus import mutants as consensus
@@ -21,13 +21,8 @@ PLACES: Mapping[str, tuple[object, str]] = {
 """Where a node takes the class from that a mutant of consensus replaces."""
 
 
-@contextmanager
-def _replace(mutant: consensus.Mutant) -> Iterator[None]:
-    with ExitStack() as broken:
-        for what, kind in mutant.options.items():
-            owner, name = PLACES[what]
-            broken.enter_context(mock.patch.object(owner, name, kind))
-        yield
+def _replace(mutant: Mutant) -> AbstractContextManager[None]:
+    return applied(*((*PLACES[what], kind) for what, kind in mutant.worlds.options.items()))
 
 
 BUGS = {**broken_dropping.BUGS, **broken_groups.BUGS, **broken_queues.BUGS, **broken_store.BUGS}

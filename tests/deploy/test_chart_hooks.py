@@ -5,7 +5,7 @@ import pytest
 from deploy.helm.penstock.files import hooks
 from deploy.helm.penstock.files.hooks import judge_stop, obstacles, parse_metrics, size_bytes
 from penstock.node.cluster.node_admin import check_downtime
-from tests.node.services.health.mutants import Mutant
+from tests.mutation import SourceMutant
 from tests.raft.metadata.metadata_world import World
 
 
@@ -98,15 +98,17 @@ def test_sizes_are_compared_by_what_they_mean():
 STRANDS = test_votes_and_replicas_keep_a_node_and_so_does_silence
 CANNOT_ASK = test_a_node_that_cannot_ask_goes_by_the_metrics_of_all
 MUTANTS = [
-    Mutant(STRANDS, hooks, "obstacles", 'if broker["voter"]', "if False"),
-    Mutant(STRANDS, hooks, "obstacles", 'not metrics[node_id].get("penstock_serving")', "False"),
-    Mutant(STRANDS, hooks, "obstacles", '"penstock_replicas"', "'penstock_replicas{role=\"leader\"}'"),
-    Mutant(CANNOT_ASK, hooks, "judge_stop", "bool(nodes) and ", ""),
-    Mutant(test_a_node_that_can_never_be_spared_waits_only_for_the_others, hooks, "judge_stop", "is_whole and ", ""),
-    Mutant(test_other_objections_hold_whatever_the_metrics_say, hooks, "judge_stop", "BY_DESIGN.search", "bool"),
+    SourceMutant(STRANDS, hooks, "obstacles", 'if broker["voter"]', "if False"),
+    SourceMutant(STRANDS, hooks, "obstacles", 'not metrics[node_id].get("penstock_serving")', "False"),
+    SourceMutant(STRANDS, hooks, "obstacles", '"penstock_replicas"', "'penstock_replicas{role=\"leader\"}'"),
+    SourceMutant(CANNOT_ASK, hooks, "judge_stop", "bool(nodes) and ", ""),
+    SourceMutant(
+        test_a_node_that_can_never_be_spared_waits_only_for_the_others, hooks, "judge_stop", "is_whole and ", ""
+    ),
+    SourceMutant(test_other_objections_hold_whatever_the_metrics_say, hooks, "judge_stop", "BY_DESIGN.search", "bool"),
 ]
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
-def test_a_broken_rule_is_noticed(mutant, monkeypatch):
-    mutant.check(monkeypatch)
+def test_a_broken_rule_is_noticed(mutant):
+    mutant.check()

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from tests.node.partitions.replication import schedule
-from tests.node.partitions.replication.invariants import Violation
 from tests.node.partitions.replication.steps import Step, do, parse
 from tests.node.partitions.replication.world import Limits, World
+from tests.violation import Violation
 
 __all__ = ["Result", "from_json", "plan_of", "run", "to_json"]
 
@@ -58,7 +58,7 @@ class Schedules:
                     do(world, step)
         except Violation as violation:
             _, _, text = str(violation).partition(" ")
-            return f"{violation.number}: {text}"
+            return f"{violation.invariant}: {text}"
         except Exception:  # noqa: BLE001  what the product raises is a failure too
             return traceback.format_exc()
         return None

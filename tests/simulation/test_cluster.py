@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from penstock.node.partitions.cleanup import cleaner
+from tests.mutation import Mutant, caught
 from tests.simulation.cluster import World, cleaning, run
-from tests.simulation.cluster.mutants import MUTANTS, Mutant, caught
+from tests.simulation.cluster.mutants import MUTANTS
 from tests.simulation.cluster.plan import options_of
 
 ROOT = Path(__file__).parents[2]

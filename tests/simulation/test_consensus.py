@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.mutation import caught
 from tests.simulation.consensus import from_json, plan_of, run, to_json
-from tests.simulation.consensus.mutants import MUTANTS, caught
+from tests.simulation.consensus.mutants import MUTANTS
 from tests.simulation.consensus.options import PROFILES, Options, profile_of
 from tests.simulation.consensus.world import World
 
@@ -74,7 +75,7 @@ def test_a_plan_survives_json_and_runs_with_actions_left_out() -> None:
 
 def test_a_failing_world_says_what_is_violated_and_records_its_steps() -> None:
     mutant = next(mutant for mutant in MUTANTS if mutant.name == "ForgetfulJournal")
-    result = run(0, record=True, options=Options.of(0, **mutant.options))
+    result = run(0, record=True, options=Options.of(0, **mutant.worlds.options))
     assert result.failure is not None
     assert result.failure.startswith("VoteIsDurable: ")
     assert result.lines

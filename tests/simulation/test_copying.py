@@ -2,8 +2,9 @@
 
 import pytest
 
+from tests.mutation import Mutant, caught
 from tests.simulation.copying import run
-from tests.simulation.copying.mutants import MUTANTS, Mutant, caught
+from tests.simulation.copying.mutants import MUTANTS
 
 SEEDS = 20
 CHUNK = 5

@@ -2,8 +2,9 @@
 
 import pytest
 
+from tests.mutation import Mutant, caught
 from tests.simulation.damage import run
-from tests.simulation.damage.mutants import MUTANTS, Mutant, caught
+from tests.simulation.damage.mutants import MUTANTS
 from tests.simulation.damage.plan import SCENES
 
 

@@ -14,15 +14,15 @@ from penstock.node.partitions import Partition
 from penstock.node.partitions.replication.leader import LeaderCore, LogStartTracker
 from penstock.node.requests.queues import trimmer
 from penstock.node.requests.queues.leader_reads import LeaderReads
-from penstock.node.requests.queues.router import FIND_HOLDS, QueueRouter
+from penstock.node.requests.queues.router import QueueRouter
 from penstock.node.requests.queues.trimmer import FinishedRecordTrimmer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 from penstock.v1 import topic_service_pb2
+from tests.mutation import Edit
 from tests.simulation.cluster.consensus import RAFT_PORT
 from tests.simulation.finishing import AT_ONCE, DEAD, ROUNDS_S, TOPIC, FinishingWorld, failure_of
-from tests.simulation.members.mutants import _rewritten
 from tests.simulation.queues.plan import in_small
 
 
@@ -416,9 +416,7 @@ def test_rule_82_records_go_when_all_queues_have_finished_them_and_never_before(
 @pytest.mark.parametrize("name", MUTANTS)
 def test_each_mutant_of_rule_82_is_caught(name, monkeypatch):
     script, change = MUTANTS[name]
-    owner, function, mutated = _rewritten(*change)
-    monkeypatch.setattr(owner, function, mutated)
-    monkeypatch.setattr(FIND_HOLDS, "handler", holds.find_holds)
+    Edit(*change).apply_with(monkeypatch)
     assert "AssertionError" in (failure_of(script) or "")
 
 

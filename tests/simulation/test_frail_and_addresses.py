@@ -4,10 +4,10 @@ from types import ModuleType
 
 import pytest
 
+from tests.mutation import Mutant, caught
 from tests.simulation import addresses, frail
 from tests.simulation.addresses import mutants as of_addresses
 from tests.simulation.frail import mutants as of_frail
-from tests.simulation.transactions.mutants import Mutant
 
 SEED = 1
 
@@ -25,6 +25,6 @@ def test_a_world_ends_well(worlds: ModuleType, fact: str) -> None:
     [pytest.param(table, mutant, id=mutant.name) for table in (of_frail, of_addresses) for mutant in table.MUTANTS],
 )
 def test_a_deliberate_bug_is_caught(table: ModuleType, mutant: Mutant) -> None:
-    seed = table.caught(mutant, range(mutant.first_seed, mutant.budget))
+    seed = caught(mutant, range(mutant.first_seed, mutant.budget))
     assert seed is not None
     assert table.run(seed).failure is None

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.mutation import caught
 from tests.simulation import lasting
 from tests.simulation.lasting import mutants
 from tests.simulation.lasting.plan import KINDS
@@ -22,13 +23,15 @@ def test_a_world_ends_well(seed):
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", mutants.MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_caught(mutant):
-    assert mutants.caught(mutant, range(mutant.first_seed, mutant.first_seed + mutant.budget)) is not None
+    assert caught(mutant) is not None
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("mutant", {one.plan: one for one in mutants.HEALING}.values(), ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize(
+    "mutant", {one.worlds.plan: one for one in mutants.HEALING}.values(), ids=lambda mutant: mutant.name
+)
 def test_the_faults_that_show_a_deliberate_bug_are_healed_without_it(mutant):
-    assert mutants.scripted(mutant, 0) is None
+    assert mutant.failure_of(0) is None
 
 
 def _scraped():

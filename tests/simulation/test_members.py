@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 
+from tests.mutation import caught
 from tests.simulation import members
 from tests.simulation.members import mutants
 from tests.simulation.members.kafka_python import KafkaPython
@@ -26,6 +27,6 @@ def test_no_partition_has_two_owners_or_stays_unread_and_no_healthy_member_is_re
 
 @pytest.mark.parametrize("mutant", mutants.MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_caught(mutant):
-    seed = mutants.caught(mutant, range(mutant.first_seed, mutant.first_seed + NEAR))
+    seed = caught(mutant, range(mutant.first_seed, mutant.first_seed + NEAR))
     assert seed is not None
     assert members.run(seed).failure is None

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.mutation import caught
 from tests.simulation import mirror
 from tests.simulation.mirror import mutants
 from tests.simulation.mirror.scripts import SCRIPTS, SEEDS
@@ -140,7 +141,7 @@ def test_a_planned_switch_loses_nothing_and_repeats_nothing_there_and_back():
 
 @pytest.mark.parametrize("mutant", mutants.MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_caught(mutant):
-    assert mutants.caught(mutant, [mutant.first_seed]) is not None
+    assert caught(mutant, [mutant.first_seed]) is not None
 
 
 @pytest.mark.long

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.mutation import caught
 from tests.simulation import outcomes
 from tests.simulation.outcomes import mutants
 from tests.simulation.outcomes.caller import METHODS
@@ -29,4 +30,4 @@ def test_a_world_ends_well(seed):
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", mutants.MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_caught(mutant):
-    assert mutants.caught(mutant, range(mutant.budget)) is not None
+    assert caught(mutant, range(mutant.budget)) is not None

@@ -2,8 +2,9 @@
 
 import pytest
 
+from tests.mutation import caught
 from tests.simulation.cluster import run
-from tests.simulation.cluster.publishing_mutants import MUTANTS, caught
+from tests.simulation.cluster.publishing_mutants import MUTANTS
 
 
 @pytest.mark.long

@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 
 from penstock.node.coordinators.queue import operations
+from tests.mutation import Edit, caught
 from tests.simulation import queues
-from tests.simulation.members.mutants import _rewritten
 from tests.simulation.queues import mutants, queueing
 
 RARE_SEED = 30
@@ -58,11 +58,11 @@ def test_the_same_holds_in_whole_clusters(seeds):
     [pytest.param(one, id=one.name, marks=LONG if one.first_seed > RARE_SEED else ()) for one in mutants.MUTANTS],
 )
 def test_a_deliberate_bug_is_caught(mutant):
-    seed = mutants.caught(mutant, range(mutant.first_seed, mutant.first_seed + mutant.budget))
+    seed = caught(mutant)
     assert seed is not None
     assert queues.run(seed).failure is None
 
 
 def test_a_backup_that_skips_a_job_between_its_pages_is_caught(monkeypatch):
-    monkeypatch.setattr(*_rewritten(operations, "read_state", "jobs[room].offset,", "jobs[room].offset + 1,"))
+    Edit(operations, "read_state", "jobs[room].offset,", "jobs[room].offset + 1,").apply_with(monkeypatch)
     assert any("a backup lacks" in (queues.run(seed).failure or "") for seed in range(100))

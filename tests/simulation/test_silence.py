@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.mutation import caught
 from tests.simulation import silence
 from tests.simulation.silence import mutants
 from tests.simulation.silence.world import KINDS
@@ -18,4 +19,4 @@ def test_a_world_ends_well(seed):
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", mutants.MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_caught(mutant):
-    assert mutants.caught(mutant, range(mutant.first_seed, mutant.budget, len(KINDS))) is not None
+    assert caught(mutant, range(mutant.first_seed, mutant.budget, len(KINDS))) is not None

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.mutation import caught
 from tests.simulation import store
 from tests.simulation.store import mutants
 from tests.simulation.store.plan import THEMES
@@ -31,11 +32,8 @@ def test_more_worlds():
 @pytest.mark.parametrize("name", QUICK)
 def test_a_deliberate_bug_is_caught(name):
     (mutant,) = (one for one in mutants.MUTANTS if one.name == name)
-    assert mutants.caught(mutant, range(60)) is not None
+    assert caught(mutant, range(60)) is not None
 
 
-def test_each_mutant_fits_the_source_and_each_rule_has_one():
-    for mutant in mutants.MUTANTS:
-        with mutant.apply():
-            pass
-    assert {mutant.number for mutant in mutants.MUTANTS} >= set(range(1, 10))
+def test_each_rule_has_a_mutant():
+    assert {mutant.rule for mutant in mutants.MUTANTS} >= {f"store {number}" for number in range(1, 10)}

@@ -2,8 +2,9 @@
 
 import pytest
 
+from tests.mutation import caught
 from tests.simulation import tiering
-from tests.simulation.tiering.mutants import MUTANTS, caught
+from tests.simulation.tiering.mutants import MUTANTS
 
 FACTS = ("moves of records off a disk", "reads from the tier", "reads of queues from the tier", "objects deleted")
 
@@ -26,4 +27,4 @@ def test_health_tells_of_a_fault_that_stays():
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_deliberate_bug_is_caught(mutant):
-    assert caught(mutant, range(mutant.first_seed, mutant.first_seed + mutant.budget)) is not None
+    assert caught(mutant) is not None

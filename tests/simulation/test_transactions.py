@@ -11,9 +11,10 @@ import pytest
 from penstock.node.coordinators.transaction.records import TransactionStateTable
 from penstock.protocol import count_limits
 from penstock.protocol.reasons import Reason
+from tests.mutation import Mutant, caught
 from tests.simulation.transactions import crowded, from_json, new_world, plan_of, run, to_json
 from tests.simulation.transactions.grouping import GROUP
-from tests.simulation.transactions.mutants import MUTANTS, Mutant, caught
+from tests.simulation.transactions.mutants import MUTANTS
 from tests.simulation.transactions.plan import CALM
 
 ROOT = Path(__file__).parents[2]
@@ -92,4 +93,4 @@ def test_rule_31_a_replaced_coordinator_tells_no_old_position() -> None:
     [pytest.param(one, id=one.name, marks=[] if one.name in QUICK_MUTANTS else pytest.mark.long) for one in MUTANTS],
 )
 def test_every_mutant_is_caught(mutant: Mutant) -> None:
-    assert caught(mutant, range(mutant.first_seed, mutant.first_seed + mutant.budget)) is not None
+    assert caught(mutant) is not None

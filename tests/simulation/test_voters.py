@@ -10,9 +10,9 @@ import pytest
 
 from penstock.node.cluster.controller.voter_changes import ChangeStep, RecordVoterRemoved, next_change
 from penstock.raft.metadata.image import MetadataImage
-from tests.simulation.consensus.invariants import Violation
 from tests.simulation.consensus.options import Options
 from tests.simulation.consensus.world import World
+from tests.violation import Violation
 
 SEEDS = 20
 

@@ -15,9 +15,10 @@ from penstock.raft.metadata.image import NO_LEADER
 from tests.node.partitions.replication.disk import Disk
 from tests.node.partitions.replication.fair import settle
 from tests.node.partitions.replication.invariants import NAMES
-from tests.node.partitions.replication.mutants import Mutant, violation_of
+from tests.node.partitions.replication.mutants import ReplicationMutant, violation_of
 from tests.node.partitions.replication.steps import Step, do, parse
-from tests.node.partitions.replication.world import Limits, Violation, World
+from tests.node.partitions.replication.world import Limits, World
+from tests.violation import Violation
 
 FOLDER = Path(__file__).parent
 ONLY_MUTANT = "mutant: "
@@ -87,11 +88,11 @@ def _is_kind(world: World, step: Step, kind: str) -> bool:
     return message is not None and message.kind == kind
 
 
-def play_mutant(trace: Trace, mutant: Mutant) -> Violation | None:
+def play_mutant(trace: Trace, mutant: ReplicationMutant) -> Violation | None:
     """What the schedule violates with the rule broken."""
-    with mutant.apply() as build:
+    with mutant.apply():
         steps = [parse(text.removeprefix(ONLY_MUTANT))[0] for text in trace.steps]
-        return violation_in(new_world(build), steps, with_settle=mutant.liveness)
+        return violation_in(new_world(mutant.build), steps, with_settle=mutant.liveness)
 
 
 def violation_in(world: World, steps: Iterable[Step], *, with_settle: bool) -> Violation | None:

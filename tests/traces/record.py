@@ -12,7 +12,7 @@ from contextlib import nullcontext
 from dataclasses import replace
 
 from tests.node.partitions.replication import moving, schedule
-from tests.node.partitions.replication.mutants import MUTANTS, Mutant, violation_of
+from tests.node.partitions.replication.mutants import MUTANTS, ReplicationMutant, violation_of
 from tests.node.partitions.replication.steps import Step, describe, do, parse
 from tests.node.partitions.replication.world import NODES, World
 from tests.traces.player import FOLDER, ONLY_MUTANT, Trace, end_of, new_world, violation_in
@@ -29,7 +29,7 @@ def minimize(build: Build, steps: Sequence[Step], number: str) -> list[Step]:
     def try_out(candidate: Iterable[Step]) -> list[Step] | None:
         world = new_world(build)
         violation = violation_in(world, candidate, with_settle=with_settle)
-        if violation is None or violation.number != number:
+        if violation is None or violation.invariant != number:
             return None
         return [step for step in world.trace if step != SETTLE]
 
@@ -99,10 +99,10 @@ def find(
     for seed in seeds:
         world = build()
         violation = violation_of(lambda world=world, seed=seed: run(world, seed))  # type: ignore[misc]
-        if violation is not None and wanted(violation.number) and _by_steps(world, violation.number):
+        if violation is not None and wanted(violation.invariant) and _by_steps(world, violation.invariant):
             started = [Step("exchange", NODES), *world.trace]
-            shortest = [minimize(build, steps, violation.number) for steps in (world.trace, started)]
-            found.append((min(filter(None, shortest), key=len), violation.number, seed))
+            shortest = [minimize(build, steps, violation.invariant) for steps in (world.trace, started)]
+            found.append((min(filter(None, shortest), key=len), violation.invariant, seed))
             print(f"seed {seed}: {violation} ({len(found[-1][0])} steps)", file=sys.stderr)
             if len(found) >= most:
                 break
@@ -145,12 +145,13 @@ def main() -> None:
     _record(mutant, options)
 
 
-def _record(mutant: Mutant | None, options: argparse.Namespace) -> None:
+def _record(mutant: ReplicationMutant | None, options: argparse.Namespace) -> None:
     def wanted(number: str) -> bool:
-        return number == options.invariant if options.invariant else mutant is None or mutant.shows(number)
+        return number == options.invariant if options.invariant else mutant is None or mutant.is_shown_by(number)
 
     seeds = range(options.first, options.first + options.seeds) if options.seed is None else [options.seed]
-    with mutant.apply() if mutant is not None else nullcontext(World) as build:
+    with mutant.apply() if mutant is not None else nullcontext():
+        build = mutant.build if mutant is not None else World
         run = mutant.run if mutant is not None else moving.run if options.moving else schedule.run
         steps, number, seed = find(build, run, wanted, seeds, options.most)
     if mutant is None:  # on the real code the end is what the steps violate, until that is mended

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.node.partitions.replication.mutants import MUTANTS, Mutant
+from tests.node.partitions.replication.mutants import MUTANTS, ReplicationMutant
 from tests.traces import record
 from tests.traces.player import ONLY_MUTANT, Trace, TraceError, all_traces, play, play_mutant
 
@@ -25,7 +25,7 @@ def test_passes_on_the_real_code(name: str) -> None:
 def test_fails_with_its_mutant(name: str, mutant: str) -> None:
     violation = play_mutant(TRACES[name], BY_NAME[mutant])
     assert violation is not None
-    assert violation.number == TRACES[name].mutants[mutant]
+    assert violation.invariant == TRACES[name].mutants[mutant]
 
 
 @pytest.mark.parametrize("name", TRACES)
@@ -37,7 +37,7 @@ def test_says_what_it_is(name: str) -> None:
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_every_mutant_has_a_trace(mutant: Mutant) -> None:
+def test_every_mutant_has_a_trace(mutant: ReplicationMutant) -> None:
     assert mutant.traces
     assert all(mutant.name in TRACES[name].mutants for name in mutant.traces)
 
@@ -88,12 +88,12 @@ def test_a_step_is_written_in_one_way() -> None:
 
 def test_the_recorder_turns_a_seed_that_shows_a_mutant_into_a_short_trace() -> None:
     mutant = BY_NAME["14 duplicates answered"]
-    with mutant.apply() as build:
-        steps, number, _ = record.find(build, mutant.run, mutant.shows, range(20), most=1)
+    with mutant.apply():
+        steps, number, _ = record.find(mutant.build, mutant.run, mutant.is_shown_by, range(20), most=1)
     texts, end = record.written(steps)
     trace = Trace("found", mutant.rule, "-", "-", {mutant.name: number}, texts, end)
     play(trace)
     violation = play_mutant(trace, mutant)
     assert violation is not None
-    assert violation.number == "I9"
+    assert violation.invariant == "I9"
     assert len(steps) < 15

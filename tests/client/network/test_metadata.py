@@ -12,7 +12,7 @@ from penstock.protocol.reasons import Reason
 from penstock.v1.cluster_service_pb2 import ClusterMetadata
 from tests.client.conftest import until
 from tests.client.reference_server import Cluster
-from tests.source_mutants import mutant_of
+from tests.mutation import mutant_of
 
 
 async def test_a_refresh_that_no_broker_answered_is_repeated_soon(

@@ -28,7 +28,7 @@ from penstock.client.blocking import Admin, Producer
 from penstock.client.tables import reading, scan
 from penstock.testing import LocalBroker
 from tests.client.tables.samples import send
-from tests.source_mutants import mutant_of
+from tests.mutation import mutant_of
 
 
 @pytest.fixture

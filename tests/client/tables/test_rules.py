@@ -8,7 +8,7 @@ from penstock.client.tables import avro, json_values, latest, rows, scan
 from penstock.client.tables.options import TableConfig
 from tests.client.tables import test_rows
 from tests.client.tables.samples import record
-from tests.source_mutants import mutant_of
+from tests.mutation import mutant_of
 
 
 def test_a_range_has_its_start_and_not_its_end():

@@ -15,8 +15,8 @@ from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
 from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Shell, until
+from tests.mutation import SourceMutant
 from tests.names import new_name
-from tests.node.services.health.mutants import Mutant
 from tests.nodes import formatted, running
 
 pytestmark = pytest.mark.long
@@ -170,7 +170,7 @@ def test_a_group_that_starts_meanwhile_fails_the_restore_until_it_is_repeated(
     assert (kept(admin, topic)[0], offsets(admin, topic)) == (10, {0: 4})
 
 
-def test_a_restore_that_does_not_look_at_groups_first_is_noticed(bootstrap, shell, admin, topic, restore, monkeypatch):
+def test_a_restore_that_does_not_look_at_groups_first_is_noticed(bootstrap, shell, admin, topic, restore):
     test = test_a_restore_beside_a_running_group_changes_nothing
-    mutant = Mutant(test, RestoreJob, "_plan_groups", "if problems:", "if False:")
-    mutant.check(monkeypatch, bootstrap, shell, admin, topic, restore)
+    mutant = SourceMutant(test, RestoreJob, "_plan_groups", "if problems:", "if False:")
+    mutant.check(bootstrap, shell, admin, topic, restore)

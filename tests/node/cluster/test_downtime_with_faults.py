@@ -4,7 +4,7 @@ import pytest
 
 from penstock.node.cluster import downtime_checks
 from penstock.node.cluster.downtime_checks import KnownFaults, objections
-from tests.node.services.health.mutants import Mutant
+from tests.mutation import SourceMutant
 from tests.raft.metadata.metadata_world import World
 
 
@@ -68,44 +68,46 @@ def test_the_only_heir_of_a_leader_with_a_fault_must_stay():
 
 
 MUTANTS = [
-    Mutant(
+    SourceMutant(
         test_a_leader_that_nobody_reaches_may_stop_and_nobody_else,
         downtime_checks,
         "_objection",
         "info.isr + info.elr",
         "info.isr",
     ),
-    Mutant(
+    SourceMutant(
         test_it_may_stop_if_its_partition_refuses_writes_anyway,
         downtime_checks,
         "_objection",
         "is_at_fault and info.copies(info.isr) < minimum",
         "False",
     ),
-    Mutant(
+    SourceMutant(
         test_it_must_stay_if_nobody_else_has_all_records,
         downtime_checks,
         "_objection",
         "info.isr + info.elr",
         "info.replicas",
     ),
-    Mutant(
+    SourceMutant(
         test_the_voter_between_two_that_do_not_reach_each_other_must_stay,
         downtime_checks,
         "_quorum_objection",
         "faults.linked(rest)",
         "rest",
     ),
-    Mutant(
+    SourceMutant(
         test_the_replica_between_two_that_do_not_reach_each_other_must_stay,
         downtime_checks,
         "_objection",
         "faults.linked(rest)",
         "rest",
     ),
-    Mutant(test_the_last_replica_without_damage_must_stay, downtime_checks, "_objection", "gone | lacking", "gone"),
-    Mutant(test_an_unfit_node_is_not_counted_on, downtime_checks, "objections", ", *faults.unfit", ""),
-    Mutant(
+    SourceMutant(
+        test_the_last_replica_without_damage_must_stay, downtime_checks, "_objection", "gone | lacking", "gone"
+    ),
+    SourceMutant(test_an_unfit_node_is_not_counted_on, downtime_checks, "objections", ", *faults.unfit", ""),
+    SourceMutant(
         test_the_only_heir_of_a_leader_with_a_fault_must_stay,
         downtime_checks,
         "objections",
@@ -116,5 +118,5 @@ MUTANTS = [
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
-def test_a_broken_rule_is_noticed(mutant, monkeypatch):
-    mutant.check(monkeypatch)
+def test_a_broken_rule_is_noticed(mutant):
+    mutant.check()

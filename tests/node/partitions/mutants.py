@@ -1,10 +1,6 @@
 """The table of deliberate bugs of transactions in a partition: each rule that the partition keeps, taken away."""
 
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
 from typing import Any
-from unittest import mock
 
 from penstock.node.partitions import Partition, producer_state
 from penstock.node.partitions.participant import Ended, PartitionTransactionManager
@@ -19,42 +15,13 @@ from penstock.node.partitions.transactions import (
 )
 from penstock.protocol.batch import BatchHeader
 from penstock.storage.producers import ACCEPT, SequenceRefusal, Verdict
-from tests.node.partitions.world import Violation, run
-
-Patch = tuple[Any, str, Callable[..., Any]]
-"""In this class or module, this function is replaced by that one."""
+from tests.mutation import Mutant, raised
+from tests.node.partitions.world import run
 
 
-@dataclass(frozen=True)
-class Mutant:
-    """What to put in the place of what."""
-
-    name: str
-    rule: str
-    patches: tuple[Patch, ...]
-    budget: int = 300
-    """So many random schedules find it."""
-
-    @contextmanager
-    def apply(self) -> Iterator[None]:
-        """While this lasts the rule is broken."""
-        with ExitStack() as stack:
-            for owner, name, function in self.patches:
-                stack.enter_context(mock.patch.object(owner, name, function))
-            yield
-
-    def caught(self) -> tuple[int, Exception] | None:
-        """Return the first schedule that misses the rule, and what it says.
-
-        A KeyError is the core's: it knows one transaction twice.
-        """
-        with self.apply():
-            for seed in range(self.budget):
-                try:
-                    run(seed)
-                except (Violation, KeyError) as violation:
-                    return seed, violation
-        return None
+def _mutant(name, rule, patches, budget=300):
+    # The core raises KeyError if it knows one transaction twice.
+    return Mutant(name, rule, name, patches, worlds=raised(run, KeyError), budget=budget)
 
 
 _begin = PartitionTransactionTracker.__init__
@@ -125,32 +92,32 @@ def trusts_its_memory(self: AbortedTransactionCache, *arguments: Any) -> None:
 
 
 MUTANTS = [
-    Mutant("33 answered before it is registered", "33", ((PartitionTransactionManager, "lets_pass", lets_all_pass),)),
-    Mutant(
+    _mutant("33 answered before it is registered", "33", ((PartitionTransactionManager, "lets_pass", lets_all_pass),)),
+    _mutant(
         "33 duplicates answered before they are registered",
         "33",
         ((PartitionTransactionManager, "find", answers_duplicates),),
     ),
-    Mutant(
+    _mutant(
         "34 asks only for its own batches", "34", ((PartitionTransactionTracker, "__init__", asks_only_for_its_own),)
     ),
-    Mutant("34 asks once", "34", ((PartitionTransactionTracker, "_ask_at", asks_once),)),
-    Mutant("36 a marker ends any transaction", "36", ((PartitionTransactionTracker, "on_end", ends_any),)),
-    Mutant(
+    _mutant("34 asks once", "34", ((PartitionTransactionTracker, "_ask_at", asks_once),)),
+    _mutant("36 a marker ends any transaction", "36", ((PartitionTransactionTracker, "on_end", ends_any),)),
+    _mutant(
         "36 where nothing is open nothing is written", "36", ((PartitionTransactionTracker, "on_end", ends_nothing),)
     ),
-    Mutant(
+    _mutant(
         "36 answered before the marker is committed",
         "36",
         ((PartitionTransactionManager, "_answer_when_committed", answers_at_once),),
     ),
-    Mutant("36 a marker fences nothing", "36", ((producer_state, "check", fences_nothing),)),
-    Mutant("37 the next transaction joins", "37", ((PartitionTransactionTracker, "refusal", lets_the_next_join),)),
-    Mutant(
+    _mutant("36 a marker fences nothing", "36", ((producer_state, "check", fences_nothing),)),
+    _mutant("37 the next transaction joins", "37", ((PartitionTransactionTracker, "refusal", lets_the_next_join),)),
+    _mutant(
         "38 a marker counts before it is committed",
         "38",
         ((PartitionTransactionTracker, "last_stable_offset", counts_open_ones),),
     ),
-    Mutant("38 stable before the end is known", "38", ((Partition, "_knows_end", knows_any_end),)),
-    Mutant("38 earlier aborts forgotten", "38", ((AbortedTransactionCache, "add", trusts_its_memory),)),
+    _mutant("38 stable before the end is known", "38", ((Partition, "_knows_end", knows_any_end),)),
+    _mutant("38 earlier aborts forgotten", "38", ((AbortedTransactionCache, "add", trusts_its_memory),)),
 ]

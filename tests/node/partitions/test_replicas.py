@@ -19,8 +19,8 @@ from penstock.node.partitions.replicas import (
 from penstock.raft.metadata.image import NO_LEADER, Address, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.storage import Outcome, PartitionKey, StoreFullError, Write
+from tests.mutation import SourceMutant
 from tests.node.partitions.replica import request
-from tests.node.services.health.mutants import Mutant
 from tests.simulation.store.memory_disk import MemoryDisk
 
 TOPIC = bytes(15) + b"t"
@@ -230,7 +230,7 @@ async def test_a_broken_rule_is_noticed(
     node: Node, monkeypatch: pytest.MonkeyPatch, name: str, text: str, substitute: str, *, is_back_first: bool
 ) -> None:
     test = test_rule_28_a_failed_deletion_is_not_repeated_for_a_partition_that_has_come_back
-    Mutant(test, ReplicaManager, name, text, substitute).apply(monkeypatch)
+    SourceMutant(test, ReplicaManager, name, text, substitute).apply_with(monkeypatch)
     with pytest.raises(AssertionError):
         await test(node, is_back_first=is_back_first)
 

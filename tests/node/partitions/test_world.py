@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.node.partitions.mutants import MUTANTS, Mutant
+from tests.mutation import Mutant, caught
+from tests.node.partitions.mutants import MUTANTS
 from tests.node.partitions.world import run
 
 
@@ -16,4 +17,4 @@ def test_no_schedule_tears_a_transaction(first_seed: int) -> None:
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_every_mutant_is_caught(mutant: Mutant) -> None:
-    assert mutant.caught() is not None
+    assert caught(mutant) is not None

@@ -13,16 +13,13 @@ from penstock.node.partitions.transaction_ports import TransactionKey, Transacti
 from penstock.protocol.batch import ProducerStamp, parse, read
 from penstock.protocol.errors import PenstockError
 from tests.node.partitions.replica import Answer, Replica, request
+from tests.violation import Violation
 
 PRODUCER = 7
 FORMER = 2
 """So many replaced leaders live on."""
 BATCHES = 3
 """At most, in a transaction."""
-
-
-class Violation(Exception):  # noqa: N818  what a world shows
-    """Something happened that must never happen."""
 
 
 class Sent(NamedTuple):

@@ -1,6 +1,6 @@
 """Deliberate bugs in how nodes find each other. Worlds with new addresses must show each."""
 
-from collections.abc import Iterable
+from functools import partial
 from typing import Any
 
 from penstock.internal.v1 import raft_pb2
@@ -9,15 +9,11 @@ from penstock.raft import transport
 from penstock.raft.addressee import HEADER, AddresseeMismatch, NodeAddressee
 from penstock.raft.cluster import RaftNode
 from penstock.raft.transport import RaftTransport
+from tests.mutation import Mutant, failures
 from tests.simulation.addresses import run
 from tests.simulation.cluster import strangers
-from tests.simulation.transactions.mutants import Mutant
 
-
-def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
-    """Return the first of these seeds whose world shows the bug."""
-    with mutant.apply():
-        return next((seed for seed in seeds if run(seed).failure is not None), None)
+_mutant = partial(Mutant, worlds=failures(run), budget=800)
 
 
 async def _does_not_answer(self: RaftTransport, peer: int) -> None: ...
@@ -31,21 +27,21 @@ def _by_name_alone(own: NodeAddressee, method: str, metadata: Any) -> AddresseeM
 
 
 MUTANTS = [
-    Mutant(
+    _mutant(
         "calls for anybody",
         "addresses",
         "only consensus and replication compare names, and only those of cluster and node",
         ((addressee_check, "refusal", lambda *_: None), (strangers, "NAMESAKES", 0.0)),
         budget=60,
     ),
-    Mutant(
+    _mutant(
         "namesakes",
         "addresses",
         "a cluster is known by its name alone",
         ((addressee_check, "refusal", _by_name_alone),),
         budget=60,
     ),
-    Mutant(
+    _mutant(
         "older namesakes",
         "addresses",
         "a namesake that has no UUID yet is taken for a member that is behind",
@@ -53,14 +49,14 @@ MUTANTS = [
         budget=60,
         first_seed=9,
     ),
-    Mutant(
+    _mutant(
         "addresses remembered",
         "addresses",
         "a voter is looked for only at the address from which it was made one",
         ((RaftNode, "_newer_addresses", lambda self, node_id: ()),),
         budget=60,
     ),
-    Mutant(
+    _mutant(
         "lost observers",
         "addresses",
         "a node without a vote that runs on while the controller moves is not looked for",
@@ -68,7 +64,7 @@ MUTANTS = [
         budget=60,
         first_seed=24,
     ),
-    Mutant(
+    _mutant(
         "not answered over its stream",
         "addresses",
         "a voter whose new address nobody knows hears nothing",

@@ -15,14 +15,11 @@ from penstock.protocol.payload import check_payload, record_batch_of
 from penstock.raft.metadata.image import EMPTY_IMAGE, MetadataImage, PartitionInfo, TopicConfig
 from penstock.storage import LogBatch, Outcome, PartitionKey
 from penstock.storage.types import APPEND_TIME
+from tests.violation import Violation
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.machine import Machine
     from tests.simulation.cluster.world import World
-
-
-class Violation(Exception):  # noqa: N818  what a checker finds, not what code does wrong
-    """An invariant does not hold. The text begins with the invariant's name and a colon."""
 
 
 class Known(NamedTuple):

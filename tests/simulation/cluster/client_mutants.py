@@ -3,11 +3,7 @@
 (Those in its retries are in the table of the whole system.)
 """
 
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
 from typing import Any
-from unittest import mock
 
 from penstock.client import PenstockError, RequestTimeoutError
 from penstock.client.admin.calls import AdminCaller
@@ -20,40 +16,19 @@ from penstock.client.producer.sequencing import BatchSendResult, InFlightBatchWi
 from penstock.client.records import Delivery
 from penstock.protocol.reasons import Reason
 from penstock.v1 import producer_service_pb2 as pb
+from tests.mutation import Mutant, failures
 from tests.simulation.cluster.world import World
 
 
-@dataclass(frozen=True)
-class Mutant:
-    """What is put in the place of what."""
-
-    name: str
-    rule: str
-    what: str
-    target: Any
-    attribute: str
-    instead: Callable[..., Any]
-    budget: int = 60
-    """So many seeds find it."""
-    first_seed: int = 0
-
-    @contextmanager
-    def apply(self) -> Iterator[None]:
-        """While this lasts the bug is there."""
-        with mock.patch.object(self.target, self.attribute, self.instead):
-            yield
-
-
-def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
-    """Give the first seed whose world fails with the bug in place."""
-    with mutant.apply():
-        return next((seed for seed in seeds if World(seed).run().failure is not None), None)
+def _mutant(name, rule, what, *patch, budget=60, first_seed=0):
+    worlds = failures(lambda seed: World(seed).run())
+    return Mutant(name, rule, what, (patch,), worlds=worlds, budget=budget, first_seed=first_seed)
 
 
 # ---- the producer
 
 
-def _lost_is_appended(self: Any, error: PenstockError, now_ms: float) -> list[Any]:
+def _lost_is_appended(self: Any, error: PenstockError, now_ms: float, last_read: int | None = None) -> list[Any]:
     lost = [flight for flight in self.flights if flight.attempt is not None]
     for flight in lost:
         self.flights.remove(flight)
@@ -68,7 +43,7 @@ def _refusals_are_final(self: Any, attempt: int, error: PenstockError, now_ms: f
     return [BatchSendResult(flight.batch, None, error)]
 
 
-def _never_given_up(self: Any, now_ms: float) -> list[Any]:
+def _never_given_up(self: Any, now_ms: float, trouble: PenstockError | None = None) -> list[Any]:
     return []
 
 
@@ -113,7 +88,7 @@ async def _version_forgotten(self: Any, rpc: Any, request: Any, returns: Any, *,
 
 
 MUTANTS = (
-    Mutant(
+    _mutant(
         "client: lost is appended",
         "acknowledgement",
         "a broken stream counts as an acknowledgement",
@@ -121,7 +96,7 @@ MUTANTS = (
         "lost",
         _lost_is_appended,
     ),
-    Mutant(
+    _mutant(
         "client: refusals are final",
         "retries",
         "a retriable refusal reaches the application",
@@ -129,7 +104,7 @@ MUTANTS = (
         "failed",
         _refusals_are_final,
     ),
-    Mutant(
+    _mutant(
         "client: never given up",
         "delivery timeout",
         "nothing is given up at the delivery timeout",
@@ -137,7 +112,7 @@ MUTANTS = (
         "expire",
         _never_given_up,
     ),
-    Mutant(
+    _mutant(
         "client: one offset a batch",
         "acknowledgement",
         "every record of a batch is told the first one's offset",
@@ -145,7 +120,7 @@ MUTANTS = (
         "_tell_success",
         _one_offset_a_batch,
     ),
-    Mutant(
+    _mutant(
         "client: no answer is a failure",
         "outcome unknown",
         "a call whose answer was lost is reported as failed",
@@ -153,7 +128,7 @@ MUTANTS = (
         "_given_up",
         _no_answer_is_a_failure,
     ),
-    Mutant(
+    _mutant(
         "client: a seek keeps records",
         "reads",
         "records that were fetched before a seek are given out after it",
@@ -162,7 +137,7 @@ MUTANTS = (
         _move_keeps_records,
         first_seed=7,
     ),
-    Mutant(
+    _mutant(
         "client: a pause loses records",
         "reads",
         "what was fetched and not given out when a partition paused is never read",
@@ -171,7 +146,7 @@ MUTANTS = (
         _rewind_loses_records,
         first_seed=120,
     ),
-    Mutant(
+    _mutant(
         "client: the version is forgotten",
         "read your writes",
         "a read does not name the metadata version that a change was answered with",

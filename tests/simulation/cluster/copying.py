@@ -15,9 +15,9 @@ from penstock.client import (
 from penstock.client.consumer.options import ConsumerOptions
 from penstock.client.producer.options import ProducerOptions
 from penstock.protocol.reasons import Reason
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.history import Content, Spot
 from tests.simulation.cluster.process import ALLOWED, ClientProcess, Site
+from tests.violation import Violation
 
 SOURCE = "orders"
 COPIES = "copies"

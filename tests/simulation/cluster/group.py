@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from penstock.internal.v1.offsets_pb2 import CommitValue, OffsetsKey
 from penstock.raft.metadata.image import OFFSETS_TOPIC, ConsumerGroupMetadata, GroupPartition, offsets_index
 from penstock.storage import PartitionKey
-from tests.simulation.cluster.checks import Checks, Known, Violation, records_of
+from tests.simulation.cluster.checks import Checks, Known, records_of
 from tests.simulation.cluster.history import Content, Spot
 from tests.simulation.cluster.kept import may_be_gone
+from tests.violation import Violation
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.world import World

@@ -19,10 +19,10 @@ from penstock.node.coordinators.group.membership.core import ConsumerGroupCore
 from penstock.node.coordinators.group.membership.member_session import MemberSession
 from penstock.node.coordinators.group.offsets.offsets_log import OffsetsLogWriter
 from penstock.node.coordinators.internal_log import log as internal_log
+from tests.mutation import Mutant, Patch
 from tests.simulation.cluster.broken import groups, members, nodes
-from tests.simulation.cluster.mutants import Mutant, Put, caught
-
-__all__ = ["MUTANTS", "WORLDS", "caught"]
+from tests.simulation.cluster.mutants import failure_of
+from tests.simulation.cluster.plan import options_of
 
 WORLDS = "cluster"
 SOME = 100
@@ -30,8 +30,12 @@ MANY = 300
 RARE = 1_000
 
 
-def _mutant(name: str, rule: str, what: str, budget: int, *puts: Put) -> Mutant:
-    return Mutant(name, rule, what, budget, puts, group=True)
+def _with_a_group(seed: int) -> str | None:
+    return failure_of(seed) if options_of(seed).members > 0 else None
+
+
+def _mutant(name: str, rule: str, what: str, budget: int, *patches: Patch) -> Mutant:
+    return Mutant(name, rule, what, patches, worlds=_with_a_group, budget=budget)
 
 
 MUTANTS: tuple[Mutant, ...] = (

@@ -9,9 +9,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple, Protocol
 
-
-class Violation(Exception):  # noqa: N818  what a checker finds, not what code does wrong
-    """A rule between history and content does not hold."""
+from tests.violation import Violation
 
 
 class Outcome(Enum):

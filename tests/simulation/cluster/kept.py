@@ -17,7 +17,8 @@ from penstock.storage.layout import BATCH_ROW_BYTES
 from penstock.storage.producers import ProducerState, advance
 from tests.simulation.cluster.checks import Checks, Invariant, Truth, records_of
 from tests.simulation.cluster.clocks import EPOCH_S
-from tests.simulation.cluster.history import Content, Row, Spot, TimeFound, Violation
+from tests.simulation.cluster.history import Content, Row, Spot, TimeFound
+from tests.violation import Violation
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.machine import Held, Machine

@@ -6,8 +6,8 @@ Any node answers, also while replicas are still catching up. What was said to go
 from typing import TYPE_CHECKING
 
 from penstock.node.cluster.node_admin import check_downtime
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.outage import BOUND_S
+from tests.violation import Violation
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.world import World

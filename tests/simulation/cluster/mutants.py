@@ -17,12 +17,8 @@ in tests/node/partitions/replication/test_rules.
 
 import gc
 import signal
-from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
 from types import FrameType
 from typing import Any
-from unittest import mock
 
 from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.client.producer import sequencing
@@ -45,6 +41,7 @@ from penstock.raft.metadata import apply_nodes, apply_partitions, state
 from penstock.raft.metadata import isr as members
 from penstock.storage import producers
 from penstock.storage.compaction import BatchRewriter, CompactionRun
+from tests.mutation import Mutant, Patch
 from tests.node.partitions.replication import broken as cores
 from tests.simulation.cluster.broken import cleanup, clients, metadata, nodes
 from tests.simulation.cluster.late_calls import has_late_calls
@@ -54,52 +51,8 @@ from tests.simulation.store import group
 from tests.simulation.store.group import MemoryGroup
 from tests.simulation.store.memory import MemoryLog
 
-Put = tuple[Any, Any, Any]
-"""Of this class, module or dict, this name is that value."""
-
-
 WORLD_CPU_S = 10.0
 """Many times what a world takes."""
-
-
-@dataclass(frozen=True)
-class Mutant:
-    """One deliberate bug."""
-
-    name: str
-    rule: str
-    """The rule of replication that it takes away, or what else it breaks."""
-    what: str
-    """What is wrong then."""
-    budget: int
-    """It must be found among so many seeds."""
-    puts: tuple[Put, ...]
-    cleanup: bool = False
-    """It shows only in worlds with cleanup; the others are left out."""
-    group: bool = False
-    """It shows only in worlds with a group."""
-    late: bool = False
-    """It shows only in worlds where requests to the controller come late."""
-
-    def may_show(self, seed: int) -> bool:
-        """Whether the seed's world is one where it does."""
-        options = options_of(seed)
-        return (
-            (options.cleanup or not self.cleanup)
-            and (options.members > 0 or not self.group)
-            and (has_late_calls(seed) or not self.late)
-        )
-
-    @contextmanager
-    def apply(self) -> Iterator[None]:
-        """While this lasts the code is broken."""
-        with ExitStack() as stack:
-            for owner, name, value in self.puts:
-                if isinstance(owner, dict):
-                    stack.enter_context(mock.patch.dict(owner, {name: value}))
-                else:
-                    stack.enter_context(mock.patch.object(owner, name, value))
-            yield
 
 
 class Stuck(KeyboardInterrupt):
@@ -110,241 +63,239 @@ def _expired(_signal: int, _frame: FrameType | None) -> None:
     raise Stuck
 
 
-def _fails(seed: int) -> bool:
-    """Whether a seed's world fails; one that goes round in circles does."""
+def failure_of(seed: int) -> str | None:
+    """Return how the world of a seed fails. A world that goes round in circles fails too."""
+    former = signal.signal(signal.SIGVTALRM, _expired)
+    gc.disable()  # garbage is collected between worlds
     signal.setitimer(signal.ITIMER_VIRTUAL, WORLD_CPU_S)
     try:
-        return World(seed).run().failure is not None
+        return World(seed).run().failure
     except Stuck:
-        return True
+        return f"stuck: no end after {WORLD_CPU_S:g} s of CPU"
     finally:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
-
-
-def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
-    """Give the first of these seeds whose world fails with the mutant."""
-    former = signal.signal(signal.SIGVTALRM, _expired)
-    gc.disable()  # inside of worlds: garbage is collected between them
-    try:
-        with mutant.apply():
-            for seed in seeds:
-                if not mutant.may_show(seed):
-                    continue
-                fails = _fails(seed)
-                gc.collect()
-                if fails:
-                    return seed
-    finally:
-        gc.enable()
         signal.signal(signal.SIGVTALRM, former)
-    return None
+        gc.enable()
+        gc.collect()
 
 
-def _leader(kind: type[Any]) -> Put:
+def _mutant(name, rule, what, budget, patches, *, cleanup=False, late=False):
+    """With `cleanup`, only worlds with cleanup are tried; with `late`, those with late calls to the controller."""
+
+    def worlds(seed: int) -> str | None:
+        is_tried = (not cleanup or options_of(seed).cleanup) and (not late or has_late_calls(seed))
+        return failure_of(seed) if is_tried else None
+
+    return Mutant(name, rule, what, patches, worlds=worlds, budget=budget)
+
+
+def _leader(kind: type[Any]) -> Patch:
     return ReplicaCore, "leader_type", kind
 
 
-def _follower(kind: type[Any]) -> Put:
+def _follower(kind: type[Any]) -> Patch:
     return ReplicaCore, "follower_type", kind
 
 
-def _replica(kind: type[Any]) -> Put:
+def _replica(kind: type[Any]) -> Patch:
     return ReplicaShell, "core_type", kind
 
 
 SOME = 100
 MANY = 300
-ANY_VIEW: Put = (ReplicaManager, "apply", nodes.apply_any_view)
-ANY_EPOCH: tuple[Put, ...] = ((apply_partitions, "compare_epoch", cores.any_partition_epoch),)
+ANY_VIEW: Patch = (ReplicaManager, "apply", nodes.apply_any_view)
+ANY_EPOCH: tuple[Patch, ...] = ((apply_partitions, "compare_epoch", cores.any_partition_epoch),)
 
 MUTANTS: tuple[Mutant, ...] = (
     # --- replication
-    Mutant("cut to HW", "1", "a follower begins by cutting to its HW", SOME, (_replica(cores.CutToHighWatermark),)),
-    Mutant("counted before agreement", "2", "a fetch counts before", MANY, (_leader(cores.CountBeforeAgreement),)),
-    Mutant("any last epoch", "3", "the last epoch of a fetch is not looked at", MANY, (_leader(cores.AnyLastEpoch),)),
-    Mutant("progress kept", "4", "acknowledgements outlive the leadership", MANY, (_replica(cores.KeepProgress),)),
-    Mutant("pending not counted", "5", "an expansion is not counted", MANY, (_leader(cores.PendingNotCounted),)),
-    Mutant("shrink at once", "5", "a shrink counts before it is applied", MANY, (_leader(cores.ShrinkAtOnce),)),
-    Mutant(
+    _mutant("cut to HW", "1", "a follower begins by cutting to its HW", SOME, (_replica(cores.CutToHighWatermark),)),
+    _mutant("counted before agreement", "2", "a fetch counts before", MANY, (_leader(cores.CountBeforeAgreement),)),
+    _mutant("any last epoch", "3", "the last epoch of a fetch is not looked at", MANY, (_leader(cores.AnyLastEpoch),)),
+    _mutant("progress kept", "4", "acknowledgements outlive the leadership", MANY, (_replica(cores.KeepProgress),)),
+    _mutant("pending not counted", "5", "an expansion is not counted", MANY, (_leader(cores.PendingNotCounted),)),
+    _mutant("shrink at once", "5", "a shrink counts before it is applied", MANY, (_leader(cores.ShrinkAtOnce),)),
+    _mutant(
         "unfenced in the same node_epoch",
         "5",
         "who was fenced is live again as it was",
         MANY,
         ((state._HANDLERS, "register_node", cores.unfencing_keeps_the_node_epoch),),
     ),
-    Mutant("join before epoch start", "6", "at or past HW is enough", MANY, (_leader(cores.JoinBeforeEpochStart),)),
-    Mutant("join below HW", "6", "at the epoch's start is enough", MANY, (_leader(cores.JoinBelowHighWatermark),)),
-    Mutant(
+    _mutant("join before epoch start", "6", "at or past HW is enough", MANY, (_leader(cores.JoinBeforeEpochStart),)),
+    _mutant("join below HW", "6", "at the epoch's start is enough", MANY, (_leader(cores.JoinBelowHighWatermark),)),
+    _mutant(
         "no node_epochs",
         "7",
         "any registration may join",
         MANY,
         ((apply_partitions, "_check_member", cores.any_node_epoch),),
     ),
-    Mutant(
+    _mutant(
         "node_epochs of the view",
         "7",
         "an addition carries the node_epoch of the view",
         MANY,
         ((ReplicaManager, "propose", nodes.propose_node_epochs_of_the_view),),
     ),
-    Mutant(
+    _mutant(
         "streams stay open",
         "7",
         "a new node_epoch goes on in old streams",
         MANY,
         ((ReplicaFetcherManager, "restart", nodes.nothing),),
     ),
-    Mutant("HW not frozen", "8", "HW moves below min_insync_replicas", MANY, (_leader(cores.NotFrozen),)),
-    Mutant("pending ISR is enough", "8", "the pending ISR is compared", MANY, (_leader(cores.FrozenByPending),)),
-    Mutant("ELR not filled", "9", "removed members are not remembered", MANY, ((members, "_elr_after", cores.no_elr),)),
-    Mutant("ELR not emptied", "9", "it stays at a full ISR", MANY, ((members, "_elr_after", cores.elr_not_emptied),)),
-    Mutant(
+    _mutant("HW not frozen", "8", "HW moves below min_insync_replicas", MANY, (_leader(cores.NotFrozen),)),
+    _mutant("pending ISR is enough", "8", "the pending ISR is compared", MANY, (_leader(cores.FrozenByPending),)),
+    _mutant(
+        "ELR not filled", "9", "removed members are not remembered", MANY, ((members, "_elr_after", cores.no_elr),)
+    ),
+    _mutant("ELR not emptied", "9", "it stays at a full ISR", MANY, ((members, "_elr_after", cores.elr_not_emptied),)),
+    _mutant(
         "wiped in the ELR", "9, 27", "a lost store enters it", MANY, ((members, "_elr_after", cores.lost_enter_elr),)
     ),
-    Mutant(
+    _mutant(
         "a restart loses its places",
         "9",
         "who restarts leaves ISR and ELR",
         MANY,
         ((apply_nodes, "keeps_places", cores.no_store_keeps_places),),
     ),
-    Mutant("ack before durable", "10", "a follower acknowledges its log end", MANY, (_follower(cores.AckLogEnd),)),
-    Mutant("own end counted", "10", "a leader counts its log end", MANY, (_leader(cores.CountOwnLogEnd),)),
-    Mutant("end always known", "12", "a new leader answers its HW at once", MANY, (_leader(cores.EndAlwaysKnown),)),
-    Mutant(
+    _mutant("ack before durable", "10", "a follower acknowledges its log end", MANY, (_follower(cores.AckLogEnd),)),
+    _mutant("own end counted", "10", "a leader counts its log end", MANY, (_leader(cores.CountOwnLogEnd),)),
+    _mutant("end always known", "12", "a new leader answers its HW at once", MANY, (_leader(cores.EndAlwaysKnown),)),
+    _mutant(
         "reads above HW",
         "12",
         "what is not committed is read",
         MANY,
         ((Partition, "_readable_end", nodes.readable_to_the_log_end),),
     ),
-    Mutant(
+    _mutant(
         "producers kept on disk",
         "13",
         "truncation does not undo producer state",
         MANY,
         ((MemoryGroup, "_undo", nodes.nothing),),
     ),
-    Mutant(
+    _mutant(
         "producers kept in memory",
         "13",
         "a new role goes on with the old one's producers",
         MANY,
         ((ProducerStateManager, "clear", nodes.nothing),),
     ),
-    Mutant(
+    _mutant(
         "duplicate answered early", "14", "a duplicate is answered above HW", MANY, (_leader(cores.AnswerDuplicates),)
     ),
-    Mutant(
+    _mutant(
         "producer ids given twice",
         "15",
         "a block of ids is given out again",
         MANY,
         ((state._HANDLERS, "allocate_producer_ids", metadata.same_producer_ids),),
     ),
-    Mutant(
+    _mutant(
         "out of range confused",
         "23",
         "above the end is as below the start",
         MANY,
         ((ConsumerFetcher, "_above_end", clients.reset_above_end),),
     ),
-    Mutant(
+    _mutant(
         "topic by name",
         "24",
         "a topic made again takes its predecessor's requests",
         MANY,
         ((PartitionLocator, "leader_of", nodes.leader_of_the_name),),
     ),
-    Mutant(
+    _mutant(
         "new numbers at a retry",
         "25",
         "what may have been appended goes again with new numbers",
         MANY,
         ((InFlightBatchWindow, "_mend", clients.mend_with_new_numbers),),
     ),
-    Mutant(
+    _mutant(
         "lost and renumbered",
         "25",
         "after a broken stream all gets new numbers",
         MANY,
         ((InFlightBatchWindow, "lost", clients.lost_and_renumbered),),
     ),
-    Mutant(
+    _mutant(
         "unanswered is not appended",
         "25",
         "a batch without an answer counts as refused",
         MANY,
         ((InFlightBatchWindow, "_unanswered", clients.lost_is_not_sent),),
     ),
-    Mutant(
+    _mutant(
         "unknown is failed",
         "25",
         "an unknown outcome is reported as failure",
         MANY,
         ((sequencing, "_unknown", clients.unknown_is_failed),),
     ),
-    Mutant(
+    _mutant(
         "reordered",
         "25",
         "a new producer epoch begins with the last batch",
         MANY,
         ((InFlightBatchWindow, "adopt", clients.adopt_in_reverse),),
     ),
-    Mutant(
+    _mutant(
         "no duplicate check",
         "25",
         "a leader takes every sequence",
         MANY,
         ((ProducerStateManager, "check", lambda *_, **__: producers.ACCEPT),),
     ),
-    Mutant(
+    _mutant(
         "any grant", "26", "leads again in a former registration's epoch", MANY, (_replica(cores.AnyGrant), ANY_VIEW)
     ),
-    Mutant(
+    _mutant(
         "registering bumps nothing",
         "26",
         "epochs stay at a registration",
         MANY,
         ((apply_nodes, "_after_registration", cores.epoch_stays),),
     ),
-    Mutant(
+    _mutant(
         "grant neither checked nor bumped",
         "26",
         "leads on in the former epoch",
         MANY,
         (_replica(cores.AnyGrant), (apply_nodes, "_after_registration", cores.epoch_stays)),
     ),
-    Mutant(
+    _mutant(
         "no resignation",
         "26",
         "a leader goes on after a failed commit of what it pushed",
         MANY,
         (_leader(cores.NeverResign),),
     ),
-    Mutant(
+    _mutant(
         "role begins undrained",
         "26",
         "a leadership begins before its writes are done",
         MANY,
         (_replica(cores.EnterUndrained),),
     ),
-    Mutant(
+    _mutant(
         "wiped keeps its places",
         "27",
         "a new store stays in ISR and ELR",
         MANY,
         ((apply_nodes, "keeps_places", cores.every_store_keeps_places),),
     ),
-    Mutant(
+    _mutant(
         "start ids not compared",
         "27",
         "an old copy stays in ISR and ELR",
         MANY,
         ((apply_nodes, "keeps_places", cores.same_store_keeps_places),),
     ),
-    Mutant(
+    _mutant(
         "late registrations count",
         "27",
         "a former process of a node registers after the present one",
@@ -352,87 +303,87 @@ MUTANTS: tuple[Mutant, ...] = (
         ((registrations, "follows", nodes.always),),
         late=True,
     ),
-    Mutant(
+    _mutant(
         "unknown data is deleted",
         "28",
         "logs that the image lacks are dropped",
         MANY,
         ((ReplicaManager, "apply", nodes.drop_unknown),),
     ),
-    Mutant(
+    _mutant(
         "removed replica is deleted",
         "28",
         "a reassignment drops the log",
         MANY,
         ((ReplicaManager, "_release", nodes.release_and_drop),),
     ),
-    Mutant("no shrink", "29", "nobody leaves the ISR for lag", MANY, (_leader(cores.NoShrink),)),
+    _mutant("no shrink", "29", "nobody leaves the ISR for lag", MANY, (_leader(cores.NoShrink),)),
     # --- acknowledgements, controller, sessions, consensus
-    Mutant(
+    _mutant(
         "acked at the local commit",
         "acks",
         "acks=all is answered as acks=leader",
         MANY,
         ((Partition, "append_batch", nodes.wait_for_local_commit),),
     ),
-    Mutant(
+    _mutant(
         "success at the end of a role",
         "acks",
         "whoever waits is told success",
         MANY,
         ((Partition, "_finish_all", nodes.finish_all_well),),
     ),
-    Mutant(
+    _mutant(
         "elected with the fences",
         "44",
         "elections are decided on metadata that are only expected",
         SOME,
         ((ControllerCore, "decide", metadata.elect_with_the_fences),),
     ),
-    Mutant("no fencing", "controller", "silent nodes stay", MANY, ((ControllerCore, "_overdue", nodes.no_outputs),)),
-    Mutant(
+    _mutant("no fencing", "controller", "silent nodes stay", MANY, ((ControllerCore, "_overdue", nodes.no_outputs),)),
+    _mutant(
         "fenced but in the ISR",
         "controller",
         "a fenced node leads on",
         MANY,
         ((state._HANDLERS, "fence_node", metadata.fence_without_shrinking),),
     ),
-    Mutant(
+    _mutant(
         "full but in the ISR",
         "full",
         "a node whose store is full stays in ISRs and leads on",
         MANY,
         ((state._HANDLERS, "note_store_state", metadata.note_full_without_shrinking),),
     ),
-    Mutant(
+    _mutant(
         "the last full one leaves",
         "full",
         "the last ISR member leaves for its store is full",
         MANY,
         ((state._HANDLERS, "note_store_state", metadata.note_full_of_the_last),),
     ),
-    Mutant(
+    _mutant(
         "full members join",
         "full",
         "whose store is full joins ISRs",
         MANY,
         ((apply_partitions, "_check_member", metadata.full_members_join),),
     ),
-    Mutant(
+    _mutant(
         "serves without a session",
         "session",
         "a session never ends",
         MANY,
         ((BrokerLifecycleCore, "_is_heard", nodes.always),),
     ),
-    Mutant(
+    _mutant(
         "session spins",
         "session",
         "a session that is over is waited for",
         MANY,
         ((BrokerLifecycleCore, "next_wake_ms", nodes.wake_at_the_end_of_the_session),),
     ),
-    Mutant(
+    _mutant(
         "made but refused",
         "answers",
         "a change that was made is answered with a refusal",
@@ -440,21 +391,21 @@ MUTANTS: tuple[Mutant, ...] = (
         ((MetadataReader, "shows", MetadataReader.at_least),),
     ),
     # --- reassignment
-    Mutant(
+    _mutant(
         "completed early",
         "reassignment",
         "ends before the target is in sync",
         MANY,
         ((reassignments, "is_complete", metadata.complete_early),),
     ),
-    Mutant(
+    _mutant(
         "completed with all",
         "reassignment",
         "the ISR keeps who leaves",
         MANY,
         ((apply_partitions, "_complete", metadata.complete_with_all),),
     ),
-    Mutant(
+    _mutant(
         "completed at once",
         "reassignment",
         "the target is the ISR, caught up or not",
@@ -464,7 +415,7 @@ MUTANTS: tuple[Mutant, ...] = (
             (apply_partitions, "_complete", metadata.complete_with_the_target),
         ),
     ),
-    Mutant(
+    _mutant(
         "removed members join",
         "reassignment",
         "who is no replica any more joins the ISR",
@@ -472,7 +423,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (_leader(nodes.FormerReplicasCount), (apply_partitions, "_alter_isr", metadata.any_isr_change)),
     ),
     # --- trimming, retention, compaction
-    Mutant(
+    _mutant(
         "tombstones not held for replicas",
         "19",
         "what is committed counts as what every replica has",
@@ -480,7 +431,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (_leader(cleanup.PassedByHighWatermark), (epochs, "_lacks_tombstones", nodes.nothing)),
         cleanup=True,
     ),
-    Mutant(
+    _mutant(
         "seed without tombstones",
         "19",
         "a replica that is filled anew does not know which tombstones it need not see",
@@ -488,7 +439,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (_follower(cleanup.SeedForgetsTombstones),),
         cleanup=True,
     ),
-    Mutant(
+    _mutant(
         "tombstones go at once",
         "19",
         "delete_retention_time is not waited for",
@@ -496,7 +447,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ((BatchRewriter, "take", cleanup.take_as_aged),),
         cleanup=True,
     ),
-    Mutant(
+    _mutant(
         "log start not followed",
         "22",
         "followers keep what the leader dropped",
@@ -504,7 +455,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (_follower(cleanup.StartNotFollowed),),
         cleanup=True,
     ),
-    Mutant(
+    _mutant(
         "first batch not served",
         "22",
         "a replica is not given what is below the log start in its batch",
@@ -512,7 +463,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ((MemoryLog, "read", cleanup.read_from_the_start),),
         cleanup=True,
     ),
-    Mutant(
+    _mutant(
         "log start above HW",
         "retention",
         "what is not committed is dropped with all that is",
@@ -520,7 +471,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (_leader(cleanup.StartAboveHighWatermark),),
         cleanup=True,
     ),
-    Mutant(
+    _mutant(
         "retention leaves half",
         "retention",
         "less than retention_bytes is left",
@@ -528,7 +479,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ((cleaner, "choose_log_start", cleanup.keep_half),),
         cleanup=True,
     ),
-    Mutant(
+    _mutant(
         "retention counts all",
         "retention",
         "what is not committed counts as left",
@@ -536,7 +487,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ((MemoryLog, "look_at_oldest", cleanup.count_uncommitted),),
         cleanup=True,
     ),
-    Mutant(
+    _mutant(
         "compaction above HW",
         "compaction",
         "what is not committed is compacted",
@@ -544,7 +495,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ((CompactionRun, "_fill_key_map", cleanup.survey_all), (group, "check_content", nodes.nothing)),
         cleanup=True,
     ),
-    Mutant(
+    _mutant(
         "compaction over epochs",
         "compaction",
         "batches of several leader epochs are made into one",
@@ -552,7 +503,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ((BatchRewriter, "_fits", cleanup.fits_any_epoch), (group, "check_tiling", nodes.nothing)),
         cleanup=True,
     ),
-    Mutant(
+    _mutant(
         "compaction of another log",
         "compaction",
         "a compaction is written whatever became of the log that was read",
@@ -565,7 +516,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
         cleanup=True,
     ),
-    Mutant(
+    _mutant(
         "producers not pinned",
         "14",
         "what the log remembers of producers is merged",
@@ -573,7 +524,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ((MemoryLog, "stored_rows", cleanup.nothing_pinned),),
         cleanup=True,
     ),
-    Mutant(
+    _mutant(
         "seeds cut short",
         "14",
         "a replica starts anew with the first portion of a seed",
@@ -581,7 +532,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ((MemoryLog, "seed_portion", cleanup.first_portion_only),),
         cleanup=True,
     ),
-    Mutant(
+    _mutant(
         "batches not divided",
         "compaction",
         "a replica that ends within a merged batch is sent all of it",
@@ -589,7 +540,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ((source, "begin_at", cleanup.whole),),
         cleanup=True,
     ),
-    Mutant(
+    _mutant(
         "any node may go offline",
         "restart-check",
         "an operator is told that a node may go offline without which a partition takes no writes",

@@ -2,8 +2,8 @@
 
 from typing import TYPE_CHECKING
 
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.machine import Machine
+from tests.violation import Violation
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.world import World

@@ -5,8 +5,8 @@ from penstock.node.services.records import publish, shared_batches
 from penstock.node.services.records.shared_batches import _SharedPublishBatch
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from tests.simulation.cluster import mutants
-from tests.simulation.cluster.mutants import Mutant
+from tests.mutation import Mutant
+from tests.simulation.cluster.mutants import failure_of
 from tests.simulation.cluster.plan import options_of
 
 WORLDS = "cluster"
@@ -14,9 +14,12 @@ _error_of_call = publish._error_of_call
 _release = _SharedPublishBatch.release
 
 
-def caught(mutant, seeds):
-    """Return the first of these seeds whose world shows the bug. Worlds without callers of Publish are left out."""
-    return mutants.caught(mutant, (seed for seed in seeds if options_of(seed).publishers))
+def _with_publishers(seed):
+    return failure_of(seed) if options_of(seed).publishers else None
+
+
+def _mutant(name, rule, what, budget, patches):
+    return Mutant(name, rule, what, patches, worlds=_with_publishers, budget=budget)
 
 
 def _first_error(failures, parts):
@@ -46,21 +49,21 @@ def _any_distance(*arguments):
 
 
 MUTANTS = (
-    Mutant(
+    _mutant(
         "first error counts",
         "Publish",
         "if all partitions of a call fail, it has the error of the first, though another one may have appended",
         300,
         ((publish, "_error_of_call", _first_error),),
     ),
-    Mutant(
+    _mutant(
         "callers stay in their batch",
         "Publish",
         "a batch that waits for its leader is sent with the records of callers who have left",
         100,
         ((_SharedPublishBatch, "release", _releases_who_is_left), (shared_batches, "_leave", _leaves_only_a_queue)),
     ),
-    Mutant(
+    _mutant(
         "any timestamp shares",
         "Publish",
         "a timestamp that is too far from the others fails all calls of its batch",

@@ -17,10 +17,10 @@ from penstock.node.network.handlers import changed
 from penstock.node.settings.config import Endpoint, NodeConfig
 from penstock.raft.addressee import CONSENSUS_PATH, method_of
 from penstock.raft.cluster_uuid import is_complete
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.consensus import SimRaft
 from tests.simulation.cluster.machine import PEER_PORT, Machine, SimPlatform
 from tests.simulation.kernel.network import Dial, End, Network
+from tests.violation import Violation
 
 if TYPE_CHECKING:
     from tests.simulation.cluster.world import World

@@ -18,12 +18,12 @@ from penstock.raft.metadata.image import (
     TopicInfo,
 )
 from penstock.storage import LogBatch, PartitionKey
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.group import GROUP, Group, Tenure, group_of
 from tests.simulation.cluster.group_invariants import GROUP_INVARIANTS
 from tests.simulation.cluster.history import Content, Row, Spot
 from tests.simulation.cluster.plan import Options
 from tests.simulation.cluster.world import World
+from tests.violation import Violation
 
 TOPIC, OFFSETS = b"t" * 16, b"o" * 16
 SPOT = Spot(TOPIC, 0)

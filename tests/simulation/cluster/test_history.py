@@ -30,9 +30,9 @@ from tests.simulation.cluster.history import (
     Spot,
     TopicChange,
     TopicSeen,
-    Violation,
     check_all,
 )
+from tests.violation import Violation
 
 OLD, NEW = b"o" * 16, b"n" * 16
 P0, P1 = Spot(OLD, 0), Spot(OLD, 1)

@@ -16,11 +16,10 @@ from penstock.raft.journal import RaftJournal
 from penstock.raft.transport import DEAD_S
 from penstock.storage import PartitionKey
 from tests.simulation.cluster import cleaning, clocks, frailty, kept, racks, rest
-from tests.simulation.cluster.checks import Checks, Violation
+from tests.simulation.cluster.checks import Checks
 from tests.simulation.cluster.consensus import RAFT_PORT
 from tests.simulation.cluster.faults import Faults
 from tests.simulation.cluster.history import Outcome
-from tests.simulation.cluster.history import Violation as HistoryViolation
 from tests.simulation.cluster.machine import CLIENT_PORT, OTHER_CLIENT_PORT, Machine
 from tests.simulation.cluster.plan import WARM_UP_S, Action, Options, options_of, plan_of
 from tests.simulation.cluster.strangers import ReassigningNetwork, Strangers
@@ -28,6 +27,7 @@ from tests.simulation.cluster.workload import Workload
 from tests.simulation.kernel.network import Weather
 from tests.simulation.kernel.scheduler import START, Scheduler
 from tests.simulation.store.plan import in_small
+from tests.violation import Violation
 
 STORE_VARIABLE = "SIMULATION_STORE"
 TMPFS = Path("/dev/shm")
@@ -176,7 +176,7 @@ class World:
         with clocks.in_place(self.time, self.scheduler), small, frail, self._logs():
             try:
                 self._run()
-            except (Violation, HistoryViolation) as error:
+            except Violation as error:
                 failure = str(error)
             except Exception as error:  # noqa: BLE001  whatever goes wrong in a world is a finding
                 failure = f"{type(error).__name__}: {error}"

@@ -8,40 +8,38 @@ no voters (`VotesOfAnybody`), answers to a former process (`RequestIdsRestart`),
 tests/raft/test_machine_mutants drives the machine by hand there.
 """
 
-from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from tests.mutation import Mutant
 from tests.raft import mutants as broken
 from tests.simulation.consensus.options import Options, profile_of
 from tests.simulation.consensus.worlds import run
 
 
 @dataclass(frozen=True)
-class Mutant:
-    """One deliberate bug."""
+class WorldsWith:
+    """The worlds of one profile, built with these options. The seeds of other profiles are left out."""
 
-    name: str
-    rule: str
-    """What it takes away: the method that is overridden for it, or the journal's rule."""
-    what: str
-    """What is wrong then."""
     options: dict[str, Any]
     profile: str
-    budget: int
-    """It must be found among so many seeds, those of other profiles included."""
+
+    def __call__(self, seed: int) -> str | None:
+        if profile_of(seed) != self.profile:
+            return None
+        return run(seed, options=Options.of(seed, **self.options)).failure
 
 
 def _machine(rule: str, kind: type[Any], what: str, profile: str, budget: int) -> Mutant:
-    return Mutant(kind.__name__, rule, what, {"machine": kind}, profile, budget)
+    return Mutant(kind.__name__, rule, what, worlds=WorldsWith({"machine": kind}, profile), budget=budget)
 
 
 def _journal(rule: str, kind: type[Any], what: str, profile: str, budget: int) -> Mutant:
-    return Mutant(kind.__name__, rule, what, {"journal": kind}, profile, budget)
+    return Mutant(kind.__name__, rule, what, worlds=WorldsWith({"journal": kind}, profile), budget=budget)
 
 
 def _outbox(rule: str, kind: type[Any], what: str, profile: str, budget: int) -> Mutant:
-    return Mutant(kind.__name__, rule, what, {"outbox": kind}, profile, budget)
+    return Mutant(kind.__name__, rule, what, worlds=WorldsWith({"outbox": kind}, profile), budget=budget)
 
 
 MUTANTS: tuple[Mutant, ...] = (
@@ -108,13 +106,3 @@ MUTANTS: tuple[Mutant, ...] = (
     _outbox("outbox.flush", broken.EagerOutbox, "messages leave before the journal is durable", "mixed", 50),
     _outbox("outbox.flush", broken.NotUrgentOutbox, "a new term is spoken in before it is durable", "mixed", 100),
 )
-
-
-def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
-    """Give the first of these seeds, among those of the mutant's profile, whose world fails with it."""
-    for seed in seeds:
-        if profile_of(seed) == mutant.profile:
-            result = run(seed, options=Options.of(seed, **mutant.options))
-            if result.failure is not None:
-                return seed
-    return None

@@ -19,12 +19,13 @@ from penstock.raft.membership import VoterSet
 from tests.simulation.consensus.clients import Clients, Operator, Request
 from tests.simulation.consensus.disk import MemoryDisk, MirroredDisk
 from tests.simulation.consensus.faults import Faults
-from tests.simulation.consensus.invariants import ALL, Checks, History, Violation
+from tests.simulation.consensus.invariants import ALL, Checks, History
 from tests.simulation.consensus.network import Network
 from tests.simulation.consensus.node import Node
 from tests.simulation.consensus.options import Options
 from tests.simulation.consensus.plan import Action, Plan, draw_plan
 from tests.simulation.consensus.wishes import Wishes
+from tests.violation import Violation
 
 RESUBMIT_S = 3.0
 HEAL_BOUND_S = 12.0  # after healing, everything has converged and serves within this

@@ -3,10 +3,10 @@
 import traceback
 from dataclasses import dataclass
 
-from tests.simulation.consensus.invariants import Violation
 from tests.simulation.consensus.options import Options
 from tests.simulation.consensus.plan import Plan, draw_plan
 from tests.simulation.consensus.world import World
+from tests.violation import Violation
 
 
 @dataclass(frozen=True)

@@ -7,11 +7,11 @@ from penstock.internal.v1 import controller_pb2
 from penstock.protocol.errors import PenstockError
 from penstock.storage import Flush, PartitionKey
 from penstock.storage.blocks import INLINE
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.faults import Faults
 from tests.simulation.cluster.plan import Action
 from tests.simulation.cluster.workload import TOPICS, ProbingClient
 from tests.simulation.damage import fairness, harm
+from tests.violation import Violation
 
 AT_REPAIR = ("bounce", "bounce", "power_in_commit", "power_in_commit", "fail_commit", "depose", "pause", "damage")
 """What may meet a node, or another one, while a repair is written."""

@@ -4,13 +4,14 @@ import asyncio
 
 from penstock.client import Consumer, PenstockError
 from penstock.protocol.reasons import Reason
-from tests.simulation.cluster.checks import Violation, records_of
+from tests.simulation.cluster.checks import records_of
 from tests.simulation.cluster.history import Row, Spot
 from tests.simulation.cluster.invariants import OneValueAnOffset, ProducersMatchTheLog
 from tests.simulation.cluster.process import ALLOWED, ClientProcess
 from tests.simulation.cluster.workload import ProbingClient
 from tests.simulation.damage.operators import LossHandler
 from tests.simulation.damage.world import DamageWorld
+from tests.violation import Violation
 
 LEFT_ALONE_S = 3.0
 NOT_AFTER_GIVING_UP = (OneValueAnOffset, ProducersMatchTheLog)

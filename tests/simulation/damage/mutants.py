@@ -1,41 +1,24 @@
 """Deliberate bugs in repairs, which worlds with damage must show. tests/node/partitions/repair has more."""
 
-from collections.abc import Iterable
-from dataclasses import dataclass
-
 from penstock.client.consumer.fetcher import ConsumerFetcher
 from penstock.node.cluster.vitals import conditions
 from penstock.node.partitions import Partition
 from penstock.node.partitions.repair.copier import RangeCopier
 from penstock.node.partitions.repair.repairer import Repairer
 from penstock.node.partitions.replication.leader import LeaderCore
+from tests.mutation import Edit, Mutant, failures
 from tests.simulation.damage import run
-from tests.simulation.store import mutants
 
 
-@dataclass(frozen=True)
-class Mutant(mutants.Mutant):
-    """A change to the source of one function. The scene of its first seed shows it."""
-
-    budget: int = 100
-    first_seed: int = 0
-
-    @property
-    def rule(self) -> str:
-        return str(self.number)
+def _mutant(rule, name, what, edit, *, first_seed=0):
+    return Mutant(name, str(rule), what, (edit,), worlds=failures(run), budget=100, first_seed=first_seed)
 
 
-def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
-    """Return the first of these seeds whose world shows the bug."""
-    with mutant.apply():
-        return next((seed for seed in seeds if run(seed).failure is not None), None)
-
-
-ANOTHER_RECORD = Mutant(
+ANOTHER_RECORD = _mutant(
     77,
     "another record for a lost one",
     "a leader answers a read of a lost offset with a later record",
-    (
+    Edit(
         Partition,
         "_read_stored",
         "    except LogDroppedError:",
@@ -51,37 +34,37 @@ ANOTHER_RECORD = Mutant(
     first_seed=3,
 )
 MUTANTS = [
-    Mutant(
+    _mutant(
         73,
         "first offset is not repaired",
         "a report of damage at offset 0 is taken for the range that is being read",
-        (Repairer, "on_damage", " < damaged.reading[1]", ""),
+        Edit(Repairer, "on_damage", " < damaged.reading[1]", ""),
     ),
-    Mutant(
+    _mutant(
         76,
         "copied anew unchecked",
         "a follower that cannot cut its log drops it before its leader has shown that it is whole",
-        (RangeCopier, "is_whole", "while start < end", "while False"),
+        Edit(RangeCopier, "is_whole", "while start < end", "while False"),
     ),
-    Mutant(
+    _mutant(
         76,
         "stays eligible",
         "a member of the ELR that must be copied anew is never let go",
-        (LeaderCore, "_begin", "self._release(follower, progress)", "[]"),
+        Edit(LeaderCore, "_begin", "self._release(follower, progress)", "[]"),
         first_seed=1,
     ),
-    Mutant(
+    _mutant(
         76,
         "leads with a lost tail",
         "a leader whose followers wait for damaged records that were never committed does not resign",
-        (Repairer, "_get_past", "partition.give_up(partition.leader_epoch)", "pass"),
+        Edit(Repairer, "_get_past", "partition.give_up(partition.leader_epoch)", "pass"),
         first_seed=2,
     ),
-    Mutant(
+    _mutant(
         77,
         "gives up by itself",
         "a range of which no replica has a copy is filled with empty batches",
-        (
+        Edit(
             RangeCopier,
             "_add_remote",
             "raise NoCopyError(wanted, resumes_at, reasons, ahead)",
@@ -89,19 +72,19 @@ MUTANTS = [
         ),
         first_seed=3,
     ),
-    Mutant(
+    _mutant(
         77,
         "loss overtakes records",
         "a consumer is told of a loss before it has got the records in front of it",
-        (ConsumerFetcher, "_recover", "cursor.has_data", "False"),
+        Edit(ConsumerFetcher, "_recover", "cursor.has_data", "False"),
         first_seed=3,
     ),
     ANOTHER_RECORD,
-    Mutant(
+    _mutant(
         77,
         "healthy with damage",
         "damage that cannot be repaired is only a warning",
-        (conditions, "of_damage", "is_problem=True", "is_problem=False"),
+        Edit(conditions, "of_damage", "is_problem=True", "is_problem=False"),
         first_seed=3,
     ),
 ]

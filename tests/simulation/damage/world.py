@@ -13,13 +13,13 @@ from penstock.protocol.reasons import Reason
 from penstock.storage import Committer, DamagedStoreError, DropLog, Repair, ResetLog
 from penstock.storage.integrity import check_integrity
 from tests.simulation.cluster import kept
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.world import World
 from tests.simulation.damage import fairness
 from tests.simulation.damage.disks import DamagedMachine, WrittenBlocks
 from tests.simulation.damage.faults import DamageFaults
 from tests.simulation.damage.operators import HealthWatcher
 from tests.simulation.damage.plan import scene_of
+from tests.violation import Violation
 
 CHECK_INTERVAL_MS = 3_000
 

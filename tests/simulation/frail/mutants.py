@@ -1,6 +1,6 @@
 """Deliberate bugs in the streams between nodes and in probes. Frail worlds must show each."""
 
-from collections.abc import Iterable
+from functools import partial
 
 from penstock.internal.v1 import replication_pb2 as pb
 from penstock.node.cluster.controller.core import ControllerCore
@@ -10,16 +10,13 @@ from penstock.node.partitions.replication.fetcher import ReplicaFetcher
 from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.node.partitions.replication.source import FollowerSession, FollowerStream
 from penstock.storage import StorageError
+from tests.mutation import Mutant, failures
 from tests.simulation.frail import run
-from tests.simulation.transactions.mutants import Mutant
 
 _open, _on_probed = FollowerStream._open, ControllerCore.on_probed
 
 
-def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
-    """Return the first of these seeds whose world shows the bug."""
-    with mutant.apply():
-        return next((seed for seed in seeds if run(seed).failure is not None), None)
+_mutant = partial(Mutant, worlds=failures(run), budget=800)
 
 
 def _takes_any_slot(self: ReplicaFetcher, replica: ReplicaShell) -> None:
@@ -55,21 +52,21 @@ def _any_probe_counts(self: ControllerCore, node_id: int, now_ms: int, *, refuse
 
 
 MUTANTS = [
-    Mutant(
+    _mutant(
         "slots run out",
         "11",
         "a stream goes on after its last slot, and the leader ignores what is opened in it",
         ((ReplicaFetcher, "_connect", _takes_any_slot), (FollowerStream, "_open", _ignores_high_slots)),
         budget=300,
     ),
-    Mutant(
+    _mutant(
         "read tried once",
         "29",
         "a read for a follower that has failed is not repeated",
         ((FollowerStream, "_read_cold", _reads_once),),
         budget=300,
     ),
-    Mutant(
+    _mutant(
         "any probe counts",
         "44",
         "a connection that a former process refused fences the present one",

@@ -13,7 +13,6 @@ from penstock.raft.metadata.image import OFFSETS_TOPIC, QUEUES_TOPIC, TRANSACTIO
 from penstock.v1 import producer_service_pb2, queue_service_pb2
 from penstock.v1.producer_service_pb2_grpc import ProducerServiceStub
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.copying import COPIES, PROBE
 from tests.simulation.cluster.group import GROUP, group_of
 from tests.simulation.cluster.grouping import MemberClient, _Listener
@@ -22,6 +21,7 @@ from tests.simulation.cluster.machine import CLIENT_PORT
 from tests.simulation.cluster.process import ALLOWED, CLOSE_TIMEOUT_S, ClientProcess
 from tests.simulation.cluster.workload import TOPICS, Workload
 from tests.simulation.kernel.network import SEGMENT_BYTES
+from tests.violation import Violation
 
 ORDERS, JOBS = TOPICS
 QUEUE = "workers"

@@ -5,7 +5,7 @@ LASTING_SKIP=H,L2-log   leaves out the demands whose names begin so; the facts o
 
 import os
 
-from tests.simulation.cluster.checks import Violation
+from tests.violation import Violation
 
 SKIP_VARIABLE = "LASTING_SKIP"
 BOUND_S = 30.0

@@ -8,10 +8,10 @@ from penstock.node.broker import BrokerStartError
 from penstock.node.settings.config import Endpoint, NodeLimits
 from penstock.raft.errors import RaftError
 from penstock.storage import StorageError
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.consensus import JournalHangs
 from tests.simulation.cluster.machine import Machine, SimPlatform
 from tests.simulation.consensus.disk import MemoryDisk as JournalDisk
+from tests.violation import Violation
 
 METRICS_PORT = 9094
 TWIN_NUMBERS = 1_000_000

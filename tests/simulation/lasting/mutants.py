@@ -1,6 +1,5 @@
 """Rules of healing and of health that are left out. Worlds with lasting faults must show each."""
 
-from collections.abc import Iterable
 from dataclasses import dataclass
 
 from penstock.node.cluster.controller import election, handover
@@ -15,10 +14,10 @@ from penstock.node.services.admin import cluster_service
 from penstock.node.services.health.cluster_health import ClusterHealthReporter
 from penstock.raft.transport import RaftTransport
 from penstock.v1 import cluster_service_pb2 as pb
+from tests.mutation import Mutant, Patch
 from tests.simulation.lasting import run
 from tests.simulation.lasting.plan import KINDS, SHORT_S, LastingFault, Shape
 from tests.simulation.lasting.world import LastingWorld
-from tests.simulation.transactions.mutants import Mutant, Patch
 
 WORLDS = "tests.simulation.lasting"
 TRIES = 5
@@ -26,39 +25,25 @@ TRIES = 5
 
 
 @dataclass(frozen=True)
-class LastingMutant(Mutant):
-    """`rule` is how the name of the demand begins that must fail; if empty, any may."""
+class ScriptedWorlds:
+    """Worlds in which three nodes get these faults and no others."""
 
-    kind: str = ""
-    """Only worlds whose first fault is of this kind are tried."""
-    plan: tuple[LastingFault, ...] = ()
-    """Or three nodes get these faults and no others."""
-    watch_s: float = SHORT_S
+    plan: tuple[LastingFault, ...]
+    watch_s: float
 
-
-def scripted(mutant: LastingMutant, seed: int) -> str | None:
-    """Run the mutant's plan, with whatever code is in place. Return the failure."""
-    shape = Shape(nodes=3, gap_s=12.0, watch_s=mutant.watch_s, stops_a_node=False, awaits_return=False)
-    return LastingWorld(seed, mutant.plan, shape).run().failure
+    def __call__(self, seed: int) -> str | None:
+        shape = Shape(nodes=3, gap_s=12.0, watch_s=self.watch_s, stops_a_node=False, awaits_return=False)
+        return LastingWorld(seed, self.plan, shape).run().failure
 
 
-def _is_of(mutant: LastingMutant, failure: str | None) -> bool:
-    return failure is not None and failure.startswith(mutant.rule)
+def _mutant(name: str, demand: str, what: str, first_seed: int, *patches: Patch) -> Mutant:
+    """Only worlds with the kind of fault of `first_seed` are tried. They must fail in `demand`, if one is named."""
 
+    def worlds(seed: int) -> str | None:
+        return run(seed).failure if KINDS[seed % len(KINDS)] == KINDS[first_seed % len(KINDS)] else None
 
-def caught(mutant: LastingMutant, seeds: Iterable[int]) -> int | None:
-    """Return the first of these seeds whose world shows the bug."""
-    if mutant.plan:
-        with mutant.apply():
-            return next((seed for seed in seeds if _is_of(mutant, scripted(mutant, seed))), None)
-    tried = (seed for seed in seeds if KINDS[seed % len(KINDS)] == mutant.kind)
-    with mutant.apply():
-        return next((seed for seed in tried if _is_of(mutant, run(seed).failure)), None)
-
-
-def _mutant(name: str, demand: str, what: str, first_seed: int, *patches: Patch) -> LastingMutant:
-    """The kind of fault is that of `first_seed`, whose world passes without the mutant."""
-    return LastingMutant(name, demand, what, patches, TRIES * len(KINDS), first_seed, KINDS[first_seed % len(KINDS)])
+    budget = TRIES * len(KINDS)
+    return Mutant(name, demand, what, patches, worlds=worlds, budget=budget, first_seed=first_seed, shows=(demand,))
 
 
 _report = ClusterHealthReporter.report
@@ -77,7 +62,7 @@ async def _never_healthy(_):
 
 
 def _scripted(name, demand, what, plan, patch, watch_s=SHORT_S):
-    return LastingMutant(name, demand, what, (patch,), TRIES, plan=plan, watch_s=watch_s)
+    return Mutant(name, demand, what, (patch,), worlds=ScriptedWorlds(plan, watch_s), budget=TRIES, shows=(demand,))
 
 
 def _into(kind, role, peers=(0, 1)):

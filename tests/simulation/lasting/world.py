@@ -6,7 +6,6 @@ from dataclasses import replace
 from unittest import mock
 
 from penstock.node.listeners.metrics import exporter
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.plan import WARM_UP_S
 from tests.simulation.cluster.world import World
 from tests.simulation.lasting.calm import Calm
@@ -17,6 +16,7 @@ from tests.simulation.lasting.machines import LastingMachine, PageListener
 from tests.simulation.lasting.oracle import LOOK_S, Oracle
 from tests.simulation.lasting.plan import LastingFault, options_of
 from tests.simulation.lasting.truth import Truth
+from tests.violation import Violation
 
 RESTART_S = 2.0
 """A process that has ended is started again after this time, as a service manager does it."""

@@ -4,11 +4,11 @@ import traceback
 from unittest import mock
 
 from tests.simulation.cluster.clocks import ProcessTime
-from tests.simulation.members.nodes import Violation
 from tests.simulation.members.plan import from_json, plan_of, to_json
 from tests.simulation.members.process import seeded_uuids
 from tests.simulation.members.world import World
 from tests.simulation.transactions import Result
+from tests.violation import Violation
 
 __all__ = ["Result", "from_json", "plan_of", "run", "to_json"]
 

@@ -1,39 +1,17 @@
 """Deliberate bugs in how the coordinator treats Kafka's members. The worlds of members must show each."""
 
-import inspect
-import textwrap
-
 from penstock.node.coordinators.group.membership.core import ConsumerGroupCore
 from penstock.node.listeners.kafka.groups import classic_apis, members
 from penstock.node.listeners.kafka.groups.members import KafkaGroupMembers
 from penstock.node.listeners.kafka.groups.reconciliation import ConsumerMember
+from tests.mutation import Edit, Mutant, violations
 from tests.simulation.members import run
-from tests.simulation.transactions.mutants import Mutant
 
 BUDGET = 3_000
 
 
-def caught(mutant, seeds):
-    """Return the first of these seeds whose world violates an invariant. A mere exception does not count."""
-    with mutant.apply():
-        for seed in seeds:
-            failure = run(seed).failure
-            if failure is not None and not failure.startswith("Traceback"):
-                return seed
-    return None
-
-
-def _rewritten(owner, name, text, substitute):
-    """Return the patch that changes a piece of the source of a function, where its callers look for it."""
-    function = getattr(owner, name)
-    source, scope = textwrap.dedent(inspect.getsource(function)), {}
-    assert source.count(text) == 1, f"{function.__qualname__} does not have {text!r} once"
-    exec(source.replace(text, substitute), function.__globals__, scope)
-    return owner, name, scope[name]
-
-
 def _mutant(name, rule, what, change, *, first_seed):
-    return Mutant(name, rule, what, (_rewritten(*change),), BUDGET, first_seed)
+    return Mutant(name, rule, what, (Edit(*change),), worlds=violations(run), budget=BUDGET, first_seed=first_seed)
 
 
 MUTANTS = [

@@ -33,10 +33,6 @@ LATENCY_S = 0.002
 """Of a message, one way."""
 
 
-class Violation(Exception):  # noqa: N818  it is what is looked for
-    """An invariant does not hold. The message begins with its name."""
-
-
 class DisconnectedError(Exception):
     """The connection ended before the response came."""
 

@@ -27,7 +27,8 @@ from penstock.node.listeners.kafka.wire import WriteBuffer
 from penstock.node.process.clock import wait_with_timeout
 from tests.node.coordinators.group.membership.metadata import GROUP
 from tests.simulation.kernel.loop import SimLoop
-from tests.simulation.members.nodes import DisconnectedError, Socket, Violation, spawn
+from tests.simulation.members.nodes import DisconnectedError, Socket, spawn
+from tests.violation import Violation
 
 SESSION_S = 45.0
 HEARTBEAT_S = 3.0

@@ -25,9 +25,10 @@ from tests.simulation.members.franz_go import FranzGoClassic, FranzGoConsumer
 from tests.simulation.members.java import JavaClassic, JavaConsumer, StreamsMember
 from tests.simulation.members.kafka_python import KafkaPython
 from tests.simulation.members.librdkafka import LibrdkafkaClassic, LibrdkafkaConsumer
-from tests.simulation.members.nodes import LATENCY_S, Cluster, Socket, Violation
+from tests.simulation.members.nodes import LATENCY_S, Cluster, Socket
 from tests.simulation.members.plan import PLACES
 from tests.simulation.members.process import BACKOFF_S, HEARTBEAT_S, MAX_POLL_S, SESSION_S, Fault, Process, Settings
+from tests.violation import Violation
 
 CONSUMERS = (JavaConsumer, LibrdkafkaConsumer, FranzGoConsumer)
 CLASSICS = (JavaClassic, LibrdkafkaClassic, FranzGoClassic)

@@ -9,10 +9,11 @@ from urllib.parse import parse_qs
 from penstock.internal.v1 import offsets_pb2
 from penstock.storage import PartitionKey
 from penstock.v1 import mirror_service_pb2 as pb
-from tests.simulation.cluster.checks import Violation, records_of
+from tests.simulation.cluster.checks import records_of
 from tests.simulation.cluster.clocks import EPOCH_S
 from tests.simulation.mirror.copies import HERE, Copy
 from tests.simulation.mirror.kafka_cluster import DELETED, SCHEMA
+from tests.violation import Violation
 
 ROUNDING_S = 0.003
 

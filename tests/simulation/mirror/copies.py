@@ -1,6 +1,6 @@
 """What the audit knows of a copied partition, and how it compares with the histories of its source."""
 
-from tests.simulation.cluster.checks import Violation
+from tests.violation import Violation
 
 HERE = b"here"
 """The beginning of each value that a producer writes in this cluster."""

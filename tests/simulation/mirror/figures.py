@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from penstock.client.mirror.check import CheckVerdict
 from penstock.v1 import mirror_service_pb2 as pb
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.mirror.audit import ROUNDING_S
+from tests.violation import Violation
 
 RUNNING = frozenset({pb.MIRROR_STATUS_FIRST_COPY, pb.MIRROR_STATUS_FOLLOWING, pb.MIRROR_STATUS_INCOMPLETE})
 

@@ -1,7 +1,5 @@
 """Deliberate bugs of mirrors: each of their rules taken away. A scripted world shows each, by the check named."""
 
-from dataclasses import dataclass
-
 from penstock.client.mirror import ends, groups, move, preview, promotion, queues, topics
 from penstock.client.mirror.batches import run_of_nothing
 from penstock.client.mirror.check.comparison import PartitionComparison
@@ -15,31 +13,21 @@ from penstock.node.coordinators.group.offsets import committer
 from penstock.node.requests import copied_batches
 from penstock.raft.metadata import mirrors
 from penstock.v1.mirror_service_pb2 import CopiedBatchesResult
-from tests.simulation.members.mutants import _rewritten
+from tests.mutation import Edit, Mutant, failures
 from tests.simulation.mirror import run
 from tests.simulation.mirror.scripts import SEEDS
-from tests.simulation.transactions.mutants import Mutant
 
 _on_fetched, _state = PartitionMirrorCore.on_fetched, PartitionMirrorCore.state
 _look = ends.OutputBarrier.look
 _position = PartitionMirrorCore.position.fget
 
 
-@dataclass(frozen=True)
-class ScriptedMutant(Mutant):
-    check: str = ""
-    """The check of the audit that must fail."""
-
-
-def caught(mutant, seeds):
-    """Return the first of these seeds in whose world the mutant's check fails."""
-    with mutant.apply():
-        return next((seed for seed in seeds if (run(seed).failure or "").startswith(f"{mutant.check}:")), None)
-
-
-def _mutant(name, rule, what, shown, *patches):
+def _mutant(name, rule, what, shown, *changes):
+    """`shown` is the script, and the check of the audit that must fail."""
     script, check = shown
-    return ScriptedMutant(name, rule, what, patches, 1, SEEDS[script], check)
+    return Mutant(
+        name, rule, what, changes, worlds=failures(run), budget=1, first_seed=SEEDS[script], shows=(f"{check}:",)
+    )
 
 
 def _nothing(*_):
@@ -105,14 +93,14 @@ MUTANTS = [
         "60",
         "a copy goes on from the source's start when that has passed its end",
         ("retention passes", "NoGap"),
-        _rewritten(PartitionMirrorCore, "_on_start_passed", "if has_begun and", "if False and"),
+        Edit(PartitionMirrorCore, "_on_start_passed", "if has_begun and", "if False and"),
     ),
     _mutant(
         "resumes without the epoch",
         "61",
         "a new process does not name the stored epoch to the source",
         ("an unclean election", "OneHistory"),
-        _rewritten(PartitionMirrorCore, "on_saved", 'state.HasField("source_epoch")', "False"),
+        Edit(PartitionMirrorCore, "on_saved", 'state.HasField("source_epoch")', "False"),
     ),
     _mutant(
         "sources by name",
@@ -120,14 +108,14 @@ MUTANTS = [
         "a topic that is made again at the source continues the copy of the former one",
         ("a topic is made again", "CommittedOnly"),
         (PartitionMirrorCore, "position", property(_position_by_name)),
-        _rewritten(topics, "stop_of_topic", "if origin.topic_id and", "if False and"),
+        Edit(topics, "stop_of_topic", "if origin.topic_id and", "if False and"),
     ),
     _mutant(
         "offsets of another history",
         "61",
         "a group's offset is copied although the source has diverged below it",
         ("a group reads another history", "NoSkip"),
-        _rewritten(ends, "compare_partitions", 'state.HasField("source_epoch")', "False"),
+        Edit(ends, "compare_partitions", 'state.HasField("source_epoch")', "False"),
     ),
     _mutant(
         "epoch stored afterwards",
@@ -177,7 +165,7 @@ MUTANTS = [
         "65",
         "an offset above the end of the copy is sent and taken",
         ("an offset beyond the end", "NoSkip"),
-        _rewritten(groups, "_clamped", "committed.offset <= copy.end", "True"),
+        Edit(groups, "_clamped", "committed.offset <= copy.end", "True"),
         (committer, "_above_end_errors", lambda *_: {}),
     ),
     _mutant(
@@ -220,7 +208,7 @@ MUTANTS = [
         "78",
         "offsets wait only for what lies below the first open transaction",
         ("outputs wait behind a transaction", "OutputsFirst"),
-        _rewritten(ends.OutputBarrier, "_lacking", "(here, bounds.high_watermark)", "(here, bounds.stable_end)"),
+        Edit(ends.OutputBarrier, "_lacking", "(here, bounds.high_watermark)", "(here, bounds.stable_end)"),
     ),
     _mutant(
         "offsets do not wait for new topics",
@@ -234,7 +222,7 @@ MUTANTS = [
         "78",
         "`move-group` copies offsets whose outputs are not here",
         ("outputs wait behind a transaction", "OutputsFirst"),
-        _rewritten(move, "_move", "barrier is not None and", "False and"),
+        Edit(move, "_move", "barrier is not None and", "False and"),
     ),
     _mutant(
         "a promotion does not wait",
@@ -248,44 +236,42 @@ MUTANTS = [
         "78",
         "an offset that the source has deleted stays here",
         ("a group is deleted", "TrueOffsets"),
-        (groups, "with_deletions", lambda group, *_: group),
+        (groups, "with_deletions", lambda group, *_, **__: group),
     ),
     _mutant(
         "lag of decided records",
         "79",
         "the lag does not count what lies behind an open transaction",
         ("a transaction hangs", "TrueLag"),
-        _rewritten(
-            PartitionMirrorCore, "on_inspected", "asked_ms, bounds.high_watermark", "asked_ms, bounds.stable_end"
-        ),
+        Edit(PartitionMirrorCore, "on_inspected", "asked_ms, bounds.high_watermark", "asked_ms, bounds.stable_end"),
     ),
     _mutant(
         "check of decided records",
         "79",
         "`check` does not count what lies behind an open transaction",
         ("a transaction hangs", "TrueCheck"),
-        _rewritten(PartitionComparison, "_compare_bounds", "source.high_watermark - max", "source.stable_end - max"),
+        Edit(PartitionComparison, "_compare_bounds", "source.high_watermark - max", "source.stable_end - max"),
     ),
     _mutant(
         "dry run of decided records",
         "79",
         "the dry run does not count what lies behind an open transaction",
         ("a transaction hangs", "TrueDryRun"),
-        _rewritten(preview, "left_of", "max(0, bounds.high_watermark", "max(0, bounds.stable_end"),
+        Edit(preview, "left_of", "max(0, bounds.high_watermark", "max(0, bounds.stable_end"),
     ),
     _mutant(
         "lag of known topics",
         "79",
         "the lag does not count a topic that is not here yet",
         ("a new topic is not copied yet", "TrueLag"),
-        _rewritten(PartitionMirrorCore, "state", "now_ms - max(coverage.topics_ms, former.topics_ms)", "0"),
+        Edit(PartitionMirrorCore, "state", "now_ms - max(coverage.topics_ms, former.topics_ms)", "0"),
     ),
     _mutant(
         "offsets of any round",
         "79",
         "a new partition reports the age of offsets that were copied without it",
         ("a new topic is not copied yet", "TrueOffsets"),
-        _rewritten(PartitionMirrorCore, "state", "coverage.offsets_ms >= self._held_ms", "True"),
+        Edit(PartitionMirrorCore, "state", "coverage.offsets_ms >= self._held_ms", "True"),
     ),
     _mutant(
         "producer ids from 0",
@@ -299,6 +285,6 @@ MUTANTS = [
         "80",
         "of a queue only the cursor is copied",
         ("a planned switch", "liveness"),
-        _rewritten(queues, "held_back", "if offset < state.cursor", "if False"),
+        Edit(queues, "held_back", "if offset < state.cursor", "if False"),
     ),
 ]

@@ -21,11 +21,11 @@ from penstock.client.mirror.target import MirrorTarget
 from penstock.client.records import CommitPoint, TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.process import ClientProcess
 from tests.simulation.mirror.audit import setting_of
 from tests.simulation.mirror.copies import HERE
 from tests.simulation.mirror.kafka_source import ModelSource
+from tests.violation import Violation
 
 QUIET_MS = 400
 PATIENCE_MS = 3_000

@@ -9,7 +9,6 @@ from penstock.client.mirror import batches, copier, ends, move, partition, promo
 from penstock.client.mirror.check import cursor
 from penstock.client.mirror.errors import PromotionRefusedError
 from penstock.internal.v1.offsets_pb2 import COMMIT_ORIGIN_COPIED
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.world import World
 from tests.simulation.kernel.scheduler import START
 from tests.simulation.mirror.audit import Audit
@@ -18,6 +17,7 @@ from tests.simulation.mirror.figures import FigureAudit
 from tests.simulation.mirror.inspections import Watching
 from tests.simulation.mirror.kafka_cluster import KafkaCluster
 from tests.simulation.mirror.programs import Movers, Promoting, RunningMirror
+from tests.violation import Violation
 
 SMALL = (
     (runner, "TOPICS_MS", 1_500),

@@ -4,17 +4,16 @@ from penstock.node.cluster import forwarding
 from penstock.node.cluster.controller import calls
 from penstock.node.cluster.forwarding import Effect, Forwarder
 from penstock.node.services.coordination import transaction_service
+from tests.mutation import Mutant
 from tests.simulation.outcomes import run
-from tests.simulation.transactions.mutants import Mutant
 
 WORLDS = "outcomes"
 _error = Forwarder._error
 
 
-def caught(mutant, seeds):
-    """Return the first of these seeds whose world shows the bug."""
-    with mutant.apply():
-        return next((seed for seed in seeds if "in spite of a refusal" in (run(seed).failure or "")), None)
+def _effect_despite_refusal(seed):
+    failure = run(seed).failure
+    return failure if "in spite of a refusal" in (failure or "") else None
 
 
 def _always_harmless(self, owner, text, **_):
@@ -22,7 +21,7 @@ def _always_harmless(self, owner, text, **_):
 
 
 def _mutant(name, what, budget, *patches):
-    return Mutant(name, "outcomes", what, patches, budget)
+    return Mutant(name, "outcomes", what, patches, worlds=_effect_despite_refusal, budget=budget)
 
 
 MUTANTS = [

@@ -9,7 +9,6 @@ from penstock.node.schemas.checking import SchemaCheckWorker
 from penstock.node.services.admin import access_service
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Outcome, Reason
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.faults import Faults
 from tests.simulation.cluster.machine import Machine, SimPlatform
 from tests.simulation.cluster.process import ClientProcess
@@ -17,6 +16,7 @@ from tests.simulation.cluster.world import World
 from tests.simulation.kernel.rpc_context import ServerCall
 from tests.simulation.outcomes.caller import Caller
 from tests.simulation.outcomes.writes import draw_writes
+from tests.violation import Violation
 
 BURST_S = 0.04
 """Most calls begin within this time."""

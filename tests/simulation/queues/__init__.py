@@ -9,12 +9,12 @@ import logging
 import traceback
 from unittest import mock
 
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.clocks import ProcessTime
 from tests.simulation.cluster.plan import from_json, to_json
 from tests.simulation.cluster.world import Result
 from tests.simulation.queues.plan import in_small, plan_of
 from tests.simulation.queues.world import World
+from tests.violation import Violation
 
 __all__ = ["Result", "from_json", "plan_of", "run", "to_json"]
 

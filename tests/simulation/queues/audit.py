@@ -14,9 +14,10 @@ from penstock.node.coordinators.queue.letters import PREFIX
 from penstock.node.coordinators.queue.messages import AGAIN, DONE, EXTEND, GIVE_UP, GONE, LOST, OK, UNTOUCHED
 from penstock.node.coordinators.queue.records import QueueLogTable
 from penstock.raft.metadata.image import EMPTY_IMAGE
-from tests.simulation.cluster.checks import Violation, records_of
+from tests.simulation.cluster.checks import records_of
 from tests.simulation.cluster.clocks import EPOCH_S
 from tests.simulation.queues.records import Records
+from tests.violation import Violation
 
 NEVER = 1 << 62
 JOB_BYTES = 20_000

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 from penstock.node.coordinators.queue import operations
 from penstock.node.coordinators.queue.core import QueueCoordinatorCore
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.queues import counters
+from tests.violation import Violation
 
 
 class Backup:

@@ -2,7 +2,7 @@
 
 from penstock.node.coordinators.queue.partition import CACHED_BYTES
 from penstock.node.coordinators.queue.reads import ReadKind
-from tests.simulation.cluster.checks import Violation
+from tests.violation import Violation
 
 CHECKED_SHARE = 0.2
 """Of the steps. What is wrong mostly stays so, and looking costs more than a step."""

@@ -10,23 +10,18 @@ from penstock.node.coordinators.queue.partition import CoordinatorContext, Queue
 from penstock.node.coordinators.queue.queue import Queue
 from penstock.node.requests.queues import leader_reads
 from penstock.v1.common_pb2 import ISOLATION_READ_UNCOMMITTED
-from tests.simulation.members.mutants import _rewritten
+from tests.mutation import Edit, Mutant, violations
 from tests.simulation.queues import counters, run
-from tests.simulation.transactions.mutants import Mutant
 
 BUDGET = 1_000
 _step, _submit, _write = QueueCoordinatorCore.step, QueueCoordinatorCore.submit, QueueCoordinator._write
 _expire, _load_queue = QueuePartition.expire, records.load_queue
 
 
-def caught(mutant, seeds):
-    """Return the first of these seeds whose audit fails. An exception or a look into the memory does not count."""
-    with mutant.apply(), mock.patch.object(counters, "CHECKED_SHARE", 0.0):
-        for seed in seeds:
-            failure = run(seed).failure
-            if failure is not None and not failure.startswith("Traceback"):
-                return seed
-    return None
+def _run_for_the_audit(seed):
+    """Run a world without looks into the coordinator's memory, so that only the audit can catch a bug."""
+    with mock.patch.object(counters, "CHECKED_SHARE", 0.0):
+        return run(seed)
 
 
 def _answered_at_once(is_meant):
@@ -79,8 +74,11 @@ def _loaded_without(**forgotten):
 
 
 def _mutant(name, rule, what, change, *, first_seed=0):
-    """`change`: a patch, or what `_rewritten` makes one of."""
-    return Mutant(name, rule, what, (change if len(change) == 3 else _rewritten(*change),), BUDGET, first_seed)
+    """`change` is a patch, or the arguments of an Edit."""
+    changes = (change if len(change) == 3 else Edit(*change),)
+    return Mutant(
+        name, rule, what, changes, worlds=violations(_run_for_the_audit), budget=BUDGET, first_seed=first_seed
+    )
 
 
 MUTANTS = [

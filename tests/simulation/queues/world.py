@@ -13,7 +13,6 @@ from penstock.raft.metadata.image import PartitionInfo, TopicConfig, TopicInfo
 from penstock.raft.metadata.queues import QueueInfo, QueueSettings
 from penstock.v1 import queue_service_pb2 as v1
 from penstock.v1 import record_pb2
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.clocks import EPOCH_S
 from tests.simulation.kernel.loop import SimLoop
 from tests.simulation.kernel.scheduler import START, Scheduler
@@ -24,6 +23,7 @@ from tests.simulation.queues.logs import DataLog, StateLog
 from tests.simulation.queues.nodes import Node
 from tests.simulation.queues.plan import SECONDS, options_of
 from tests.simulation.queues.workers import Habits, Worker
+from tests.violation import Violation
 
 TOPICS, LETTERS = ("orders", "events"), "dead"
 STALL_S = 15.0

@@ -9,10 +9,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from tests.mutation import Mutant
 from tests.simulation.runner.pool import ROOT, Worker, environment
 from tests.simulation.runner.progress import duration
 from tests.simulation.runner.replay import short
-from tests.simulation.runner.tables import TABLES, Mutant, Outcome, is_there, load, worlds_of
+from tests.simulation.runner.tables import TABLES, Outcome, is_there, load, worlds_of
 from tests.simulation.runner.worlds import ALL
 
 LIMIT_S = 1800.0

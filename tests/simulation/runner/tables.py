@@ -18,32 +18,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol, cast
 
+from tests.mutation import Mutant, caught
 from tests.simulation.runner.worker import Stuck, cpu_limit, own_output
 from tests.simulation.runner.worlds import KINDS, Kind, kind_of
 
 
-class Mutant(Protocol):
-    """A deliberate bug."""
-
-    @property
-    def name(self) -> str:
-        """Its name, unlike any other in its table."""
-
-    @property
-    def rule(self) -> str:
-        """The rule that it takes away."""
-
-    @property
-    def what(self) -> str:
-        """What is wrong, in words."""
-
-    @property
-    def budget(self) -> int:
-        """It must be found within so many seeds. 0: too rare for chance, its golden traces show it."""
-
-
 class Table(Protocol):
-    """A module with mutants. Its seeds begin at 0, or at a mutant's `first_seed`.
+    """A module with mutants.
 
     It may say in `WORLDS` which worlds its seeds are of (see `worlds.kind_of`): without the mutant the world of the
     seed that shows it must not fail. The tables named `consensus`, `cluster` and `transactions` are of those worlds.
@@ -52,9 +33,6 @@ class Table(Protocol):
     @property
     def MUTANTS(self) -> Iterable[Mutant]:  # noqa: N802  a module's constant
         """All of them."""
-
-    def caught(self, mutant: Mutant, seeds: Iterable[int]) -> int | None:
-        """Give the first of these seeds that shows the bug."""
 
 
 TABLES = {
@@ -114,7 +92,7 @@ def is_there(module: str) -> bool:
         found = importlib.util.find_spec(module) is not None
     except ModuleNotFoundError:  # nor is its package
         return False
-    return found and hasattr(load(module), "caught")
+    return found and hasattr(load(module), "MUTANTS")
 
 
 def load(module: str) -> Table:
@@ -126,12 +104,6 @@ def worlds_of(table: str, module: str) -> Kind | None:
     """The worlds of which a table's seeds are."""
     name = getattr(load(module), "WORLDS", table if table in KINDS else None)
     return None if name is None else kind_of(name)
-
-
-def seeds_of(mutant: Mutant) -> range:
-    """The seeds within which a mutant must be found."""
-    first: int = getattr(mutant, "first_seed", 0)
-    return range(first, first + mutant.budget)
 
 
 def traces_of(module: str, mutant: Mutant) -> tuple[str, ...]:
@@ -148,13 +120,13 @@ def traces_of(module: str, mutant: Mutant) -> tuple[str, ...]:
 
 def look(module: str, mutant: Mutant, limit_s: float) -> Outcome:
     """Look for one mutant, in this process."""
-    seeds = seeds_of(mutant)
+    seeds = mutant.seeds
     started = time.process_time()
     seed, error = None, ""
     traces: Sequence[str] = ()
     try:
         with cpu_limit(limit_s):
-            seed = load(module).caught(mutant, seeds) if seeds else None
+            seed = caught(mutant, seeds) if seeds else None
             traces = traces_of(module, mutant)
     except Stuck:
         error = f"no answer after {limit_s:g} s of CPU"

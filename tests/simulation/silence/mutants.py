@@ -1,6 +1,5 @@
 """Options of channels and servers that are left out. Worlds with a silence must show each."""
 
-from collections.abc import Iterable
 from types import ModuleType
 
 from penstock.client.network import connection
@@ -9,17 +8,11 @@ from penstock.node.listeners import grpc_servers
 from penstock.node.services.rpc import server
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.keepalive import ChannelOptions
+from tests.mutation import Mutant, Patch, failures
 from tests.simulation.silence import run
-from tests.simulation.transactions.mutants import Mutant, Patch
 
 WORLDS = "tests.simulation.silence"
 PINGS = ("keepalive", "ping_timeout", "max_pings")
-
-
-def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
-    """Return the first of these seeds whose world shows the bug."""
-    with mutant.apply():
-        return next((seed for seed in seeds if run(seed).failure is not None), None)
 
 
 def _without(module: ModuleType, name: str, *words: str) -> Patch:
@@ -36,7 +29,7 @@ def _servers_without(*words: str) -> tuple[Patch, Patch]:
 
 
 def _mutant(name: str, what: str, first_seed: int, *patches: Patch) -> Mutant:
-    return Mutant(name, "silence", what, patches, budget=80, first_seed=first_seed)
+    return Mutant(name, "silence", what, patches, worlds=failures(run), budget=80, first_seed=first_seed)
 
 
 _NOT_REPLACED = (connection, "REPLACE_AFTER_S", float("inf"))

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Callable
 
 from penstock.client import Admin, Consumer
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.clients import ClientProcess, ConsumingClient, ProducingClient, Site, Topics
 from tests.simulation.cluster.faults import Faults
 from tests.simulation.cluster.history import Outcome
@@ -13,6 +12,7 @@ from tests.simulation.cluster.plan import Action, Options
 from tests.simulation.cluster.workload import TOPICS
 from tests.simulation.cluster.world import World
 from tests.simulation.kernel.contract_worlds import until
+from tests.violation import Violation
 
 GO_ON_S = 5.0
 """After the end of a silence, nothing that a client does takes longer."""

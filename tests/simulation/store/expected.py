@@ -24,12 +24,9 @@ from tests.simulation.store.drawing import KEYS
 from tests.simulation.store.group import MemoryGroup
 from tests.simulation.store.memory import Image, MemoryLog, MemoryStore, Row
 from tests.simulation.store.observing import PRODUCERS, stored_rows
+from tests.violation import Violation
 
 EVERYTHING = 2**62
-
-
-class Violation(Exception):  # noqa: N818  what a checker finds
-    """The store has broken a rule. The message begins with its name and a colon."""
 
 
 class Expected:

@@ -60,13 +60,14 @@ from penstock.storage.lmdb_pages import LmdbPageReader
 from tests.simulation.store import damage
 from tests.simulation.store.damage import Damage
 from tests.simulation.store.drawing import KEYS, Built, Drawing
-from tests.simulation.store.expected import EVERYTHING, Expected, Violation
+from tests.simulation.store.expected import EVERYTHING, Expected
 from tests.simulation.store.jobs import Jobs
 from tests.simulation.store.lmdb_disk import TMPFS, copy_of, format_store, open_store, put_back
 from tests.simulation.store.observing import answer, observe
 from tests.simulation.store.plan import Action, in_small, plan_of, writes_of
 from tests.simulation.store.volume import ENDS, STEPS, Ended, Volume
 from tests.storage.old_format import turn_old
+from tests.violation import Violation
 
 MAX_SWEEPS = 1_000
 """A store that has more to do than this never comes to rest."""

@@ -11,11 +11,11 @@ from penstock.client.backup.rate_limiter import ByteRateLimiter
 from penstock.client.backup.repository import BackupRepository
 from penstock.protocol.reasons import Reason
 from penstock.storage import PartitionKey
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.process import ALLOWED, ClientProcess, LoopClock
 from tests.simulation.cluster.workload import TOPICS
 from tests.simulation.queues.queueing.clients import JOBS
 from tests.simulation.tiering.location import ADDRESS, LocationClient
+from tests.violation import Violation
 
 ALL_TOPICS = (*TOPICS, JOBS)
 

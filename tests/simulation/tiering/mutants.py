@@ -1,37 +1,22 @@
 """The deliberate bugs of the tests of tiers that whole clusters must show too."""
 
 import inspect
-from dataclasses import dataclass
 
 from penstock.node.services.health import tier_health
+from tests.mutation import Edit, Mutant, failures
 from tests.node.partitions.tier.test_rules import MUTANTS as OF_RULES
-from tests.simulation.store import mutants
 from tests.simulation.tiering import run
 
 
-@dataclass(frozen=True)
-class Mutant(mutants.Mutant):
-    """A change to the source of one function. The world of its first seed shows it."""
-
-    budget: int = 30
-    first_seed: int = 0
-
-    @property
-    def rule(self):
-        return str(self.number)
-
-
-def caught(mutant, seeds):
-    """Return the first of these seeds whose world shows the bug."""
-    with mutant.apply():
-        return next((seed for seed in seeds if run(seed).failure is not None), None)
+def _mutant(rule, name, what, edit, *, first_seed=0):
+    return Mutant(name, str(rule), what, (edit,), worlds=failures(run), budget=30, first_seed=first_seed)
 
 
 def _of_rules(name, what, first_seed):
     rule, owner, function, *texts = OF_RULES[name]
     if inspect.isclass(owner):  # a method is changed without the indentation of its class
         texts = [text.replace("\n    ", "\n") for text in texts]
-    return Mutant(rule, name, what, (owner, function, *texts), first_seed=first_seed)
+    return _mutant(rule, name, what, Edit(owner, function, *texts), first_seed=first_seed)
 
 
 MUTANTS = [
@@ -43,18 +28,18 @@ MUTANTS = [
     _of_rules("a trim leaves the pointer", "trimmed records are still read from the tier", 26),
     _of_rules("a backup brings its own start", "an attach brings deleted records back", 13),
     _of_rules("forgotten epochs are another history", "after a restart, a leader refuses its own tier", 13),
-    Mutant(
+    _mutant(
         "health",
         "healthy without the location",
         "a leader that cannot read its tier says nothing",
-        (tier_health.TierHealthMonitor, "_of_reading", "if failed:", "if False:"),
+        Edit(tier_health.TierHealthMonitor, "_of_reading", "if failed:", "if False:"),
         first_seed=21,
     ),
-    Mutant(
+    _mutant(
         "health",
         "healthy without backups",
         "records wait for a backup for ever, and nobody says so",
-        (tier_health.TierHealthMonitor, "_of_saving", "elif late:", "elif False:"),
+        Edit(tier_health.TierHealthMonitor, "_of_saving", "elif late:", "elif False:"),
         first_seed=42,
     ),
 ]

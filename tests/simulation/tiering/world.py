@@ -7,7 +7,6 @@ from penstock.node.listeners.metrics import exporter
 from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.node.requests.queues.leader_reads import METHOD
 from penstock.node.settings.config import Endpoint
-from tests.simulation.cluster.checks import Violation
 from tests.simulation.cluster.invariants import ElectableHoldAllCommitted
 from tests.simulation.cluster.machine import SimPlatform
 from tests.simulation.lasting.demands import Demands
@@ -20,6 +19,7 @@ from tests.simulation.tiering.invariants import TIER_INVARIANTS, TiersAreWhole
 from tests.simulation.tiering.lasting import UNSAVED_MS, LastingTierFault, TierOracle
 from tests.simulation.tiering.location import ADDRESS, Location, LocationClient
 from tests.simulation.tiering.plan import STAYS, draw_config
+from tests.violation import Violation
 
 
 class TierPlatform(SimPlatform):

@@ -10,8 +10,8 @@ import penstock.node.process.clock
 from tests.simulation.cluster.clocks import ProcessTime
 from tests.simulation.transactions.kafka_world import KafkaWorld
 from tests.simulation.transactions.plan import Plan, from_json, plan_of, to_json
-from tests.simulation.transactions.programs import Violation
 from tests.simulation.transactions.world import World
+from tests.violation import Violation
 
 __all__ = ["Result", "from_json", "new_world", "plan_of", "run", "to_json"]
 

@@ -40,7 +40,7 @@ from penstock.protocol.payload import to_kafka
 from tests.simulation.transactions.grouping import GROUP
 from tests.simulation.transactions.kafka_nodes import LOST
 from tests.simulation.transactions.plan import Dice
-from tests.simulation.transactions.programs import Violation
+from tests.violation import Violation
 
 IN_FLIGHT = 5
 RECORDS = 3

@@ -29,9 +29,9 @@ from tests.simulation.transactions.kafka_client import (
 from tests.simulation.transactions.kafka_nodes import NODES, Connection, KafkaNode
 from tests.simulation.transactions.observer import finish
 from tests.simulation.transactions.plan import CALM, Dice
-from tests.simulation.transactions.programs import Violation
 from tests.simulation.transactions.servers import READ
 from tests.simulation.transactions.world import CALM_ROUNDS, World
+from tests.violation import Violation
 
 ID = "t"
 STUCK = 6

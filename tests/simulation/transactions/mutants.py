@@ -4,11 +4,9 @@ They are the mutants of the checked model of these rules. Those that one partiti
 tests/node/partitions/mutants.py.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
-from unittest import mock
 
 from penstock.node.coordinators.group.coordinator import GroupCoordinator
 from penstock.node.coordinators.group.membership.core import InFlightOffsetCommits
@@ -49,41 +47,12 @@ from penstock.node.partitions import producer_state
 from penstock.node.partitions.participant import PartitionTransactionManager
 from penstock.node.partitions.transaction_ports import CurrentTransaction, TransactionKey, TransactionRegistrationStatus
 from penstock.node.partitions.transactions import PartitionTransactionTracker
+from tests.mutation import Mutant, failures
 from tests.node.partitions import mutants as of_partition
 from tests.simulation.transactions import run
 from tests.simulation.transactions.world import World
 
-Patch = tuple[Any, str, Any]
-"""In this class or module, this name gets another value."""
-
-
-@dataclass(frozen=True)
-class Mutant:
-    """What to put in the place of what."""
-
-    name: str
-    rule: str
-    what: str
-    """What is wrong, in words."""
-    patches: tuple[Patch, ...]
-    budget: int = 800
-    """It is found within so many worlds."""
-    first_seed: int = 0
-    """The tests begin here, since a seed that finds it is near."""
-
-    @contextmanager
-    def apply(self) -> Iterator[None]:
-        """While this lasts the rule is broken."""
-        with ExitStack() as stack:
-            for owner, name, value in self.patches:
-                stack.enter_context(mock.patch.object(owner, name, value))
-            yield
-
-
-def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
-    """Return the first of these seeds whose world shows the bug."""
-    with mutant.apply():
-        return next((seed for seed in seeds if run(seed).failure is not None), None)
+_mutant = partial(Mutant, worlds=failures(run), budget=800)
 
 
 # ---- coordinators of transactions
@@ -202,7 +171,7 @@ def _takes_nothing_over(self: TransactionalOffsetManager) -> None:
         self._membership.commit_began(place.group_id, sorted(staged.partitions))
 
 
-def _admits_all(self: OffsetCommitHandler, call: Any, request: Any) -> None:
+def _admits_all(self: OffsetCommitHandler, call: Any, request: Any, *, beside_members: bool) -> None:
     self.membership.commit_began(call.group_id, call.partitions)
 
 
@@ -290,25 +259,25 @@ def _goes_on(self: World, work: Any, *, committed: bool) -> int:
 
 
 MUTANTS = [
-    Mutant(
+    _mutant(
         "32 the epoch stays",
         "32",
         "the next transaction has the epoch of the former one",
         ((TransactionMetadata, "following", property(_same_epoch)),),
     ),
-    Mutant(
+    _mutant(
         "32 an empty end is nothing",
         "32",
         "the end of a transaction in which nothing is registered does not raise the epoch",
         ((TransactionStateTransitions, "_finish", _empty_end_is_nothing),),
     ),
-    Mutant(
+    _mutant(
         "32 an epoch is told early",
         "32",
         "a program is told its epoch before it is committed",
         ((TransactionCoordinatorCore, "_advance", _early(_identity)),),
     ),
-    Mutant(
+    _mutant(
         "33 results before the registration",
         "33",
         "parts of a transaction are acknowledged before they are registered",
@@ -317,19 +286,19 @@ MUTANTS = [
             (GroupTransactionTracker, "may_answer", lambda self, place: True),
         ),
     ),
-    Mutant(
+    _mutant(
         "33 nobody hears of what is named",
         "33",
         "the partitions and groups that a program names at the end are not told the outcome",
         ((TransactionStateTransitions, "_finished", _forgets_the_named),),
     ),
-    Mutant(
+    _mutant(
         "33 a registration is answered early",
         "33",
         "a participant is told that it is registered before that is committed",
         ((TransactionCoordinatorCore, "_advance", _early(_registration)),),
     ),
-    Mutant(
+    _mutant(
         "34 nobody asks",
         "34",
         "new leaders do not ask about the transactions that they find",
@@ -338,179 +307,179 @@ MUTANTS = [
             (TransactionalOffsetManager, "_take_over", _takes_nothing_over),
         ),
     ),
-    Mutant(
+    _mutant(
         "34 aborted where it is not registered",
         "34",
         "a coordinator says that an open transaction was aborted, because the participant is not registered",
         ((TransactionStateTransitions, "_ask", _aborted_where_not_registered),),
     ),
-    Mutant(
+    _mutant(
         "34 always sure",
         "34",
         "a coordinator that was replaced answers what its successor knows better",
         ((TransactionCoordinatorCore, "_decide", _always_sure),),
     ),
-    Mutant(
+    _mutant(
         "35 markers before the decision",
         "35",
         "participants are told of a decision before it is committed",
         ((TransactionCoordinatorCore, "_advance", _early(_decision)),),
     ),
-    Mutant(
+    _mutant(
         "35 the last decision stands",
         "35",
         "a later end replaces the decision",
         ((TransactionStateTransitions, "_finish", _last_decision_stands),),
     ),
-    Mutant(
+    _mutant(
         "36 markers end any transaction",
         "36",
         "a marker ends whatever transaction of the producer is open",
         ((PartitionTransactionTracker, "on_end", of_partition.ends_any),),
     ),
-    Mutant(
+    _mutant(
         "36 markers leave no fence",
         "36",
         "batches of a transaction are appended after its marker",
         ((producer_state, "check", of_partition.fences_nothing),),
     ),
-    Mutant(
+    _mutant(
         "36 markers are shown early",
         "36",
         "the end is acknowledged before the marker is committed",
         ((PartitionTransactionManager, "_answer_when_committed", of_partition.answers_at_once),),
     ),
-    Mutant(
+    _mutant(
         "37 the next one joins",
         "37",
         "a batch of the next transaction is appended while the former one is open",
         ((PartitionTransactionTracker, "refusal", of_partition.lets_the_next_join),),
     ),
-    Mutant(
+    _mutant(
         "38 markers count early",
         "38",
         "a marker above the high watermark moves the last stable offset",
         ((PartitionTransactionTracker, "last_stable_offset", of_partition.counts_open_ones),),
     ),
-    Mutant(
+    _mutant(
         "39 offsets leave no fence",
         "39",
         "a group forgets a transaction when its offsets are settled",
         ((staging_rules, "fence", _leaves_no_fence),),
     ),
-    Mutant(
+    _mutant(
         "20 offsets of anybody",
         "20",
         "offsets are staged for members that do not own the partition",
         ((OffsetCommitHandler, "_admit", _admits_all),),
     ),
-    Mutant(
+    _mutant(
         "31 moves with staged offsets",
         "31",
         "a partition changes its owner while offsets are staged for it",
         ((InFlightOffsetCommits, "__contains__", lambda self, partition: False),),
     ),
-    Mutant(
+    _mutant(
         "31 positions before the end",
         "31",
         "a program reads its position while offsets are staged",
         ((GroupCoordinator, "settled", _reads_at_once),),
     ),
-    Mutant(
+    _mutant(
         "31 settled before it is committed",
         "31",
         "staged offsets count as settled when their end is appended",
         ((TransactionEndWrite, "build", _settles_at_once),),
     ),
-    Mutant(
+    _mutant(
         "40 takes over at once",
         "40",
         "a takeover is answered before the former transaction has ended",
         ((TransactionStateTransitions, "_init", _takes_over_at_once),),
     ),
-    Mutant(
+    _mutant(
         "40 any takeover counts",
         "40",
         "a late message of a former process takes the id from its successor",
         ((TransactionStateTransitions, "_init", _any_takes_over),),
     ),
-    Mutant(
+    _mutant(
         "34 refuses for good without a write",
         "34",
         "a coordinator that was replaced tells a healthy producer of Kafka's that it was fenced",
         ((TransactionCoordinator, "_surely", _is_sure),),
     ),
-    Mutant(
+    _mutant(
         "40 a repeated renewal is another one",
         "40",
         "a producer that renews its epoch and gets no answer is fenced by itself",
         ((TransactionCoordinator, "_check_present", _is_another),),
         first_seed=87,
     ),
-    Mutant(
+    _mutant(
         "40 an abort counts as a takeover",
         "40",
         "a producer of Kafka's cannot renew its epoch when others have aborted its transaction",
         ((TransactionStateTransitions, "is_of_present_instance", _knows_no_aborts),),
     ),
-    Mutant(
+    _mutant(
         "40 an abort goes unnoticed",
         "40",
         "when others have aborted a transaction of a producer that keeps its epoch, its rest gets into the next one",
         ((TransactionStateTransitions, "_decided", _goes_unnoticed),),
     ),
-    Mutant(
+    _mutant(
         "40 the replaced renew their epoch",
         "40",
         "a producer that renews its epoch while its successor's takeover aborts its transaction fences that successor",
         ((TransactionStateTransitions, "is_of_present_instance", _knows_no_takeover),),
         first_seed=151,
     ),
-    Mutant(
+    _mutant(
         "45 late offsets of aborted transactions",
         "45",
         "offsets that were stuck since before an abort are committed with the next transaction",
         ((transactions, "_check_in_turn", _hears_of_no_abort),),
         first_seed=407,
     ),
-    Mutant(
+    _mutant(
         "45 any batch is the first",
         "45",
         "a producer's second batch is taken in the place of the first",
         ((TransactionEpochStamper, "_check_first", _takes_any_first),),
     ),
-    Mutant(
+    _mutant(
         "45 any order counts as coming again",
         "45",
         "a batch that comes again is taken before the one that it follows",
         ((RefusedBatchTracker, "is_next", _came_before),),
     ),
-    Mutant(
+    _mutant(
         "45 late batches of aborted transactions",
         "45",
         "a batch that was stuck since before an abort gets into the next transaction",
         ((TransactionEpochStamper, "_check_connection", _trusts_connections),),
         first_seed=327,
     ),
-    Mutant(
+    _mutant(
         "45 late ends count",
         "45",
         "a late request ends the next transaction, or takes over from its successor",
         ((LateRequestFence, "check", _hears_all),),
     ),
-    Mutant(
+    _mutant(
         "41 waits for deleted topics",
         "41",
         "the end of a transaction waits for a topic that was deleted",
         ((TransactionCoordinator, "_is_deleted", _nothing_is_deleted),),
     ),
-    Mutant(
+    _mutant(
         "commits too early",
         "33",
         "a program commits before every part is acknowledged",
         ((World, "_is_complete", _any_part),),
     ),
-    Mutant(
+    _mutant(
         "goes on after an abort",
         "31",
         "after an abort a program reads on from where it stood",

@@ -19,7 +19,8 @@ from penstock.protocol.payload import record_batch_of
 from penstock.storage import LogBatch
 from tests.node.partitions.replica import COMMITTED
 from tests.simulation.transactions.logs import Leader, ReplicatedLog
-from tests.simulation.transactions.programs import Violation, Work
+from tests.simulation.transactions.programs import Work
+from tests.violation import Violation
 
 
 def finish(work: Coroutine[Any, Any, Any]) -> Any:

@@ -8,10 +8,6 @@ from dataclasses import dataclass, field
 from penstock.node.partitions.transaction_ports import TransactionKey
 
 
-class Violation(Exception):  # noqa: N818  what a world shows
-    """Something happened that must never happen: `name: what`."""
-
-
 @dataclass(eq=False)
 class Work:
     """One transaction, as its program sees it."""

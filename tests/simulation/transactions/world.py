@@ -22,8 +22,9 @@ from tests.simulation.kernel.scheduler import Scheduler
 from tests.simulation.transactions.grouping import GROUP, owned_by
 from tests.simulation.transactions.observer import Observer
 from tests.simulation.transactions.plan import CALM, FAULTS, Dice, Plan
-from tests.simulation.transactions.programs import Program, Violation, Work
+from tests.simulation.transactions.programs import Program, Work
 from tests.simulation.transactions.servers import INPUT, OUTPUTS, READ, Servers
+from tests.violation import Violation
 
 PARTS, GROUP_PART = 3, 2
 """Each transaction has a part in each output, 0 and 1, and in the group."""

@@ -9,7 +9,7 @@ from penstock.client import BrokerUsage, HealthProblem, HealthReport, RequestTim
 from penstock.client.cli.nodes import health
 from penstock.client.cli.nodes.health import as_seen_here, health_rows, health_table
 from penstock.protocol.reasons import Reason
-from tests.node.services.health.mutants import Mutant
+from tests.mutation import SourceMutant
 
 
 def of_partition(topic: str, partition: int, text: str, reason: str = "UNDER_REPLICATED") -> HealthProblem:
@@ -71,8 +71,8 @@ def test_the_command_adds_what_only_a_client_sees() -> None:
 
 
 @pytest.mark.parametrize("change", [(" and node_id not in known", ""), (" and errors[node_id] is None", "")])
-def test_a_broken_rule_is_noticed(change: tuple[str, str], monkeypatch: pytest.MonkeyPatch) -> None:
-    Mutant(test_the_command_adds_what_only_a_client_sees, health, "as_seen_here", *change).check(monkeypatch)
+def test_a_broken_rule_is_noticed(change: tuple[str, str]) -> None:
+    SourceMutant(test_the_command_adds_what_only_a_client_sees, health, "as_seen_here", *change).check()
 
 
 @pytest.mark.parametrize("text", ["it does not use TLS", "the broker's certificate is not for host"])

@@ -6,7 +6,7 @@ from penstock.client.consumer.group.member import GroupMemberCore
 from tests.client.consumer.group.mutants import BelievesFromTheAnswer, KeepsWhatIsNotNamed, world_of
 from tests.client.consumer.group.real_member import RealWorld
 from tests.node.coordinators.group.membership.schedule import run
-from tests.node.coordinators.group.membership.world import Violation
+from tests.violation import Violation
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -19,10 +19,10 @@ from penstock.raft.metadata.command import encode
 from penstock.raft.metadata.records import decode_image, encode_image
 from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import cluster_service_pb2 as v1
+from tests.mutation import SourceMutant
 from tests.node.cluster.controller.test_raft import controller_of
 from tests.node.cluster.forwarders import forwarder_over
 from tests.node.cluster.metadata_cluster import WAIT_S, MetadataCluster
-from tests.node.services.health.mutants import Mutant
 from tests.raft.metadata.metadata_world import World
 
 SESSION_MS = 6_000
@@ -206,18 +206,22 @@ REPEATED = test_rule_83_a_repeated_request_gets_its_yes_again
 UNTIL_IN_SYNC = test_rule_83_the_reservation_lasts_until_another_process_is_in_sync
 FULL_TIME = test_rule_83_each_yes_has_the_full_time_and_a_margin
 MUTANTS = {
-    "decides two at once": Mutant(AT_ONCE, RestartReservations, "reserve", "self._turn", "asyncio.Lock()"),
-    "ignores the holder": Mutant(AT_ONCE, RestartReservations, "reserve", ", *reserved", ""),
-    "knows nodes, not callers": Mutant(SAME_NODE, RestartReservations, "objections", "(renew or is_repeated)", "True"),
-    "takes no id for the same id": Mutant(SAME_NODE, RestartReservations, "objections", "bool(request_id) and ", ""),
-    "renews for another node": Mutant(AT_ONCE, RestartReservations, "objections", "is_same and (", "("),
-    "forgets the request": Mutant(REPEATED, RestartReservations, "reserve", ", request.request_id)", ")"),
-    "ends before the restart": Mutant(UNTIL_IN_SYNC, restarts, "_is_done", "node.start_id != start_id and ", ""),
-    "ends before the node is in sync": Mutant(UNTIL_IN_SYNC, restarts, "_is_done", "node_id in info.isr", "True"),
-    "does not renew": Mutant(
+    "decides two at once": SourceMutant(AT_ONCE, RestartReservations, "reserve", "self._turn", "asyncio.Lock()"),
+    "ignores the holder": SourceMutant(AT_ONCE, RestartReservations, "reserve", ", *reserved", ""),
+    "knows nodes, not callers": SourceMutant(
+        SAME_NODE, RestartReservations, "objections", "(renew or is_repeated)", "True"
+    ),
+    "takes no id for the same id": SourceMutant(
+        SAME_NODE, RestartReservations, "objections", "bool(request_id) and ", ""
+    ),
+    "renews for another node": SourceMutant(AT_ONCE, RestartReservations, "objections", "is_same and (", "("),
+    "forgets the request": SourceMutant(REPEATED, RestartReservations, "reserve", ", request.request_id)", ")"),
+    "ends before the restart": SourceMutant(UNTIL_IN_SYNC, restarts, "_is_done", "node.start_id != start_id and ", ""),
+    "ends before the node is in sync": SourceMutant(UNTIL_IN_SYNC, restarts, "_is_done", "node_id in info.isr", "True"),
+    "does not renew": SourceMutant(
         FULL_TIME, RestartReservations, "_on_image", "new.restart != old.restart", "old.restart is None"
     ),
-    "trusts the node that asks": Mutant(
+    "trusts the node that asks": SourceMutant(
         test_rule_83_the_controller_checks_its_own_metadata,
         RestartReservations,
         "reserve",
@@ -229,6 +233,6 @@ MUTANTS = {
 
 @pytest.mark.parametrize("mutant", MUTANTS.values(), ids=MUTANTS)
 async def test_a_broken_rule_is_noticed(mutant, monkeypatch):
-    mutant.apply(monkeypatch)
+    mutant.apply_with(monkeypatch)
     with pytest.raises((AssertionError, ValueError)):
         await mutant.test()

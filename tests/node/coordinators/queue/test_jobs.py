@@ -14,12 +14,12 @@ from penstock.node.coordinators.queue.reads import QueueRead, ReadKind, ReadResu
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as v1
+from tests.mutation import Edit
 from tests.node.coordinators.queue import test_copies
 from tests.node.coordinators.queue.stand import DEAD, MAILS, WALL_MS, Stand, offsets_of, topic
 from tests.node.coordinators.queue.test_copies import refusal
 from tests.node.coordinators.queue.test_letters import PLACE, Letters, with_letters
 from tests.node.coordinators.queue.test_state import pages_of
-from tests.simulation.members.mutants import _rewritten
 
 HOUR_MS = 3_600_000
 
@@ -121,7 +121,7 @@ def test_rule_81_a_letter_that_was_retried_or_dropped_alone_is_not_used_again():
 
 @pytest.mark.parametrize("name", ["a single retry keeps its letter"])
 def test_the_mutant_of_rule_81_is_caught(name, monkeypatch):
-    monkeypatch.setattr(*_rewritten(operations, "change_jobs", "letter.letter_offset + 1", "0"))
+    Edit(operations, "change_jobs", "letter.letter_offset + 1", "0").apply_with(monkeypatch)
     with pytest.raises(AssertionError):
         test_rule_81_a_letter_that_was_retried_or_dropped_alone_is_not_used_again()
 
@@ -220,7 +220,7 @@ PARCEL_MUTANTS = {
 
 @pytest.mark.parametrize("name", PARCEL_MUTANTS)
 def test_each_mutant_of_rule_54_is_caught(name, monkeypatch):
-    monkeypatch.setattr(*_rewritten(Queue, "on_parcel", *PARCEL_MUTANTS[name]))
+    Edit(Queue, "on_parcel", *PARCEL_MUTANTS[name]).apply_with(monkeypatch)
     with pytest.raises(AssertionError):
         test_rule_54_a_parcel_that_is_too_large_is_split_and_only_its_oversized_job_can_be_dropped()
 

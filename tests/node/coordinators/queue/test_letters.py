@@ -10,10 +10,10 @@ from penstock.node.coordinators.queue.operations import Letter, RetryPiece
 from penstock.node.coordinators.queue.queue import IDLE_MS
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as v1
+from tests.mutation import Edit
 from tests.node.coordinators.queue.stand import DEAD, MAILS, Stand, offsets_of
 from tests.node.coordinators.queue.test_copies import refusal
 from tests.node.coordinators.queue.test_state import pages_of
-from tests.simulation.members.mutants import _rewritten
 
 PLACE = DEAD, 0
 
@@ -179,6 +179,6 @@ def test_each_mutant_of_rule_81_is_caught(name, monkeypatch):
         test_rule_81_a_reset_retires_the_letters_of_the_records_that_it_reopens(with_letters())
         test_rule_81_a_restore_retires_the_letters_that_are_newer_than_its_state()
 
-    monkeypatch.setattr(*_rewritten(operations, *MUTANTS[name]))
+    Edit(operations, *MUTANTS[name]).apply_with(monkeypatch)
     with pytest.raises(AssertionError):
         run_tests()

@@ -25,6 +25,7 @@ from penstock.protocol.batch import build
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as v1
+from tests.mutation import Edit
 from tests.node.coordinators.queue.stand import (
     DEAD,
     MAILS,
@@ -36,7 +37,6 @@ from tests.node.coordinators.queue.stand import (
     settlements,
     topic,
 )
-from tests.simulation.members.mutants import _rewritten
 
 LEASE_MS = 30_000
 EXPIRED_MS = LEASE_MS + 200
@@ -339,6 +339,6 @@ MUTANTS = {
 @pytest.mark.parametrize("name", MUTANTS)
 def test_each_mutant_is_caught(name, monkeypatch):
     change, test = MUTANTS[name]
-    monkeypatch.setattr(*_rewritten(*change))
+    Edit(*change).apply_with(monkeypatch)
     with pytest.raises(AssertionError):
         test()

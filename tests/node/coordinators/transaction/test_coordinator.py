@@ -32,8 +32,8 @@ from penstock.raft.metadata.image import TRANSACTIONS_TOPIC, MetadataImage, Part
 from penstock.raft.metadata.topic_config import TopicConfig
 from penstock.storage import PartitionKey
 from penstock.v1 import transaction_service_pb2 as pb
+from tests.mutation import Edit
 from tests.node.coordinators.transaction.played_partition import PlayedPartition
-from tests.simulation.store.mutants import Mutant
 
 TRANSACTIONS, ORDERS = bytes(15) + b"x", bytes(15) + b"o"
 KEY = PartitionKey(TRANSACTIONS, 3)
@@ -415,22 +415,23 @@ async def test_a_transaction_that_ends_while_it_is_written_again_stays_ended() -
 
 
 NOTICED = {
-    Mutant(
-        77,
-        "not written again after a refusal",
-        "a table is not written again once a batch of it was refused",
-        (log._Restatement, "on_result", "has_new_gap = True", "has_new_gap = False"),
-    ): test_a_decision_whose_record_is_lost_reaches_the_next_coordinator,
-    Mutant(
-        77,
-        "applied again",
-        "the table applies what was written again",
-        (log._Restatement, "build", "view.add_to_log(record)", "view.add_to_log(record); view.records.append(record)"),
-    ): test_a_transaction_that_ends_while_it_is_written_again_stays_ended,
+    # Rule 77: a table is not written again once a batch of it was refused.
+    "not written again after a refusal": (
+        Edit(log._Restatement, "on_result", "has_new_gap = True", "has_new_gap = False"),
+        test_a_decision_whose_record_is_lost_reaches_the_next_coordinator,
+    ),
+    # Rule 77: the table applies what was written again.
+    "applied again": (
+        Edit(
+            log._Restatement, "build", "view.add_to_log(record)", "view.add_to_log(record); view.records.append(record)"
+        ),
+        test_a_transaction_that_ends_while_it_is_written_again_stays_ended,
+    ),
 }
 
 
-@pytest.mark.parametrize("mutant", NOTICED, ids=lambda mutant: mutant.name)
-async def test_a_mutant_is_noticed(mutant: Mutant) -> None:
-    with mutant.apply(), pytest.raises(AssertionError):
-        await NOTICED[mutant]()
+@pytest.mark.parametrize("name", NOTICED)
+async def test_a_mutant_is_noticed(name: str) -> None:
+    edit, test = NOTICED[name]
+    with edit.apply(), pytest.raises(AssertionError):
+        await test()

@@ -11,7 +11,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.access import NO_ACCESS_TABLE
 from penstock.v1.access_service_pb2 import OPERATION_READ, RESOURCE_TYPE_TOPIC
-from tests.source_mutants import mutant_of
+from tests.mutation import mutant_of
 
 
 def authorizer(*, serves: bool) -> Authorizer:

@@ -17,7 +17,7 @@ from penstock.node.network.tls import credentials
 from penstock.node.network.tls.credentials import CertificateFileError, CertificateFiles, CertificatePaths
 from penstock.node.settings.config import load
 from tests.access.issuer import CLIENTS, DAY, EXPIRED, NO_SIGNATURES, NOT_BEGUN, SERVERS, Issued, issue
-from tests.node.services.health.mutants import Mutant
+from tests.mutation import SourceMutant
 
 UNKNOWN = x509.UnrecognizedExtension(x509.ObjectIdentifier("1.2.3.4"), b"\x05\x00")
 ONLY_VOTER = """
@@ -299,5 +299,5 @@ def test_each_step_of_replacing_a_ca_works(folder: Folder, order: tuple[int, ...
 def test_a_broken_rule_is_noticed(
     folder: Folder, request: pytest.FixtureRequest, row: tuple[bool, Change, str], name: str, text: str, substitute: str
 ) -> None:
-    mutant = Mutant(test_a_renewal_is_refused_until_it_is_mended, CertificateFiles, name, text, substitute)
-    mutant.check(request.getfixturevalue("monkeypatch"), folder, request.getfixturevalue("caplog"), *row)
+    mutant = SourceMutant(test_a_renewal_is_refused_until_it_is_mended, CertificateFiles, name, text, substitute)
+    mutant.check(folder, request.getfixturevalue("caplog"), *row)

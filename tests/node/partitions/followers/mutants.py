@@ -11,7 +11,7 @@ from penstock.node.partitions.replication.follower import FollowerCore
 from penstock.node.partitions.replication.leader import LeaderCore
 from penstock.node.partitions.replication.shell import ReplicaShell
 from penstock.node.partitions.replication.source import FollowerSession
-from tests.source_mutants import mutant_of
+from tests.mutation import mutant_of
 
 
 class Change(NamedTuple):

@@ -37,8 +37,8 @@ from penstock.storage.legacy import LEGACY_FILE
 from penstock.storage.lmdb_pages import LmdbPageReader
 from penstock.storage.repair import ranges_in, read_range
 from penstock.storage.segment_files import DENIED
+from tests.mutation import Edit
 from tests.node.partitions.repair.replicas import History, Replica, table
-from tests.simulation.store.mutants import Mutant
 from tests.storage.old_format import turn_old
 from tests.storage.support import append, batch, commit, done, error_of, new_log, settle, use_small_limits
 
@@ -375,28 +375,26 @@ async def test_a_mutant_of_rule_74_brings_a_deleted_key_back(
 # ---- other mutants, each with the test that notices it
 
 NOTICED = {
-    Mutant(
-        73,
-        "epochs not compared",
-        "the batches of another leader are taken",
-        (repair, "is_of_epochs", "return all(", "return True or all("),
-    ): lambda make, _: test_the_batches_of_another_leader_are_not_taken(make),
-    Mutant(
-        74,
-        "cuts not raised",
-        "a compaction counts for batches that it has not read",
-        (repair, "replace_batches", "row.cuts + 1", "row.cuts"),
-    ): test_a_compaction_that_has_read_the_log_before_a_repair_is_stale,
-    Mutant(
-        75,
-        "damaged replicas give nothing",
-        "intact batches are not given if a damaged one follows",
-        (RepairService, "ReadRange", "if not found.batches", "if found.damage or not found.batches"),
-    ): test_a_missing_segment_is_put_together_from_replicas_that_both_have_holes,
+    # Rule 73: the batches of another leader are taken.
+    "epochs not compared": (
+        Edit(repair, "is_of_epochs", "return all(", "return True or all("),
+        lambda make, _: test_the_batches_of_another_leader_are_not_taken(make),
+    ),
+    # Rule 74: a compaction counts for batches that it has not read.
+    "cuts not raised": (
+        Edit(repair, "replace_batches", "row.cuts + 1", "row.cuts"),
+        test_a_compaction_that_has_read_the_log_before_a_repair_is_stale,
+    ),
+    # Rule 75: intact batches are not given if a damaged one follows.
+    "damaged replicas give nothing": (
+        Edit(RepairService, "ReadRange", "if not found.batches", "if found.damage or not found.batches"),
+        test_a_missing_segment_is_put_together_from_replicas_that_both_have_holes,
+    ),
 }
 
 
-@pytest.mark.parametrize("mutant", NOTICED, ids=lambda mutant: mutant.name)
-async def test_a_mutant_is_noticed(make: Make, history: History, mutant: Mutant) -> None:
-    with mutant.apply(), pytest.raises(AssertionError):
-        await NOTICED[mutant](make, history)
+@pytest.mark.parametrize("name", NOTICED)
+async def test_a_mutant_is_noticed(make: Make, history: History, name: str) -> None:
+    edit, test = NOTICED[name]
+    with edit.apply(), pytest.raises(AssertionError):
+        await test(make, history)

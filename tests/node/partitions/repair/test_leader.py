@@ -4,6 +4,7 @@ import pytest
 
 from penstock.node.partitions.replication.events import ANY_START, SendLogStartState, StartReplicating
 from penstock.node.partitions.replication.leader import LeaderCore
+from tests.mutation import Edit
 from tests.node.partitions.replication.test_rules import (
     LAG_MS,
     A,
@@ -18,7 +19,6 @@ from tests.node.partitions.replication.test_rules import (
     session,
     view_of,
 )
-from tests.simulation.store.mutants import Mutant
 
 
 def test_rule_74_no_follower_goes_on_from_below_tombstones_that_a_repair_takes_away() -> None:
@@ -62,6 +62,6 @@ def test_rule_76_a_member_of_the_elr_is_copied_anew_only_after_it_has_left() -> 
 
 @pytest.mark.parametrize("piece", ["self._repairing_below = tombstones_below", "each.acked < tombstones_below"])
 def test_a_mutant_of_set_repairing_is_noticed(piece: str) -> None:
-    mutant = Mutant(74, "followers go on", "they miss tombstones", (LeaderCore, "set_repairing", piece, "False"))
-    with mutant.apply(), pytest.raises(AssertionError):
+    """This is the mutant "followers go on" of rule 74: they miss tombstones."""
+    with Edit(LeaderCore, "set_repairing", piece, "False").apply(), pytest.raises(AssertionError):
         test_rule_74_no_follower_goes_on_from_below_tombstones_that_a_repair_takes_away()

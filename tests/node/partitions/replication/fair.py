@@ -2,7 +2,8 @@
 
 from penstock.raft.metadata.image import NO_LEADER
 from tests.node.partitions.replication.disk import are_same
-from tests.node.partitions.replication.world import NODES, TICK_MS, Violation, World
+from tests.node.partitions.replication.world import NODES, TICK_MS, World
+from tests.violation import Violation
 
 ROUNDS = 60
 RECORDS = 10

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING
 from penstock.node.partitions.replication.replica import ReplicaCore, ReplicaRole
 from penstock.raft.metadata.image import NO_LEADER
 from tests.node.partitions.replication.disk import are_same
+from tests.violation import Violation
 
 if TYPE_CHECKING:
     from tests.node.partitions.replication.disk import Entry
@@ -30,14 +31,6 @@ if TYPE_CHECKING:
     from tests.node.partitions.replication.world import World
 
 NAMES = {1: "A", 2: "B", 3: "C", 4: "D"}
-
-
-class Violation(AssertionError):  # noqa: N818  what the checks are for
-    """An invariant does not hold. The text begins with its number."""
-
-    @property
-    def number(self) -> str:
-        return str(self).partition(" ")[0]
 
 
 def check(world: "World") -> None:

@@ -1,14 +1,10 @@
 """The table of deliberate bugs of replication: each rule of replication that this world covers, taken away.
 
-`apply` puts a mutant in place and gives what builds a world with it; `caught` says which random schedule misses the
-rule; `traces` names the schedules in tests/traces that show it without chance.
+Random schedules catch most of them. `traces` names the schedules in tests/traces that show each without chance.
 """
 
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
-from unittest import mock
 
 from penstock.node.partitions import producer_state
 from penstock.node.partitions.replication.events import InvariantViolationError
@@ -17,10 +13,12 @@ from penstock.node.partitions.replication.leader import LeaderCore
 from penstock.node.partitions.replication.replica import ReplicaCore
 from penstock.raft.metadata import apply_nodes, apply_partitions
 from penstock.raft.metadata import isr as members
+from tests.mutation import Mutant
 from tests.node.partitions.replication import broken, moving, schedule
 from tests.node.partitions.replication.disk import Disk
 from tests.node.partitions.replication.node import Node
-from tests.node.partitions.replication.world import Violation, World
+from tests.node.partitions.replication.world import World
+from tests.violation import Violation
 
 COMMON = 200
 """Budget of a mutant that most random schedules may show."""
@@ -28,48 +26,38 @@ COMMON = 200
 MOVING = 1_000
 """Budget of a mutant that worlds with a moving log start and compaction show."""
 
-Patch = tuple[Any, str, Callable[..., Any]]
-"""In this module, this function is replaced by that one."""
 
+@dataclass(frozen=True, eq=False, kw_only=True)
+class ReplicationMutant(Mutant):
+    """A mutant whose world is built from broken classes."""
 
-@dataclass(frozen=True)
-class Mutant:
-    """What to put in the place of what."""
-
-    name: str
-    rule: str
-    what: str
-    """What is wrong, in words."""
     traces: tuple[str, ...] = ()
     """Files in tests/traces, without .json."""
     budget: int = 4_000
-    """So many random schedules find it; 0: too rare for chance."""
-    first_seed: int = 0
     leader: type[LeaderCore] = LeaderCore
     follower: type[FollowerCore] = FollowerCore
     replica: type[ReplicaCore] = ReplicaCore
     disk: type[Disk] = Disk
     node: type[Node] = Node
     world: type[World] = World
-    patches: tuple[Patch, ...] = ()
     liveness: bool = False
     """It shows as I10, no progress; for the others that is not enough."""
     run: Callable[[World, int], None] = schedule.run
     """The random schedules that find it."""
 
-    @contextmanager
-    def apply(self) -> Iterator[Callable[[], World]]:
-        """While this lasts the rule is broken; gives what builds a world without it."""
+    def build(self) -> World:
+        """Return a world with the broken classes. Use it within `apply`."""
         core = type("MutantReplica", (self.replica,), {"leader_type": self.leader, "follower_type": self.follower})
-        node = type("MutantNode", (self.node,), {"core_type": core, "disk_type": self.disk})
-        with ExitStack() as stack:
-            for module, name, function in self.patches:
-                stack.enter_context(mock.patch.object(module, name, function))
-            yield lambda: self.world(node_type=node)
+        return self.world(node_type=type("MutantNode", (self.node,), {"core_type": core, "disk_type": self.disk}))
 
-    def shows(self, number: str) -> bool:
-        """Whether a violation of this invariant is the one that is looked for."""
-        return self.liveness or number != "I10"
+    def is_shown_by(self, invariant: str) -> bool:
+        """Say whether a violation of this invariant is the one that is looked for."""
+        return self.liveness or invariant != "I10"
+
+    def failure_of(self, seed: int) -> str | None:
+        world = self.build()
+        violation = violation_of(lambda: self.run(world, seed))
+        return str(violation) if violation is not None and self.is_shown_by(violation.invariant) else None
 
 
 def violation_of(run_world: Callable[[], None]) -> Violation | None:
@@ -83,19 +71,8 @@ def violation_of(run_world: Callable[[], None]) -> Violation | None:
     return None
 
 
-def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
-    """The first of these seeds whose random schedule misses the rule, or None."""
-    with mutant.apply() as build:
-        for seed in seeds:
-            world = build()
-            violation = violation_of(lambda world=world, seed=seed: mutant.run(world, seed))  # type: ignore[misc]
-            if violation is not None and mutant.shows(violation.number):
-                return seed
-    return None
-
-
 MUTANTS = [
-    Mutant(
+    ReplicationMutant(
         "1 cut to own HW",
         "1",
         "a follower begins by cutting its log to its own HW",
@@ -103,14 +80,14 @@ MUTANTS = [
         budget=COMMON,
         replica=broken.CutToHighWatermark,
     ),
-    Mutant(
+    ReplicationMutant(
         "2 one lookup",
         "2",
         "after one answer the logs are taken to agree",
         traces=("rule-02-one-lookup",),
         leader=broken.OneLookup,
     ),
-    Mutant(
+    ReplicationMutant(
         "2 not the lesser end",
         "2",
         "a follower cuts to the leader's end of the epoch, not to the lesser end",
@@ -119,7 +96,7 @@ MUTANTS = [
         follower=broken.CutToLeadersEnd,
         liveness=True,
     ),
-    Mutant(
+    ReplicationMutant(
         "2 exact epoch's end",
         "2",
         "the lookup answers with the asked epoch, which the leader's log may not have",
@@ -128,14 +105,14 @@ MUTANTS = [
         leader=broken.ExactEpochsEnd,
         liveness=True,
     ),
-    Mutant(
+    ReplicationMutant(
         "3 any leader epoch",
         "3",
         "the leader_epoch of a fetch is not looked at",
         traces=("rule-03-any-leader-epoch",),
         leader=broken.AnyLeaderEpoch,
     ),
-    Mutant(
+    ReplicationMutant(
         "3 any last epoch",
         "3",
         "the last epoch of a fetch is not looked at",
@@ -143,14 +120,14 @@ MUTANTS = [
         budget=COMMON,
         leader=broken.AnyLastEpoch,
     ),
-    Mutant(
+    ReplicationMutant(
         "4 progress kept",
         "4",
         "what followers acknowledged outlives the leadership",
         traces=("rule-04-progress-kept",),
         replica=broken.KeepProgress,
     ),
-    Mutant(
+    ReplicationMutant(
         "5 pending not counted",
         "5",
         "HW does not wait for a member whose addition is under way",
@@ -158,7 +135,7 @@ MUTANTS = [
         budget=COMMON,
         leader=broken.PendingNotCounted,
     ),
-    Mutant(
+    ReplicationMutant(
         "5 shrink at once",
         "5",
         "a shrink counts before it is applied",
@@ -166,42 +143,42 @@ MUTANTS = [
         budget=COMMON,
         leader=broken.ShrinkAtOnce,
     ),
-    Mutant(
+    ReplicationMutant(
         "5 pending forgotten",
         "5",
         "a pending ISR is given up though its command may still apply",
         traces=("rule-05-pending-forgotten",),
         leader=broken.ForgetPending,
     ),
-    Mutant(
+    ReplicationMutant(
         "5 any refusal is final",
         "5",
         "a pending ISR is given up when its command is refused as stale",
         traces=("rule-05-any-refusal-is-final",),
         world=broken.AnyRefusalIsFinal,
     ),
-    Mutant(
+    ReplicationMutant(
         "5 no compare-and-set",
         "5",
         "an ISR change applies to another partition_epoch than it was decided on",
         traces=("rule-05-no-compare-and-set",),
-        patches=((apply_partitions, "compare_epoch", broken.any_partition_epoch),),
+        changes=((apply_partitions, "compare_epoch", broken.any_partition_epoch),),
     ),
-    Mutant(
+    ReplicationMutant(
         "5 unfenced in the same node_epoch",
         "5",
         "a refusal is not final: who was fenced is live again as it was",
         traces=("rule-05-unfenced-in-the-same-node-epoch",),
-        patches=((apply_nodes, "register_node", broken.unfencing_keeps_the_node_epoch),),
+        changes=((apply_nodes, "register_node", broken.unfencing_keeps_the_node_epoch),),
     ),
-    Mutant(
+    ReplicationMutant(
         "6 before epoch start",
         "6",
         "who is at HW joins, though short of the epoch's start",
         traces=("rule-06-before-epoch-start",),
         leader=broken.JoinBeforeEpochStart,
     ),
-    Mutant(
+    ReplicationMutant(
         "6 below HW",
         "6",
         "who is at the epoch's start joins, though short of HW",
@@ -209,7 +186,7 @@ MUTANTS = [
         budget=COMMON,
         leader=broken.JoinBelowHighWatermark,
     ),
-    Mutant(
+    ReplicationMutant(
         "6 only past HW",
         "6",
         "who is at HW does not join",
@@ -218,21 +195,21 @@ MUTANTS = [
         leader=broken.JoinOnlyPastHighWatermark,
         liveness=True,
     ),
-    Mutant(
+    ReplicationMutant(
         "7 no node_epochs",
         "7",
         "an addition is not compared with the registration that was counted",
         traces=("rule-07-no-node-epochs",),
-        patches=((apply_partitions, "_check_member", broken.any_node_epoch),),
+        changes=((apply_partitions, "_check_member", broken.any_node_epoch),),
     ),
-    Mutant(
+    ReplicationMutant(
         "7 node_epoch of the view",
         "7",
         "an addition carries the node_epoch of the view",
         traces=("rule-07-node-epoch-of-the-view",),
         node=broken.NodeEpochOfView,
     ),
-    Mutant(
+    ReplicationMutant(
         "7 streams stay open",
         "7",
         "a node with a new node_epoch goes on in its old streams",
@@ -241,7 +218,7 @@ MUTANTS = [
         world=broken.StreamsStayOpen,
         liveness=True,
     ),
-    Mutant(
+    ReplicationMutant(
         "8 HW not frozen",
         "8",
         "HW moves below min_insync_replicas",
@@ -249,7 +226,7 @@ MUTANTS = [
         budget=COMMON,
         leader=broken.NotFrozen,
     ),
-    Mutant(
+    ReplicationMutant(
         "8 pending counted",
         "8",
         "the pending ISR is counted against min_insync_replicas",
@@ -257,48 +234,48 @@ MUTANTS = [
         budget=COMMON,
         leader=broken.FrozenByPending,
     ),
-    Mutant(
+    ReplicationMutant(
         "9 no ELR",
         "9",
         "removed members are not remembered",
         traces=("rule-09-no-elr",),
         budget=COMMON,
-        patches=((members, "_elr_after", broken.no_elr),),
+        changes=((members, "_elr_after", broken.no_elr),),
     ),
-    Mutant(
+    ReplicationMutant(
         "9 ELR never leads",
         "9",
         "nobody is elected from the ELR",
         traces=("rule-09-elr-never-leads",),
         budget=COMMON,
-        patches=((apply_partitions, "_candidate", broken.only_isr_members_lead),),
+        changes=((apply_partitions, "_candidate", broken.only_isr_members_lead),),
         liveness=True,
     ),
-    Mutant(
+    ReplicationMutant(
         "9 ELR not emptied",
         "9",
         "an ISR at the minimum leaves the ELR as it was",
         traces=("rule-09-elr-not-emptied",),
         budget=COMMON,
-        patches=((members, "_elr_after", broken.elr_not_emptied),),
+        changes=((members, "_elr_after", broken.elr_not_emptied),),
     ),
-    Mutant(
+    ReplicationMutant(
         "9 ELR entered late",
         "9",
         "the removal that leaves the ISR below the minimum adds nobody to the ELR",
         traces=("rule-09-elr-entered-late",),
         budget=COMMON,
-        patches=((members, "_elr_after", broken.elr_entry_below_only),),
+        changes=((members, "_elr_after", broken.elr_entry_below_only),),
     ),
-    Mutant(
+    ReplicationMutant(
         "9 a restart loses its places",
         "9",
         "who restarts leaves ISR and ELR, with an intact disk",
         traces=("rule-09-a-restart-loses-its-places",),
         budget=COMMON,
-        patches=((apply_nodes, "keeps_places", broken.no_store_keeps_places),),
+        changes=((apply_nodes, "keeps_places", broken.no_store_keeps_places),),
     ),
-    Mutant(
+    ReplicationMutant(
         "10 follower acks log end",
         "10",
         "a follower acknowledges what is not durable",
@@ -306,7 +283,7 @@ MUTANTS = [
         budget=COMMON,
         follower=broken.AckLogEnd,
     ),
-    Mutant(
+    ReplicationMutant(
         "10 leader counts log end",
         "10",
         "a leader counts what it has not made durable",
@@ -314,21 +291,21 @@ MUTANTS = [
         budget=COMMON,
         leader=broken.CountOwnLogEnd,
     ),
-    Mutant(
+    ReplicationMutant(
         "11 old sessions heard",
         "11",
         "a follower hears messages of earlier sessions",
         traces=("rule-11-old-sessions-heard",),
         follower=broken.HearOldSessions,
     ),
-    Mutant(
+    ReplicationMutant(
         "11 late fetches counted",
         "11",
         "a leader counts fetches of earlier sessions, for the present registration",
         traces=("rule-11-late-fetches-counted",),
         leader=broken.CountLateFetches,
     ),
-    Mutant(
+    ReplicationMutant(
         "11 late opens win",
         "11",
         "a late open of an earlier session takes the place of the present one",
@@ -336,7 +313,7 @@ MUTANTS = [
         leader=broken.LateOpensWin,
         liveness=True,
     ),
-    Mutant(
+    ReplicationMutant(
         "12 end always known",
         "12",
         "a new leader answers its HW as the end before it is at its epoch's start",
@@ -344,14 +321,14 @@ MUTANTS = [
         budget=COMMON,
         leader=broken.EndAlwaysKnown,
     ),
-    Mutant(
+    ReplicationMutant(
         "12 lower leaderships trusted",
         "12",
         "a client takes the answer of a lower leadership than it has seen",
         traces=("rule-12-lower-leaderships-trusted",),
         world=broken.TrustingReader,
     ),
-    Mutant(
+    ReplicationMutant(
         "13 producers kept",
         "13",
         "truncation leaves the producers' state as it is",
@@ -359,7 +336,7 @@ MUTANTS = [
         budget=COMMON,
         disk=broken.KeepProducers,
     ),
-    Mutant(
+    ReplicationMutant(
         "13 followers forget",
         "13",
         "followers note no producers' state",
@@ -367,7 +344,7 @@ MUTANTS = [
         budget=COMMON,
         disk=broken.FollowersForget,
     ),
-    Mutant(
+    ReplicationMutant(
         "14 duplicates answered",
         "14",
         "a duplicate is answered above HW",
@@ -375,15 +352,15 @@ MUTANTS = [
         budget=COMMON,
         leader=broken.AnswerDuplicates,
     ),
-    Mutant(
+    ReplicationMutant(
         "14 unknown producers begin anywhere",
         "14",
         "a producer that the log does not know may begin with a sequence above 0",
         traces=("rule-14-unknown-producers-begin-anywhere",),
         budget=COMMON,
-        patches=((producer_state, "check", broken.any_first_sequence),),
+        changes=((producer_state, "check", broken.any_first_sequence),),
     ),
-    Mutant(
+    ReplicationMutant(
         "26 any grant",
         "26",
         "leads again, after a restart, an epoch granted to a former registration",
@@ -391,31 +368,31 @@ MUTANTS = [
         replica=broken.AnyGrant,
         world=broken.AnyView,
     ),
-    Mutant(
+    ReplicationMutant(
         "26 registering bumps nothing",
         "26",
         "registering leaves the epochs of what the node leads as they are",
         traces=("rule-26-registering-bumps-nothing",),
         budget=COMMON,
-        patches=((apply_nodes, "_after_registration", broken.epoch_stays),),
+        changes=((apply_nodes, "_after_registration", broken.epoch_stays),),
         liveness=True,
     ),
-    Mutant(
+    ReplicationMutant(
         "26 grant neither checked nor bumped",
         "26",
         "leads on in the epoch of the former registration, view and all",
         traces=("rule-26-grant-neither-checked-nor-bumped",),
         replica=broken.AnyGrant,
-        patches=((apply_nodes, "_after_registration", broken.epoch_stays),),
+        changes=((apply_nodes, "_after_registration", broken.epoch_stays),),
     ),
-    Mutant(
+    ReplicationMutant(
         "26 no resignation",
         "26",
         "a leader goes on after a failed commit of what it had pushed",
         traces=("rule-26-no-resignation",),
         leader=broken.NeverResign,
     ),
-    Mutant(
+    ReplicationMutant(
         "26 old view and epoch",
         "26",
         "a restarted node acts on a view, and in an epoch, older than before",
@@ -424,14 +401,14 @@ MUTANTS = [
         world=broken.AnyView,
         disk=broken.Unfenced,
     ),
-    Mutant(
+    ReplicationMutant(
         "26 appends while recovering",
         "26",
         "appends go on while writes behind a failed one are still to fail",
         traces=("rule-26-appends-while-recovering",),
         replica=broken.AppendWhileRecovering,
     ),
-    Mutant(
+    ReplicationMutant(
         "26 writes behind a failed one move",
         "26",
         "a write behind a failed one is retried where the log ends now",
@@ -439,38 +416,38 @@ MUTANTS = [
         budget=COMMON,
         disk=broken.WritesMove,
     ),
-    Mutant(
+    ReplicationMutant(
         "27 new store keeps places",
         "27",
         "a wiped disk keeps its ISR and ELR places",
         traces=("rule-27-new-store-keeps-places",),
         budget=COMMON,
-        patches=((apply_nodes, "keeps_places", broken.every_store_keeps_places),),
+        changes=((apply_nodes, "keeps_places", broken.every_store_keeps_places),),
     ),
-    Mutant(
+    ReplicationMutant(
         "27 start ids not compared",
         "27",
         "an old copy of a disk keeps its ISR and ELR places",
         traces=("rule-27-start-ids-not-compared",),
-        patches=((apply_nodes, "keeps_places", broken.same_store_keeps_places),),
+        changes=((apply_nodes, "keeps_places", broken.same_store_keeps_places),),
     ),
-    Mutant(
+    ReplicationMutant(
         "27 same process is a new store",
         "27",
         "a process that registers a second time loses its places",
         traces=("rule-27-same-process-is-a-new-store",),
         budget=COMMON,
-        patches=((apply_nodes, "keeps_places", broken.same_process_is_new),),
+        changes=((apply_nodes, "keeps_places", broken.same_process_is_new),),
     ),
-    Mutant(
+    ReplicationMutant(
         "27 lost members enter the ELR",
         "27",
         "a wiped store enters the ELR as any removed member does",
         traces=("rule-27-lost-members-enter-the-elr",),
         budget=COMMON,
-        patches=((members, "_elr_after", broken.lost_enter_elr),),
+        changes=((members, "_elr_after", broken.lost_enter_elr),),
     ),
-    Mutant(
+    ReplicationMutant(
         "29 no shrink",
         "29",
         "nobody leaves the ISR for lag",
@@ -479,7 +456,7 @@ MUTANTS = [
         leader=broken.NoShrink,
         liveness=True,
     ),
-    Mutant(
+    ReplicationMutant(
         "29 refused connections ignored",
         "29",
         "a refused connection delays acknowledgements as a silent one does",
@@ -488,7 +465,7 @@ MUTANTS = [
         liveness=True,
         budget=0,
     ),
-    Mutant(
+    ReplicationMutant(
         "counted before agreement",
         "2",
         "a fetch offset counts before the logs agree",
@@ -496,14 +473,14 @@ MUTANTS = [
         budget=COMMON,
         leader=broken.CountBeforeAgreement,
     ),
-    Mutant(
+    ReplicationMutant(
         "HW before agreement",
         "2",
         "HW is sent before the logs agree",
         traces=("rule-02-hw-before-agreement",),
         node=broken.ProgressFirst,
     ),
-    Mutant(
+    ReplicationMutant(
         "role begins undrained",
         "26",
         "a leadership begins while writes are under way, before ActIn is durable",
@@ -511,7 +488,7 @@ MUTANTS = [
         budget=COMMON,
         replica=broken.EnterUndrained,
     ),
-    Mutant(
+    ReplicationMutant(
         "session opens undrained",
         "11",
         "a session opens on writes under way, and batches need not continue the log",
@@ -519,7 +496,7 @@ MUTANTS = [
         budget=COMMON,
         follower=broken.OpenUndrainedTakeAnyBatches,
     ),
-    Mutant(
+    ReplicationMutant(
         "19 removed as planned",
         "19",
         "a compaction goes on removing tombstones though a replica has appeared that needs them",
@@ -528,7 +505,7 @@ MUTANTS = [
         replica=broken.RemovalAsPlanned,
         run=moving.run,
     ),
-    Mutant(
+    ReplicationMutant(
         "22 start told once",
         "22",
         "who could not move its log start is not told again",
@@ -538,7 +515,7 @@ MUTANTS = [
         liveness=True,
         run=moving.run,
     ),
-    Mutant(
+    ReplicationMutant(
         "22 start moved by the leader alone",
         "22",
         "a leader moves the log start without asking who may lead next",
@@ -547,7 +524,7 @@ MUTANTS = [
         leader=broken.StartByLeaderAlone,
         run=moving.run,
     ),
-    Mutant(
+    ReplicationMutant(
         "22 ELR not asked",
         "22",
         "a leader moves the log start without asking the ELR",
@@ -556,7 +533,7 @@ MUTANTS = [
         leader=broken.StartWithoutElr,
         run=moving.run,
     ),
-    Mutant(
+    ReplicationMutant(
         "22 trim answered early",
         "22",
         "a trim is answered before the followers have it",
@@ -565,7 +542,7 @@ MUTANTS = [
         leader=broken.TrimmedHere,
         run=moving.run,
     ),
-    Mutant(
+    ReplicationMutant(
         "22 trim answered by few",
         "22",
         "a trim is answered below min_insync_replicas",
@@ -574,7 +551,7 @@ MUTANTS = [
         leader=broken.TrimmedByFew,
         run=moving.run,
     ),
-    Mutant(
+    ReplicationMutant(
         "43 late orders",
         "43",
         "a follower starts anew because of an old fetch, and what it said since then counts",
@@ -584,7 +561,7 @@ MUTANTS = [
         follower=broken.ObeyLateOrders,
         run=moving.run,
     ),
-    Mutant(
+    ReplicationMutant(
         "43 late orders for tombstones",
         "19, 43",
         "the same, because a compaction removed tombstones as planned",
@@ -595,7 +572,7 @@ MUTANTS = [
         replica=broken.RemovalAsPlanned,
         run=moving.run,
     ),
-    Mutant(
+    ReplicationMutant(
         "43 sessions go on",
         "43",
         "a session goes on after an order: each fetch that was under way is answered with another one",

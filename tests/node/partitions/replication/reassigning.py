@@ -13,7 +13,8 @@ from tests.node.partitions.replication import fair, steps
 from tests.node.partitions.replication.node import Message, Node
 from tests.node.partitions.replication.schedule import STEPS, Chance, Draw, walk
 from tests.node.partitions.replication.steps import Step
-from tests.node.partitions.replication.world import LAG_MS, TOPIC, Violation, World
+from tests.node.partitions.replication.world import LAG_MS, TOPIC, World
+from tests.violation import Violation
 
 NODES = (1, 2, 3, 4)
 REASSIGNMENTS = 20

@@ -31,8 +31,9 @@ from typing import NamedTuple
 
 from tests.node.partitions.replication import removal
 from tests.node.partitions.replication.fair import settle
-from tests.node.partitions.replication.invariants import NAMES, Violation
+from tests.node.partitions.replication.invariants import NAMES
 from tests.node.partitions.replication.world import NODES, World
+from tests.violation import Violation
 
 LETTERS = {letter: node_id for node_id, letter in NAMES.items()}
 

@@ -4,7 +4,7 @@ import pytest
 
 from tests.node.partitions.replication.reassigning import Deleting, Reassigning, run
 from tests.node.partitions.replication.steps import Step, do
-from tests.node.partitions.replication.world import Violation
+from tests.violation import Violation
 
 SEEDS = 100
 CHUNK = 50

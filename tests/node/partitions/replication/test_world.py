@@ -2,8 +2,9 @@
 
 import pytest
 
+from tests.mutation import caught
 from tests.node.partitions.replication import broken
-from tests.node.partitions.replication.mutants import COMMON, MUTANTS, Mutant, caught
+from tests.node.partitions.replication.mutants import COMMON, MUTANTS, ReplicationMutant
 from tests.node.partitions.replication.schedule import FROM_TRACES, run
 from tests.node.partitions.replication.world import World
 from tests.traces.player import Trace, all_traces, play_mutant
@@ -27,7 +28,7 @@ def test_invariants_hold_and_the_partition_recovers_under_random_schedules(first
 @pytest.mark.parametrize(
     "mutant", [mutant for mutant in MUTANTS if mutant.budget == COMMON], ids=lambda mutant: mutant.name
 )
-def test_a_rule_taken_away_is_missed(mutant: Mutant) -> None:
+def test_a_rule_taken_away_is_missed(mutant: ReplicationMutant) -> None:
     """What is common needs no seeds that begin with a trace; the rest is shown by its traces, and by `make mutants`."""
     assert caught(mutant, (seed for seed in range(2 * COMMON) if seed % FROM_TRACES)) is not None
 
@@ -36,16 +37,22 @@ def test_a_rule_taken_away_is_missed(mutant: Mutant) -> None:
 
 DOUBLE_GUARDS = {
     "rule-26-old-view-and-epoch": [
-        Mutant("only the view waits for the registration", "26", "", replica=broken.AnyEpoch, disk=broken.Unfenced),
-        Mutant("only the core knows the epoch acted in", "26", "", world=broken.AnyView, disk=broken.Unfenced),
-        Mutant("only the store knows the epoch acted in", "26", "", replica=broken.AnyEpoch, world=broken.AnyView),
+        ReplicationMutant(
+            "only the view waits for the registration", "26", "", replica=broken.AnyEpoch, disk=broken.Unfenced
+        ),
+        ReplicationMutant(
+            "only the core knows the epoch acted in", "26", "", world=broken.AnyView, disk=broken.Unfenced
+        ),
+        ReplicationMutant(
+            "only the store knows the epoch acted in", "26", "", replica=broken.AnyEpoch, world=broken.AnyView
+        ),
     ],
     "rule-26-any-grant": [
-        Mutant("only the view waits for the registration", "26", "", replica=broken.AnyGrant),
-        Mutant("only the grant is compared", "26", "", world=broken.AnyView),
+        ReplicationMutant("only the view waits for the registration", "26", "", replica=broken.AnyGrant),
+        ReplicationMutant("only the grant is compared", "26", "", world=broken.AnyView),
     ],
     "rule-11-session-opens-undrained": [
-        Mutant("only a session waits for earlier writes", "11", "", follower=broken.AnyBatches),
+        ReplicationMutant("only a session waits for earlier writes", "11", "", follower=broken.AnyBatches),
     ],
 }
 TRACES = all_traces()
@@ -53,7 +60,7 @@ GUARDS = [(trace, mutant) for name, mutants in DOUBLE_GUARDS.items() for trace i
 
 
 @pytest.mark.parametrize(("trace", "mutant"), GUARDS, ids=lambda part: part.name)
-def test_either_of_two_guards_is_enough(trace: Trace, mutant: Mutant) -> None:
+def test_either_of_two_guards_is_enough(trace: Trace, mutant: ReplicationMutant) -> None:
     assert play_mutant(trace, mutant) is None
     assert caught(mutant, range(GUARDED_SEEDS)) is None
 

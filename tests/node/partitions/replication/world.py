@@ -33,8 +33,9 @@ from penstock.storage.producers import DuplicateBatch, SequenceRefusal
 from penstock.v1 import common_pb2, consumer_service_pb2
 from tests.node.partitions.replication import invariants
 from tests.node.partitions.replication.disk import PRODUCERS, Disk, Entry, Write, batch_at, header_of
-from tests.node.partitions.replication.invariants import NAMES, Violation
+from tests.node.partitions.replication.invariants import NAMES
 from tests.node.partitions.replication.node import Message, Node
+from tests.violation import Violation
 
 TOPIC = bytes(16)
 NODES = (1, 2, 3)

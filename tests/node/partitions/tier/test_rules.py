@@ -24,9 +24,9 @@ from penstock.node.partitions.tier.partition_tier import PartitionTier
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata import apply_tiers
 from penstock.v1.backup_service_pb2 import AttachTierRequest, ListTiersResponse, TierPointer
+from tests.mutation import mutant_of
 from tests.node.partitions.replica import COMMITTED, KEY, request
 from tests.node.partitions.tier.world import PLACE, World
-from tests.source_mutants import mutant_of
 
 WAITS = Reason.LEADER_NOT_AVAILABLE
 

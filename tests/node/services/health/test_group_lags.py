@@ -9,7 +9,7 @@ from penstock.node.services.health import group_lags as module
 from penstock.node.services.health.group_lags import GroupLagMonitor, TopicLag
 from penstock.raft.metadata.image import ConsumerGroupMetadata
 from penstock.v1 import group_service_pb2 as pb
-from tests.node.services.health.mutants import Mutant
+from tests.mutation import SourceMutant
 from tests.raft.metadata.metadata_world import World
 
 
@@ -64,6 +64,6 @@ def test_a_group_stands_still_if_its_lag_grows_for_a_minute_without_a_commit() -
 
 
 @pytest.mark.parametrize("change", [("row.lag > lag", "True"), ("row.committed.offset", "0"), ("row.lag and ", "")])
-def test_a_broken_rule_is_noticed(change: tuple[str, str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_broken_rule_is_noticed(change: tuple[str, str]) -> None:
     test = test_a_group_stands_still_if_its_lag_grows_for_a_minute_without_a_commit
-    Mutant(test, GroupLagMonitor, "_note_behind", *change).check(monkeypatch)
+    SourceMutant(test, GroupLagMonitor, "_note_behind", *change).check()

@@ -8,7 +8,7 @@ from penstock.node.cluster.links.table import LinkTable
 from penstock.node.services.health import links
 from penstock.node.services.health.problems import problems
 from penstock.protocol.health_lines import health_lines
-from tests.node.services.health.mutants import Mutant
+from tests.mutation import SourceMutant
 from tests.raft.metadata.metadata_world import World
 
 NOW_MS = 20_000
@@ -54,17 +54,19 @@ def test_restart_checks_get_links_without_their_direction():
 
 
 MUTANTS = [
-    Mutant(
+    SourceMutant(
         test_a_node_that_connects_to_nobody_is_the_one_at_fault,
         links,
         "link_problems",
         "counts[caller] > counts[callee]",
         "False",
     ),
-    Mutant(test_a_fenced_node_is_to_be_started_unless_it_is_known_to_run, links, "with_links", " in running", " in ()"),
+    SourceMutant(
+        test_a_fenced_node_is_to_be_started_unless_it_is_known_to_run, links, "with_links", " in running", " in ()"
+    ),
 ]
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
-def test_a_broken_rule_is_noticed(mutant, monkeypatch):
-    mutant.check(monkeypatch)
+def test_a_broken_rule_is_noticed(mutant):
+    mutant.check()

@@ -19,8 +19,8 @@ from penstock.node.services.health.problems import HealthProblemAgeTracker
 from penstock.node.services.health.progress import ROUND_MS, STALL_MS, WAIT_MS, ProgressMonitor, ProgressSources
 from penstock.raft.metadata.image import EMPTY_IMAGE, ConsumerGroupMetadata, GroupMemberInfo
 from penstock.v1.cluster_service_pb2 import HealthProblem
+from tests.mutation import SourceMutant
 from tests.node.partitions.replica import KEY, Replica, request
-from tests.node.services.health.mutants import Mutant
 from tests.raft.metadata.metadata_world import World
 
 LONG_MS = STALL_MS + 2 * ROUND_MS
@@ -286,97 +286,97 @@ def test_the_partitions_of_a_lost_node_leave_one_warning():
 
 
 MUTANTS = [
-    Mutant(
+    SourceMutant(
         test_an_append_that_waits_names_the_follower_until_it_is_acknowledged,
         ProgressMonitor,
         "_waited_ms",
         "self._former.get(key) or ",
         "",
     ),
-    Mutant(test_a_leadership_that_never_begins_is_a_stall, ProgressMonitor, "_stalled_ms", "mark + 1", "mark"),
-    Mutant(
+    SourceMutant(test_a_leadership_that_never_begins_is_a_stall, ProgressMonitor, "_stalled_ms", "mark + 1", "mark"),
+    SourceMutant(
         test_a_partition_that_is_idle_or_always_busy_is_no_problem,
         ProgressMonitor,
         "_stalled_ms",
         "del self._former[key]",
         "pass",
     ),
-    Mutant(
+    SourceMutant(
         test_an_append_waits_on_while_a_follower_leaves_and_joins,
         ProgressMonitor,
         "_stalled_ms",
         " and mark >= end:",
         ":",
     ),
-    Mutant(
+    SourceMutant(
         test_time_without_enough_replicas_is_not_held_against_a_later_append,
         ProgressMonitor,
         "_stalled_ms",
         "mark >= end:",
         "False:",
     ),
-    Mutant(
+    SourceMutant(
         test_a_node_that_does_not_serve_says_so_until_the_moment_it_does,
         ProgressMonitor,
         "tick",
         "self._node.is_serving()",
         "True",
     ),
-    Mutant(
+    SourceMutant(
         test_changes_between_two_looks_count_and_the_leader_is_named,
         FlappingDetector,
         "_count",
         "new.partition_epoch - old.partition_epoch",
         "1",
     ),
-    Mutant(
+    SourceMutant(
         test_changes_between_two_looks_count_and_the_leader_is_named,
         FlappingDetector,
         "observe",
         "row.last_ms",
         "row.since_ms",
     ),
-    Mutant(
+    SourceMutant(
         test_a_coordinator_that_does_not_load_is_a_problem, ProgressMonitor, "_of_coordinator", ", is_problem=True", ""
     ),
-    Mutant(
+    SourceMutant(
         test_a_transaction_is_its_programs_fault_until_it_is_decided,
         ProgressMonitor,
         "_of_transactions",
         "state.is_decided and ",
         "",
     ),
-    Mutant(
+    SourceMutant(
         test_a_rebalance_is_the_clusters_fault_only_if_it_waits_for_nobody,
         ProgressMonitor,
         "_of_group",
         "group.group_epoch",
         "0",
     ),
-    Mutant(
+    SourceMutant(
         test_a_rebalance_is_the_clusters_fault_only_if_it_waits_for_nobody,
         ProgressMonitor,
         "_of_group",
         "coordinator.membership.is_committing(name)",
         "False",
     ),
-    Mutant(test_restarts_are_no_flapping, FlappingDetector, "observe", "if new", "if False"),
-    Mutant(
+    SourceMutant(test_restarts_are_no_flapping, FlappingDetector, "observe", "if new", "if False"),
+    SourceMutant(
         test_moves_are_no_flapping,
         FlappingDetector,
         "_count",
         " and old.replicas == new.replicas and not old.target",
         "",
     ),
-    Mutant(test_short_problems_are_not_logged, LastingProblemLog, "observe", "else PAUSE_MS", "else LASTING_MS"),
-    Mutant(
+    SourceMutant(test_short_problems_are_not_logged, LastingProblemLog, "observe", "else PAUSE_MS", "else LASTING_MS"),
+    SourceMutant(
         test_a_problem_that_flaps_is_logged_once_and_so_is_its_end,
         LastingProblemLog,
         "observe",
         "not seen.is_logged and ",
         "",
     ),
-    Mutant(
+    SourceMutant(
         test_a_problem_that_flaps_is_logged_once_and_so_is_its_end,
         LastingProblemLog,
         "observe",
@@ -387,5 +387,5 @@ MUTANTS = [
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
-def test_a_broken_rule_is_noticed(mutant, monkeypatch):
-    mutant.check(monkeypatch)
+def test_a_broken_rule_is_noticed(mutant):
+    mutant.check()

@@ -12,7 +12,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.raft.errors import SubmitRefused
 from penstock.raft.metadata.image import EMPTY_IMAGE
 from penstock.raft.metadata.view import MetadataCache
-from tests.source_mutants import mutant_of
+from tests.mutation import mutant_of
 
 
 class Call:

@@ -88,10 +88,10 @@ _look_at_oldest = MemoryLog.look_at_oldest
 
 
 def count_uncommitted(
-    self: MemoryLog, end: int, look: Callable[[int, Iterator[BatchSummary]], RetentionDecision]
+    self: MemoryLog, end: int, look: Callable[[int, Iterator[BatchSummary]], RetentionDecision], *, merged: bool = False
 ) -> RetentionDecision:
     """Retention by size counts what is not committed as left."""
-    return _look_at_oldest(self, end, lambda _, batches: look(self.state.size_bytes, batches))
+    return _look_at_oldest(self, end, lambda _, batches: look(self.state.size_bytes, batches), merged=merged)
 
 
 # ---- compaction

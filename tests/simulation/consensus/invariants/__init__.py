@@ -1,7 +1,8 @@
 """What must hold in a world at every moment: each property is a class named after it. A breach raises Violation."""
 
 from tests.simulation.consensus.invariants import clients, configuration, durability, progress, safety
-from tests.simulation.consensus.invariants.base import Checks, History, Invariant, Violation
+from tests.simulation.consensus.invariants.base import Checks, History, Invariant
+from tests.violation import Violation
 
 ALL: tuple[type[Invariant], ...] = (
     safety.ElectionSafety,

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from penstock.raft.machine import MEMBERSHIP
 from penstock.raft.membership import VoterSet, VoterSetChange
+from tests.violation import Violation
 
 if TYPE_CHECKING:
     from tests.simulation.consensus.clients import Request
@@ -24,10 +25,6 @@ _HOOKS = (
     "on_refuse",
     "at_end",
 )
-
-
-class Violation(Exception):  # noqa: N818  what a checker finds, not what code does wrong
-    """An invariant does not hold. Its text begins with the invariant's name."""
 
 
 class History:

@@ -3,10 +3,11 @@
 from collections import Counter
 
 from penstock.storage import PartitionKey
-from tests.simulation.cluster.checks import Violation, records_of
+from tests.simulation.cluster.checks import records_of
 from tests.simulation.cluster.copying import COPIES, SOURCE
 from tests.simulation.mirror.audit import ROUNDING_S
 from tests.simulation.mirror.figures import RUNNING
+from tests.violation import Violation
 
 
 def truths_of(site, name):

@@ -1,10 +1,6 @@
 """Deliberate bugs of groups that assign the work themselves. Each names the invariant of the world that detects it."""
 
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
-from dataclasses import dataclass
-from typing import Any
-from unittest import mock
+from collections.abc import Mapping
 
 from penstock.node.coordinators.group.client_assigned.core import (
     ClassicGroupPhase,
@@ -14,24 +10,13 @@ from penstock.node.coordinators.group.client_assigned.core import (
     Outputs,
     SavedClassicGroup,
 )
+from tests.mutation import Mutant, raised
+from tests.node.coordinators.group.client_assigned.world import World
 
 
-@dataclass(frozen=True)
-class Mutant:
-    """A bug: what to replace, and the invariant that detects it."""
-
-    name: str
-    shows: str
-    attribute: str
-    substitute: Any
-    first_seed: int = 0
-    """The search starts here, since a seed that finds the bug is near."""
-
-    @contextmanager
-    def apply(self) -> Iterator[None]:
-        """Break the code within this context."""
-        with mock.patch.object(ClientAssignedGroupCore, self.attribute, self.substitute):
-            yield
+def _mutant(name, invariant, method, substitute, first_seed=0):
+    patch, worlds = (ClientAssignedGroupCore, method, substitute), raised(lambda seed: World(seed).run())
+    return Mutant(name, invariant, name, (patch,), worlds=worlds, budget=100, first_seed=first_seed, shows=(invariant,))
 
 
 _on_sync, _on_saved = ClientAssignedGroupCore.on_sync, ClientAssignedGroupCore.on_saved
@@ -77,13 +62,13 @@ def _joining_is_no_news(
 
 
 MUTANTS = (
-    Mutant("an assignment is told before it is stored", "O2", "on_sync", _told_before_it_is_stored),
-    Mutant("an assignment that could not be stored is told", "O2", "on_saved", _ready_whatever_is_stored),
-    Mutant(
+    _mutant("an assignment is told before it is stored", "O2", "on_sync", _told_before_it_is_stored),
+    _mutant("an assignment that could not be stored is told", "O2", "on_saved", _ready_whatever_is_stored),
+    _mutant(
         "a place is taken over from members alone, not in the log", "O3", "_replace_instance", _only_of_a_member, 120
     ),
-    Mutant("who has taken a place over is not stored", "O3", "_store_takeover", _forgotten_takeover),
-    Mutant("a process that is at work is replaced", "O1", "_is_in_use", lambda *_: False, 20),
-    Mutant("a generation begins before all have joined again", "O1", "_complete_join", _goes_on_without_the_others),
-    Mutant("a member does not hear of a rebalance", "O4", "on_heartbeat", _joining_is_no_news),
+    _mutant("who has taken a place over is not stored", "O3", "_store_takeover", _forgotten_takeover),
+    _mutant("a process that is at work is replaced", "O1", "_is_in_use", lambda *_: False, 20),
+    _mutant("a generation begins before all have joined again", "O1", "_complete_join", _goes_on_without_the_others),
+    _mutant("a member does not hear of a rebalance", "O4", "on_heartbeat", _joining_is_no_news),
 )

@@ -2,12 +2,11 @@
 
 import pytest
 
-from tests.node.coordinators.group.client_assigned.mutants import MUTANTS, Mutant
-from tests.node.coordinators.group.client_assigned.world import Violation, World
+from tests.mutation import Mutant, caught
+from tests.node.coordinators.group.client_assigned.mutants import MUTANTS
+from tests.node.coordinators.group.client_assigned.world import World
 
 SEEDS = 40
-BUDGET = 100
-"""Seeds to try from a mutant's first one on. If more are needed, the schedules have changed: update the first seed."""
 
 
 def test_each_partition_has_one_owner_and_nobody_is_fenced_who_was_not_replaced() -> None:
@@ -21,11 +20,4 @@ def test_each_partition_has_one_owner_and_nobody_is_fenced_who_was_not_replaced(
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_rule_taken_away_is_missed(mutant: Mutant) -> None:
-    with mutant.apply():
-        for seed in range(mutant.first_seed, mutant.first_seed + BUDGET):
-            try:
-                World(seed).run()
-            except Violation as violation:
-                if str(violation).startswith(mutant.shows):
-                    return
-    pytest.fail("no seed finds it")
+    assert caught(mutant) is not None

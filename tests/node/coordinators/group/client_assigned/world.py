@@ -26,6 +26,7 @@ from penstock.node.coordinators.group.client_assigned.core import (
     SaveGroupAction,
     SyncGroupResult,
 )
+from tests.violation import Violation
 
 PARTITIONS = range(4)
 SESSION_MS = 10_000
@@ -38,10 +39,6 @@ SLOTS = 4
 BUSY_MS = 60_000
 """For how long something happens."""
 CALM_MS = 120_000
-
-
-class Violation(Exception):  # noqa: N818  it is what is looked for
-    """An invariant does not hold; the message begins with its number."""
 
 
 class World:

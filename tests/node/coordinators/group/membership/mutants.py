@@ -1,10 +1,8 @@
 """Deliberate bugs of group membership. Each breaks one rule, and names the invariant that must detect it."""
 
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Any
-from unittest import mock
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.node.coordinators.group.membership import assignor
@@ -21,44 +19,15 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata import apply_groups
 from penstock.raft.metadata.draft import MetadataImageBuilder
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupMemberInfo, GroupPartition
+from tests.mutation import Mutant, raised
 from tests.node.coordinators.group.membership.client import Client
 from tests.node.coordinators.group.membership.schedule import run
-from tests.node.coordinators.group.membership.world import GroupWorld, Violation
-
-Patch = tuple[Any, str, Any]
+from tests.node.coordinators.group.membership.world import GroupWorld
 
 
-@dataclass(frozen=True)
-class Mutant:
-    """A bug: what to replace, and the invariants that detect it."""
-
-    name: str
-    rule: str
-    shows: tuple[str, ...]
-    patches: tuple[Patch, ...] = ()
-    world: type[GroupWorld] = GroupWorld
-    first_seed: int = 0
-    """The search starts here, since a seed that finds the bug is near."""
-
-    @contextmanager
-    def apply(self) -> Iterator[None]:
-        """Break the rule within this context."""
-        with ExitStack() as stack:
-            for owner, name, substitute in self.patches:
-                stack.enter_context(mock.patch.object(owner, name, substitute))
-            yield
-
-
-def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
-    """Return the first seed whose run violates the expected invariant, or None."""
-    with mutant.apply():
-        for seed in seeds:
-            try:
-                run(mutant.world(), seed)
-            except Violation as violation:
-                if str(violation).startswith(mutant.shows):
-                    return seed
-    return None
+def _mutant(name, rule, shows, patches=(), *, world=GroupWorld, first_seed=0):
+    worlds = raised(lambda seed: run(world(), seed))
+    return Mutant(name, rule, name, patches, worlds=worlds, budget=150, first_seed=first_seed, shows=shows)
 
 
 # ---- the bugs
@@ -171,53 +140,53 @@ def _of(client: type[Client]) -> type[GroupWorld]:
 
 
 MUTANTS = (
-    Mutant("21 grants what another owns", "21", ("I2",), ((deciding, "_grant_partitions", _grant_what_others_own),)),
-    Mutant(
+    _mutant("21 grants what another owns", "21", ("I2",), ((deciding, "_grant_partitions", _grant_what_others_own),)),
+    _mutant(
         "21 takes before it is released",
         "21",
         ("I1", "I4"),
         ((deciding, "_take_released", _take_at_once),),
         first_seed=11,
     ),
-    Mutant(
+    _mutant(
         "21 condemned, and free at once",
         "21",
         ("I1",),
         ((MemberSession, "begin_removal", _free_at_once),),
         first_seed=50,
     ),
-    Mutant("21 acknowledges the condemned", "21", ("I1",), world=_with(AcknowledgesTheCondemned), first_seed=60),
-    Mutant(
+    _mutant("21 acknowledges the condemned", "21", ("I1",), world=_with(AcknowledgesTheCondemned), first_seed=60),
+    _mutant(
         "31 any coordinator",
         "31",
         ("I1", "I6"),
         ((apply_groups, "_check_coordinator", _any_coordinator),),
         first_seed=203,
     ),
-    Mutant("31 sessions go on", "31", ("I1",), world=_with(SessionsGoOn), first_seed=10),
-    Mutant(
+    _mutant("31 sessions go on", "31", ("I1",), world=_with(SessionsGoOn), first_seed=10),
+    _mutant(
         "31 moves with commits in flight",
         "31",
         ("I6",),
         ((membership, "decide", _whatever_is_in_flight),),
         first_seed=13,
     ),
-    Mutant("20 commits of the condemned", "20", ("I6",), world=_with(CommitsOfTheCondemned), first_seed=13),
-    Mutant(
+    _mutant("20 commits of the condemned", "20", ("I6",), world=_with(CommitsOfTheCondemned), first_seed=13),
+    _mutant(
         "20 commits of what is released",
         "20",
         ("I6",),
         ((membership, "refusal_of_member", _released_or_not),),
         first_seed=63,
     ),
-    Mutant(
+    _mutant(
         "31 by nobody beside members",
         "31",
         ("I6",),
         ((membership, "refusal_without_member", _no_refusal),),
         first_seed=5,
     ),
-    Mutant("not sticky", "-", ("I5",), ((assignor, "assign", _not_sticky),)),
-    Mutant("blind to topics", "-", ("I7",), ((deciding, "topic_change_causes", _blind_to_topics),), first_seed=6),
-    Mutant("client: no fence", "-", ("I1",), world=_of(Unfenced)),
+    _mutant("not sticky", "-", ("I5",), ((assignor, "assign", _not_sticky),)),
+    _mutant("blind to topics", "-", ("I7",), ((deciding, "topic_change_causes", _blind_to_topics),), first_seed=6),
+    _mutant("client: no fence", "-", ("I1",), world=_of(Unfenced)),
 )

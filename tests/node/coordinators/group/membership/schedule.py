@@ -8,14 +8,8 @@ from collections.abc import Callable
 
 from penstock.raft.metadata.image import GroupPartition
 from tests.node.coordinators.group.membership.client import Client
-from tests.node.coordinators.group.membership.world import (
-    GRACE_MS,
-    NODES,
-    CoordinatorTerm,
-    GroupWorld,
-    Stream,
-    Violation,
-)
+from tests.node.coordinators.group.membership.world import GRACE_MS, NODES, CoordinatorTerm, GroupWorld, Stream
+from tests.violation import Violation
 
 STEPS = 1_500
 FAIR_MS = 25_000

@@ -2,13 +2,12 @@
 
 import pytest
 
-from tests.node.coordinators.group.membership.mutants import MUTANTS, Mutant, caught
+from tests.mutation import Mutant, caught
+from tests.node.coordinators.group.membership.mutants import MUTANTS
 from tests.node.coordinators.group.membership.schedule import run
 from tests.node.coordinators.group.membership.world import GroupWorld
 
 SEEDS = 24
-BUDGET = 150
-"""Seeds to try from a mutant's first one on. If more are needed, the schedules have changed: update the first seed."""
 
 
 def test_invariants_hold_and_the_group_recovers_under_random_schedules() -> None:
@@ -22,7 +21,7 @@ def test_invariants_hold_and_the_group_recovers_under_random_schedules() -> None
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_rule_taken_away_is_missed(mutant: Mutant) -> None:
-    assert caught(mutant, range(mutant.first_seed, mutant.first_seed + BUDGET)) is not None
+    assert caught(mutant) is not None
 
 
 def test_the_same_seed_is_the_same_run() -> None:

@@ -42,16 +42,13 @@ from tests.node.coordinators.group.membership.metadata import (
     metadata,
     move_leadership,
 )
+from tests.violation import Violation
 
 WALL_MS = 1_700_000_000_000
 GRACE_MS = 1_000
 LIMITS = GroupLimits(takeover_grace_ms=GRACE_MS)
 NODES = (1, 2, 3)
 HARMLESS = {pb.REFUSAL_UNSPECIFIED, pb.REFUSAL_STALE, pb.REFUSAL_NOT_COORDINATOR}
-
-
-class Violation(Exception):  # noqa: N818  it is what is looked for
-    """An invariant does not hold; the message begins with its number."""
 
 
 @dataclass

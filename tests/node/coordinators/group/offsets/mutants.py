@@ -1,11 +1,8 @@
 """Deliberate bugs in how a group takes part in transactions. Each breaks one rule, and names what must detect it."""
 
 import asyncio
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
-from unittest import mock
 
 from penstock.node.coordinators.group.offsets import staging_rules
 from penstock.node.coordinators.group.offsets.commit_validation import OffsetsRequest
@@ -23,42 +20,14 @@ from penstock.node.coordinators.group.offsets.staging import (
 from penstock.node.coordinators.group.offsets.staging_rules import GroupOffsetsView, GroupTransactionTracker
 from penstock.node.coordinators.group.offsets.table import OpenGroupTransaction
 from penstock.raft.metadata.image import GroupPartition
+from tests.mutation import Mutant, raised
 from tests.node.coordinators.group.offsets import staging_world
-from tests.node.coordinators.group.offsets.staging_world import Violation, run
-
-Patch = tuple[Any, str, Any]
+from tests.node.coordinators.group.offsets.staging_world import run
 
 
-@dataclass(frozen=True)
-class Mutant:
-    """A bug: what to replace, and the invariants that detect it."""
-
-    name: str
-    rule: str
-    shows: tuple[str, ...]
-    patches: tuple[Patch, ...]
-    first_seed: int = 0
-    """The search starts here, since a seed that finds the bug is near."""
-
-    @contextmanager
-    def apply(self) -> Iterator[None]:
-        """Break the rule within this context."""
-        with ExitStack() as stack:
-            for owner, name, substitute in self.patches:
-                stack.enter_context(mock.patch.object(owner, name, substitute))
-            yield
-
-
-def caught(mutant: Mutant, seeds: Iterable[int]) -> int | None:
-    """Return the first seed whose run violates an expected invariant, or None."""
-    with mutant.apply():
-        for seed in seeds:
-            try:
-                asyncio.run(run(seed))
-            except Violation as violation:
-                if str(violation).startswith(mutant.shows):
-                    return seed
-    return None
+def _mutant(name, rule, shows, patches, first_seed=0):
+    worlds = raised(lambda seed: asyncio.run(run(seed)))
+    return Mutant(name, rule, name, patches, worlds=worlds, budget=100, first_seed=first_seed, shows=shows)
 
 
 # ---- the bugs
@@ -133,21 +102,21 @@ def _abort_nothing(
 
 
 MUTANTS = (
-    Mutant("17 staged offsets are not loaded", "17", ("T1", "T2"), ((staging_world, "build_table", _forget),)),
-    Mutant(
+    _mutant("17 staged offsets are not loaded", "17", ("T1", "T2"), ((staging_world, "build_table", _forget),)),
+    _mutant(
         "17 nobody asks about what is loaded", "17", ("T3",), ((TransactionalOffsetManager, "_take_over", _only_hold),)
     ),
-    Mutant("20 anybody stages", "20", ("T1",), ((OffsetCommitHandler, "_admit", _admit_any_staging),)),
-    Mutant("31 moves with staged offsets", "31", ("T1",), ((TransactionalOffsetManager, "staged", _let_go),)),
-    Mutant("31 moves with loaded offsets", "31", ("T1",), ((TransactionalOffsetManager, "_take_over", _only_ask),)),
-    Mutant(
+    _mutant("20 anybody stages", "20", ("T1",), ((OffsetCommitHandler, "_admit", _admit_any_staging),)),
+    _mutant("31 moves with staged offsets", "31", ("T1",), ((TransactionalOffsetManager, "staged", _let_go),)),
+    _mutant("31 moves with loaded offsets", "31", ("T1",), ((TransactionalOffsetManager, "_take_over", _only_ask),)),
+    _mutant(
         "31 settled when the end is appended",
         "31",
         ("T1", "T2"),
         ((TransactionEndWrite, "build", _free_when_appended),),
     ),
-    Mutant("39 no fence", "39", ("T1",), ((staging_rules, "fence", _no_fence),)),
-    Mutant(
+    _mutant("39 no fence", "39", ("T1",), ((staging_rules, "fence", _no_fence),)),
+    _mutant(
         "42 the removed keep their transaction", "42", ("T3",), ((GroupTransactionTracker, "to_abort", _abort_nothing),)
     ),
 )

@@ -39,6 +39,7 @@ from tests.node.coordinators.group.offsets.staging_stand import (
     records_in,
     turn,
 )
+from tests.violation import Violation
 
 STEPS = 200
 FAIR_ROUNDS = 60
@@ -46,10 +47,6 @@ PARTITION = GroupPartition(TOPIC, 0)
 NOT_OWNED = PenstockError(Reason.PARTITION_NOT_OWNED, "another member has it")
 GONE = PenstockError(Reason.NOT_COORDINATOR, "another node coordinates the group")
 UNKNOWN = PenstockError(Reason.OUTCOME_UNKNOWN, "the leadership ended")
-
-
-class Violation(Exception):  # noqa: N818  it is what is looked for
-    """An invariant does not hold; the message begins with its name."""
 
 
 @dataclass

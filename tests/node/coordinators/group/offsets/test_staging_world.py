@@ -2,12 +2,11 @@
 
 import pytest
 
-from tests.node.coordinators.group.offsets.mutants import MUTANTS, Mutant, caught
+from tests.mutation import Mutant, caught
+from tests.node.coordinators.group.offsets.mutants import MUTANTS
 from tests.node.coordinators.group.offsets.staging_world import run
 
 SEEDS = 40
-BUDGET = 100
-"""Seeds to try from a mutant's first one on. If more are needed, the schedules have changed: update the first seed."""
 
 
 async def test_offsets_are_committed_once_and_every_transaction_ends_under_random_schedules() -> None:
@@ -19,4 +18,4 @@ async def test_offsets_are_committed_once_and_every_transaction_ends_under_rando
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_rule_taken_away_is_missed(mutant: Mutant) -> None:
-    assert caught(mutant, range(mutant.first_seed, mutant.first_seed + BUDGET)) is not None
+    assert caught(mutant) is not None

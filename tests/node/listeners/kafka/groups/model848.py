@@ -26,7 +26,7 @@ from penstock.node.listeners.kafka.groups.reconciliation import (
     generation_of,
 )
 from penstock.raft.metadata.image import GroupPartition
-from tests.node.coordinators.group.membership.world import Violation
+from tests.violation import Violation
 
 A, B, NEW_B = (GroupPartition(name, 0) for name in (b"a", b"b", b"new b"))
 NONE = frozenset()

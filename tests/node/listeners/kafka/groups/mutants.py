@@ -1,10 +1,6 @@
 """Deliberate bugs of Kafka's members. Each names the invariant of the world that must detect it."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
 from typing import Any
-from unittest import mock
 
 from penstock.node.listeners.kafka.connection_order import StaleConnectionFence
 from penstock.node.listeners.kafka.groups import reconciliation
@@ -15,25 +11,13 @@ from penstock.node.listeners.kafka.groups.reconciliation import (
     MemberAssignmentView,
     MemberHeartbeat,
 )
+from tests.mutation import Mutant, raised
+from tests.node.listeners.kafka.groups.world import KafkaWorld, run_kafka
 
 
-@dataclass(frozen=True)
-class Mutant:
-    """A bug: what to replace, and the invariant that detects it."""
-
-    name: str
-    shows: str
-    owner: Any
-    attribute: str
-    substitute: Any
-    first_seed: int
-    """The search starts here, since a seed that finds the bug is near."""
-
-    @contextmanager
-    def apply(self) -> Iterator[None]:
-        """Break the code within this context."""
-        with mock.patch.object(self.owner, self.attribute, self.substitute):
-            yield
+def _mutant(name, invariant, owner, attribute, substitute, first_seed):
+    patch, worlds = (owner, attribute, substitute), raised(lambda seed: run_kafka(KafkaWorld(), seed))
+    return Mutant(name, invariant, name, (patch,), worlds=worlds, budget=150, first_seed=first_seed, shows=(invariant,))
 
 
 _on_heartbeat = ConsumerMember.on_heartbeat
@@ -58,7 +42,7 @@ def _names_all(member: ConsumerMember, may_read: Any, beat: MemberHeartbeat, nam
 
 
 MUTANTS = (
-    Mutant(
+    _mutant(
         "a JoinGroup releases what is still read",
         "I1",
         reconciliation,
@@ -66,13 +50,13 @@ MUTANTS = (
         lambda view, _: sorted(view.revoked),
         4,
     ),
-    Mutant("a JoinGroup releases nothing", "I7", reconciliation, "released_by_join", lambda view, _: [], 4),
-    Mutant("a heartbeat releases what is still read", "I1", ConsumerMember, "on_heartbeat", _says_nothing, 7),
-    Mutant(
+    _mutant("a JoinGroup releases nothing", "I7", reconciliation, "released_by_join", lambda view, _: [], 4),
+    _mutant("a heartbeat releases what is still read", "I1", ConsumerMember, "on_heartbeat", _says_nothing, 7),
+    _mutant(
         "46 what it said counts after it was told more", "I1", ConsumerMember, "on_heartbeat", _goes_on_counting, 25
     ),
-    Mutant("46 a repeat counts as finished", "I1", ConsumerMember, "_narrowed", _names_all, 37),
-    Mutant("46 late requests count", "I1", StaleConnectionFence, "admits", lambda *_: True, 450),
-    Mutant("a heartbeat never calls for a JoinGroup", "I7", ClassicMember, "is_settled", lambda *_: True, 1),
-    Mutant("a new coordinator takes every member for told", "I7", reconciliation, "was_told", lambda *_: True, 120),
+    _mutant("46 a repeat counts as finished", "I1", ConsumerMember, "_narrowed", _names_all, 37),
+    _mutant("46 late requests count", "I1", StaleConnectionFence, "admits", lambda *_: True, 450),
+    _mutant("a heartbeat never calls for a JoinGroup", "I7", ClassicMember, "is_settled", lambda *_: True, 1),
+    _mutant("a new coordinator takes every member for told", "I7", reconciliation, "was_told", lambda *_: True, 120),
 )

@@ -18,9 +18,10 @@ from penstock.node.listeners.kafka.groups import reconciliation
 from penstock.node.listeners.kafka.groups.reconciliation import MemberJoinRequest, generation_of
 from penstock.raft.metadata.image import GroupPartition
 from tests.node.coordinators.group.membership.metadata import create
-from tests.node.coordinators.group.membership.world import CoordinatorTerm, Violation
+from tests.node.coordinators.group.membership.world import CoordinatorTerm
 from tests.node.listeners.kafka.groups.client import ClassicClient, ConsumerClient, KafkaClient, Request
 from tests.node.listeners.kafka.groups.world import KafkaSchedule, KafkaWorld
+from tests.violation import Violation
 
 NAME = "u"
 PATIENCE_MS = 6_000

@@ -7,8 +7,8 @@ import pytest
 
 from penstock.node.listeners.kafka.groups import reconciliation
 from penstock.node.listeners.kafka.groups.reconciliation import ConsumerMember
-from tests.node.coordinators.group.membership.world import Violation
 from tests.node.listeners.kafka.groups.model848 import FranzGo, Java, Librdkafka, search
+from tests.violation import Violation
 
 CLIENTS = (Java, Librdkafka, FranzGo)
 

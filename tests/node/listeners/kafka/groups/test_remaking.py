@@ -5,8 +5,8 @@ from unittest import mock
 import pytest
 
 from penstock.node.listeners.kafka.groups.reconciliation import ClassicMember, MemberAssignmentView
-from tests.node.coordinators.group.membership.world import Violation
 from tests.node.listeners.kafka.groups.remaking import RemakingWorld, run_remaking
+from tests.violation import Violation
 
 FOUND_FAULTS = (77, 122, 124, 173, 181, 220, 482, 829)
 BUDGET = 200

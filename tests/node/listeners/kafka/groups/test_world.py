@@ -2,13 +2,11 @@
 
 import pytest
 
-from tests.node.coordinators.group.membership.world import Violation
-from tests.node.listeners.kafka.groups.mutants import MUTANTS, Mutant
+from tests.mutation import Mutant, caught
+from tests.node.listeners.kafka.groups.mutants import MUTANTS
 from tests.node.listeners.kafka.groups.world import KafkaWorld, run_kafka
 
 SEEDS = 12
-BUDGET = 150
-"""Seeds to try from a mutant's first one on. If more are needed, the schedules have changed: update the first seed."""
 
 
 def test_rule_21_holds_among_members_of_all_protocols_and_each_rebalance_comes_to_rest() -> None:
@@ -22,11 +20,4 @@ def test_rule_21_holds_among_members_of_all_protocols_and_each_rebalance_comes_t
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_rule_taken_away_is_missed(mutant: Mutant) -> None:
-    with mutant.apply():
-        for seed in range(mutant.first_seed, mutant.first_seed + BUDGET):
-            try:
-                run_kafka(KafkaWorld(), seed)
-            except Violation as violation:
-                if str(violation).startswith(mutant.shows):
-                    return
-    pytest.fail("no seed finds it")
+    assert caught(mutant) is not None

@@ -25,8 +25,9 @@ from penstock.node.listeners.kafka.groups.reconciliation import (
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.node.coordinators.group.membership.schedule import SESSION_MS, Schedule
-from tests.node.coordinators.group.membership.world import Commit, CoordinatorTerm, GroupWorld, Violation
+from tests.node.coordinators.group.membership.world import Commit, CoordinatorTerm, GroupWorld
 from tests.node.listeners.kafka.groups.client import ClassicClient, ConsumerClient, KafkaClient, Request
+from tests.violation import Violation
 
 
 @dataclass
