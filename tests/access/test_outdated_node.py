@@ -21,7 +21,7 @@ from tests.access.console_caller import ConsoleCaller
 from tests.access.http_caller import HttpCaller
 from tests.kafka.access.raw_client import RawClient
 from tests.nodes import formatted, running
-from tests.raft.members import until
+from tests.waiting import until
 
 pytestmark = pytest.mark.long
 NEWER = "penstock_made_since"

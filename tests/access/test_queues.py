@@ -13,9 +13,10 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 from tests.cluster.conftest import CALM
-from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs, Shell, until
+from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs, Shell
 from tests.cluster.queues.queueing import DONE, EXTEND, GIVE_UP, OK
 from tests.nodes import formatted, running
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
@@ -145,7 +146,7 @@ def test_dead_letters_are_written_with_the_rights_of_whoever_set_their_topic(sit
     def stuck_without(*right):
         site.shell("acl", "remove", site.olga, *right, "--yes")
         site.worker.settle(site.worker.take(1), GIVE_UP)
-        until(lambda: site.admin.describe_queue(site.queue).summary.dead_letter_error)
+        wait_until(lambda: site.admin.describe_queue(site.queue).summary.dead_letter_error)
         return site.shell.text("queue", "describe", site.queue)[0]
 
     site.follow(stuck_without("--write", f"topic:{site.dead}"))

@@ -92,12 +92,6 @@ def site_of(cluster: DevCluster) -> Site:
     return Site(adapter, Roles(adapter))
 
 
-async def until(holds: Callable[[], bool]) -> None:
-    """Let others go on until it holds; the test's timeout is the bound."""
-    while not holds():  # noqa: ASYNC110  any condition
-        await asyncio.sleep(0)
-
-
 async def create_topic(bootstrap: str, name: str, partitions: int) -> None:
     """Create it with three replicas, as soon as there are nodes enough."""
     async with Admin(bootstrap) as admin:

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
@@ -12,6 +12,7 @@ from penstock.chaos.links import Link, Links
 from penstock.chaos.roles import Roles
 from penstock.chaos.toxics import OURS
 from penstock.chaos.toxiproxy import ToxiproxyMissingError, ToxiproxyServer, find_binary
+from tests.waiting import until
 
 PATIENCE_S = 60.0
 
@@ -94,13 +95,6 @@ class Client:
         """Wait for the end of the connection; what came before it."""
         async with asyncio.timeout(PATIENCE_S):
             return await self.reader.read()
-
-
-async def until(condition: Callable[[], Awaitable[bool]]) -> None:
-    """Wait until an async condition holds, for a minute."""
-    async with asyncio.timeout(PATIENCE_S):
-        while not await condition():  # noqa: ASYNC110  it is the state of other processes
-            await asyncio.sleep(0.01)
 
 
 async def remove(links: Links) -> None:

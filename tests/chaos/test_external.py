@@ -7,8 +7,8 @@ import pytest
 
 from penstock.chaos.cluster import Action, ClusterError
 from penstock.chaos.external import ExternalCluster, ExternalLink, load
-from tests.cluster.reading import until
 from tests.refusing import REFUSING
+from tests.waiting import poll_until
 
 GOOD = """
 toxiproxy = "127.0.0.1:8474"
@@ -119,4 +119,4 @@ kill = "kill -9 $(cat {tmp_path}/pid)"
         command = await asyncio.to_thread(lambda: Path(f"/proc/{gone}/cmdline"))
         return not await asyncio.to_thread(lambda: command.exists() and command.read_bytes())
 
-    await until(ended)
+    await poll_until(ended)

@@ -21,8 +21,9 @@ from penstock.chaos.sockets import open_connections
 from penstock.chaos.toxiproxy import ToxiproxyServer
 from penstock.chaos.toxiproxy_api import ToxiproxyError
 from penstock.chaos.traffic import Flow, Traffic
-from tests.chaos.proxied import Client, Echo, EchoCluster, KnownRoles, disturbed, remove, started, until
+from tests.chaos.proxied import Client, Echo, EchoCluster, KnownRoles, disturbed, remove, started
 from tests.refusing import REFUSING
+from tests.waiting import until
 
 NODES, HOSTS = (1, 2, 3), ("c1", "c2")
 SHAPE = Shape(nodes=NODES, voters=NODES, hosts=HOSTS)

@@ -16,8 +16,9 @@ from penstock.chaos.toxics import Stream, Toxic
 from penstock.chaos.toxiproxy import ToxiproxyServer
 from penstock.chaos.toxiproxy_api import ToxiproxyError
 from penstock.chaos.traffic import Flow, of_proxy, parse_counters
-from tests.chaos.proxied import Client, Echo, disturbed, started, until
+from tests.chaos.proxied import Client, Echo, disturbed, started
 from tests.refusing import REFUSING
+from tests.waiting import until
 
 CUT, OTHER, CLIENTS = Link(1, 2), Link(2, 1), Link("c1", 2)
 DROP = {("timeout", "upstream"), ("timeout", "downstream")}

@@ -3,7 +3,7 @@
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -17,6 +17,7 @@ from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.chaos.processes import ProcessCluster, create_topic, running_cluster, site_of
+from tests.waiting import poll_until
 
 SHAPE = Shape(nodes=(1, 2, 3, 4), voters=(1, 2, 3), hosts=("c1",))
 BY_NAME: dict[str, Fault] = {fault.name: fault for fault in FAULTS}
@@ -40,14 +41,8 @@ async def site(cluster: DevCluster) -> Site:
     cluster.start(known)
     site = site_of(cluster)
     await until_healthy(site.cluster, known)
-    await until(lambda: all_settled(site))
+    await poll_until(lambda: all_settled(site))
     return site
-
-
-async def until(holds: Callable[[], Awaitable[bool]]) -> None:
-    """Ask until it holds; the test's timeout is the bound."""
-    while not await holds():  # noqa: ASYNC110  it is another process's state
-        await asyncio.sleep(POLL_S)
 
 
 async def all_settled(site: Site) -> bool:
@@ -79,7 +74,7 @@ async def test_replicas_move_to_other_sets_of_as_many_nodes(site: Site) -> None:
     before = await places(site)
     injected = await BY_NAME["move-replicas"].inject(site, {"share": 0.5, "seed": 1})
     assert injected.effect.detail == "move 3 partitions among nodes 1, 2, 3, 4"
-    await until(lambda: all_settled(site))
+    await poll_until(lambda: all_settled(site))
     after = await places(site)
     changed = {number for number in before if set(before[number].replicas) != set(after[number].replicas)}
     assert len(changed) == 3
@@ -91,7 +86,7 @@ async def test_a_mere_reordering_moves_leaderships(site: Site) -> None:
     async def all_preferred() -> bool:
         return all(place.leader == place.replicas[0] for place in (await places(site)).values())
 
-    await until(all_preferred)  # after an earlier move, a leadership may be yet to follow
+    await poll_until(all_preferred)  # after an earlier move, a leadership may be yet to follow
     before = await places(site)
     injected = await BY_NAME["leader-transfer"].inject(site, {"share": 1.0, "seed": 2})
     assert injected.effect.detail == f"give {PARTITIONS} partitions another preferred leader"
@@ -100,7 +95,7 @@ async def test_a_mere_reordering_moves_leaderships(site: Site) -> None:
         after = await places(site)
         return all(after[number].leader == after[number].replicas[0] != before[number].leader for number in before)
 
-    await until(all_moved)
+    await poll_until(all_moved)
     assert await injected.heal() == Hit(hit=True, evidence=f"{PARTITIONS} of {PARTITIONS} leaderships had moved")
     after = await places(site)
     assert all(set(after[number].replicas) == set(before[number].replicas) for number in before)

@@ -11,7 +11,8 @@ from penstock.chaos.local import LocalOptions
 from penstock.client import Admin
 from penstock.v1 import producer_service_pb2 as pb
 from penstock.v1 import producer_service_pb2_grpc, topic_service_pb2, topic_service_pb2_grpc
-from tests.chaos.proxied import binary, until
+from tests.chaos.proxied import binary
+from tests.waiting import until
 
 pytestmark = pytest.mark.long
 HOST = "c1"

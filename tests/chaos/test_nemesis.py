@@ -20,7 +20,8 @@ from penstock.chaos.plan import Plan, Planned
 from penstock.client.local.cluster import DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from tests.chaos.processes import running_cluster, site_of, until
+from tests.chaos.processes import running_cluster, site_of
+from tests.waiting import spin_until
 
 
 @dataclass
@@ -205,7 +206,7 @@ async def test_an_injection_and_a_healing_without_end_have_failed(
 async def test_a_fault_that_fails_beside_another_leaves_it_alone(stage: Stage, started: Started) -> None:
     good, bad = Noted(), Noted(inject_error=FaultError("no"))
     run = started(stage.nemesis((planned(1, "a", 0, FOR_EVER_S), planned(2, "b", 0, 1)), a=good, b=bad))
-    await until(lambda: (2, "failed") in stage.phases())
+    await spin_until(lambda: (2, "failed") in stage.phases())
     assert (good.healed, run.done()) == (0, False)
 
 
@@ -275,7 +276,9 @@ async def overlap(stage: Stage, started: Started, *effects: Effect) -> list[tupl
         fault.may_inject.set()
         await fault.there.wait()
         await asyncio.sleep(0)
-    await until(lambda: {number for number, phase in stage.phases() if phase == "injected"} == {p.id for p in plan})
+    await spin_until(
+        lambda: {number for number, phase in stage.phases() if phase == "injected"} == {p.id for p in plan}
+    )
     return [(entry["id"], entry["majority"]) for entry in stage.said() if entry["phase"] == "injected"]
 
 

@@ -6,8 +6,7 @@ import signal
 import socket
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -18,8 +17,9 @@ from penstock.chaos.toxics import Stream, Toxic, latency
 from penstock.chaos.toxiproxy import ToxiproxyMissingError, ToxiproxyServer, find_binary
 from penstock.chaos.toxiproxy_api import Api, ToxiproxyError, ToxiproxyStuckError
 from penstock.client.local.ports import free_ports, port_in_use
-from tests.chaos.proxied import PATIENCE_S, binary, started
+from tests.chaos.proxied import binary, started
 from tests.refusing import REFUSING
+from tests.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
 STARTER = """
@@ -56,13 +56,6 @@ def upstream() -> Iterator[socket.socket]:
 def address_of(listener: socket.socket) -> str:
     host, port = listener.getsockname()
     return f"{host}:{port}"
-
-
-def until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 def test_the_makefile_installs_the_version_that_was_tried() -> None:
@@ -142,7 +135,7 @@ def test_a_server_dies_with_the_run_even_when_that_is_killed(
             port, guard = map(int, runner.stdout.readline().split())
             assert port_in_use(port)
             os.kill(runner.pid if victim == "runner" else guard, number)
-            until(lambda: not port_in_use(port))
+            wait_until(lambda: not port_in_use(port))
         finally:
             runner.kill()
 

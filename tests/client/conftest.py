@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import Any, TypeVar
@@ -21,12 +21,6 @@ C = TypeVar("C", Admin, Consumer, Producer)
 async def cluster() -> AsyncIterator[Cluster]:
     async with reference_cluster() as made:
         yield made
-
-
-async def until(holds: Callable[[], bool]) -> None:
-    """Let the event loop run until something holds; the test's timeout is the bound."""
-    while not holds():  # noqa: ASYNC110 - what is awaited belongs to the code under test and has no event
-        await asyncio.sleep(0.001)
 
 
 def is_ours(task: "asyncio.Task[object]") -> bool:

@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 
 from penstock.client import Consumer, Producer
-from tests.client.conftest import is_ours, until
+from tests.client.conftest import is_ours
 from tests.client.reference_server import Cluster
+from tests.waiting import until
 
 TURNS = 12
 """More turns of the event loop than closing takes before it waits for other processes."""

@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 
 from penstock.client import Admin, ClientClosedError, Consumer, Producer, blocking
-from tests.client.conftest import ServedCluster, until
+from tests.client.conftest import ServedCluster
 from tests.client.reference_server import Cluster
+from tests.waiting import until
 
 USES: dict[str, tuple[Callable[[str], Any], Callable[[Any], Awaitable[object]]]] = {
     "send": (Producer, lambda producer: producer.send_and_wait("orders", b"1")),

@@ -13,8 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.conftest import ServedCluster, until
+from tests.client.conftest import ServedCluster
 from tests.client.test_docs import FORKING
+from tests.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")]
 PROJECT = Path(__file__).parents[2]

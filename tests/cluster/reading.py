@@ -1,7 +1,6 @@
 """Reading a whole topic back; waiting until a cluster is well."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
 
 import grpc
 
@@ -26,14 +25,6 @@ async def read_all(
                 partition = TopicPartition(record.topic, record.partition)
                 found.setdefault(partition, []).append((record.offset, record.value))
     return found
-
-
-async def until(holds: Callable[[], Awaitable[bool]]) -> None:
-    """Ask until it holds; the test's timeout is the bound."""
-    while True:
-        if await holds():
-            return
-        await asyncio.sleep(POLL_S)
 
 
 async def create_topic(admin: Admin, name: str, partitions: int) -> None:

@@ -17,8 +17,8 @@ from penstock.v1 import topic_service_pb2 as topics
 from penstock.v1.queue_service_pb2 import CreateQueueRequest
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.access.console_caller import ConsoleCaller
-from tests.cluster.queues.operating_queues import until
 from tests.console.conftest import PASSWORD, WAIT_MS, Site, log_in
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long
 expect.set_options(timeout=WAIT_MS)
@@ -202,7 +202,7 @@ def test_a_page_that_opens_has_the_earlier_rates_of_another_node(keeper: Page, s
         _, other = user.ask("MeasureNodes", console.MeasureNodesRequest(topic="busy")).json["nodes"]
         return any(step["written_bytes"] for step in other.get("figures", {}).get("traffic", ()))
 
-    until(is_counted)
+    wait_until(is_counted)
     keeper.goto("/#/topics/busy/partitions")
     expect(tile(keeper, "Bytes written")).to_contain_text(re.compile(r"peak [1-9]"))
     expect(tile(keeper, "Bytes read")).to_contain_text("peak 0 B/s")
@@ -249,7 +249,7 @@ def test_a_node_shows_the_throttle_and_the_reservation_of_a_restart(keeper: Page
     root = site.root
     root.persistently(root.cluster.SetCopyThrottle, cluster.SetCopyThrottleRequest(bytes_per_second=2 << 20))
     request = cluster.CheckDowntimeRequest(node_id=2, reserve=True, renew=True)
-    until(lambda: root.persistently(root.cluster.CheckDowntime, request).reserved_ms > 0)
+    wait_until(lambda: root.persistently(root.cluster.CheckDowntime, request).reserved_ms > 0)
     keeper.goto("/#/nodes/1")
     expect(keeper.get_by_text("must not go offline before node 2 has restarted")).to_be_visible()
     expect(row(keeper, "About", "Throttle of moves")).to_contain_text("2 MiB/s, for all nodes")
@@ -261,7 +261,7 @@ def test_what_a_dead_node_has_is_unknown(keeper: Page, site: Site) -> None:
     placed(site, "halved", [1, 2])
     site.cluster.kill(2)
     try:
-        until(lambda: root.persistently(root.cluster.ListBrokers, cluster.ListBrokersRequest()).brokers[1].fenced)
+        wait_until(lambda: root.persistently(root.cluster.ListBrokers, cluster.ListBrokersRequest()).brokers[1].fenced)
         request = topics.ReassignPartitionsRequest(partitions=[move])
         (result,) = root.persistently(root.topics.ReassignPartitions, request).results
         assert not result.HasField("error"), result

@@ -6,10 +6,10 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -21,6 +21,7 @@ from penstock.client.cli.mirror.mirror import EXIT_REPLACED
 from penstock.client.cli.mirror.source_options import source_of
 from penstock.client.local.ports import free_ports
 from penstock.node.settings.config import load
+from tests import waiting
 from tests.docs.repository import ROOT
 
 DOCKER = ROOT / "deploy" / "docker"
@@ -32,11 +33,7 @@ WAIT_S = 600.0
 PROGRAMS = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
 
 
-def until(holds: Callable[[], bool], what: str) -> None:
-    end = time.monotonic() + WAIT_S
-    while not holds():
-        assert time.monotonic() < end, what
-        time.sleep(0.05)
+wait_until = partial(waiting.wait_until, timeout_s=WAIT_S, every_s=0.05)
 
 
 # ---- the program's decisions
@@ -268,18 +265,18 @@ def pods(home: Path) -> Iterator[Pods]:
 @pytest.mark.timeout(900)  # processes that import everything start twelve times
 def test_containers_restart_one_after_the_other_when_the_others_can_carry_on(tmp_path: Path) -> None:
     with pods(tmp_path) as cluster:
-        until(lambda: all(map(cluster.is_ready, cluster.ports)), "not ready")
+        wait_until(lambda: all(map(cluster.is_ready, cluster.ports)), what="not ready")
         with Admin(cluster.bootstrap) as admin:
             admin.create_topic("orders", partitions=3, replication_factor=3)
         with Producer(cluster.bootstrap) as producer:
             producer.send_and_wait("orders", b"before")
         for node_id, process in list(cluster.running.items()):
             check = ("cluster", "restart-check", str(node_id), "--renew")  # as the chart does before it stops a pod
-            until(lambda check=check: cluster.penstock(*check).returncode == 0, "may not restart")
+            wait_until(lambda check=check: cluster.penstock(*check).returncode == 0, what="may not restart")
             process.send_signal(signal.SIGTERM)
             assert process.wait(WAIT_S) == 0  # the signal has reached the node
             cluster.start(node_id)
-            until(lambda node_id=node_id: cluster.is_ready(node_id), "not ready again")
+            wait_until(lambda node_id=node_id: cluster.is_ready(node_id), what="not ready again")
         with Consumer(cluster.bootstrap, topics=["orders"]) as consumer:
             assert [record.value for record in consumer.poll(timeout=WAIT_S)] == [b"before"]
 

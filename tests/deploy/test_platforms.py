@@ -7,7 +7,8 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from urllib.error import HTTPError
@@ -21,6 +22,7 @@ from penstock.client.local.plan import make_plan, node_config
 from penstock.client.local.ports import free_ports
 from penstock.raft.journal import RaftJournal
 from penstock.storage import Store
+from tests import waiting
 from tests.certificates import Authority
 from tests.deploy.test_monitoring import KINDS
 from tests.docs.repository import ROOT
@@ -29,11 +31,7 @@ from tests.node.parts.compacting_node import HANGS
 WAIT_S = 200.0
 
 
-def until(holds: Callable[[], bool], what: str) -> None:
-    end = time.monotonic() + WAIT_S
-    while not holds():
-        assert time.monotonic() < end, what
-        time.sleep(0.05)
+wait_until = partial(waiting.wait_until, timeout_s=WAIT_S, every_s=0.05)
 
 
 class LoneNode:
@@ -94,7 +92,7 @@ def secure(node: LoneNode) -> Authority:
 def test_probes_need_no_certificate_where_clients_must_show_one(node: LoneNode) -> None:
     authority = secure(node)
     node.start()
-    until(node.is_ready, "not ready")
+    wait_until(node.is_ready, what="not ready")
     nobody, alice = authority.context(), authority.issue("alice").context(authority.path)
     assert [node.status(path, nobody) for path in ("/health/live", "/metrics")] == [200, 403]
     assert node.status("/metrics", alice) == 200
@@ -104,10 +102,10 @@ def test_a_node_that_compacts_its_store_is_alive_but_not_ready(node: LoneNode) -
     authority = secure(node)
     alice = authority.issue("alice")
     node.start("tests.node.parts.compacting_node", "hang")
-    until(node.is_ready, "not ready")
+    wait_until(node.is_ready, what="not ready")
     with Admin(node.plan.nodes[0].client, credentials=alice.credentials(authority.path)) as admin:
         admin.compact_store(1)
-    until(lambda: HANGS in node.log(), "the copy was not made")
+    wait_until(lambda: HANGS in node.log(), what="the copy was not made")
     nobody = authority.context()
     assert [node.status(path, nobody) for path in ("/health/live", "/health/ready", "/metrics")] == [200, 503, 403]
     assert node.status("/metrics", alice.context(authority.path)) == 503
@@ -116,11 +114,11 @@ def test_a_node_that_compacts_its_store_is_alive_but_not_ready(node: LoneNode) -
 def test_a_node_that_has_compacted_its_store_is_ready_again(node: LoneNode) -> None:
     node.start()
     for times in (1, 2):
-        until(node.is_ready, "not ready")
+        wait_until(node.is_ready, what="not ready")
         with Admin(node.plan.nodes[0].client) as admin:
             admin.compact_store(1)
-        until(lambda times=times: node.log().count("compacted the store from") == times, "not compacted")  # type: ignore[misc]  # of a lambda
-    until(node.is_ready, "not ready again")
+        wait_until(lambda times=times: node.log().count("compacted the store from") == times, what="not compacted")  # type: ignore[misc]  # of a lambda
+    wait_until(node.is_ready, what="not ready again")
     assert "probes get no answer" not in node.log()
 
 

@@ -3,8 +3,7 @@
 import asyncio
 import socket
 import struct
-import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any
 
@@ -29,18 +28,12 @@ from penstock.node.network.in_flight_limit import InFlightLimit
 from penstock.node.process.counters import NodeCounters
 from penstock.node.settings.config import NodeLimits
 from penstock.raft.metadata.quotas import QuotaEntity
+from tests.waiting import spin_until
 
 STEP_S = 1 / 32
 WEIGHT = 1_000 + 3 * ITEM_BYTES
 """The memory of a request that `produce` makes."""
 LARGE = THROTTLED_BYTES + 1_000
-
-
-async def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0)
 
 
 def produce(name: str, size: int = 1_000, *, acks: int = 1, client: bytes = b"me") -> bytes:
@@ -87,7 +80,7 @@ class Node:
         reader, writer = await asyncio.open_connection("127.0.0.1", self.port)
         self.writers.append(writer)
         writer.write(b"".join(requests))
-        await until(lambda: (one := self.shared.connections.get(number)) and one.info.queued and one.has_answered)
+        await spin_until(lambda: (one := self.shared.connections.get(number)) and one.info.queued and one.has_answered)
         return reader, writer
 
     async def run_until(self, end_s: float) -> None:
@@ -110,7 +103,7 @@ async def node(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
         connection.abort()
     for writer in made.writers:
         writer.transport.abort()
-    await until(lambda: not made.shared.connections)
+    await spin_until(lambda: not made.shared.connections)
     assert (made.shared.memory.used, made.services.in_flight.used) == (0, 0)
 
 
@@ -169,7 +162,7 @@ async def test_requests_that_wait_leave_half_of_the_memory_to_others(node: Node)
     reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
     node.writers.append(writer)
     writer.write(produce("x"))
-    await until(lambda: any(one._has_shed for one in node.shared.connections.values()))
+    await spin_until(lambda: any(one._has_shed for one in node.shared.connections.values()))
     assert node.shared.memory.used == 2 * WEIGHT
     await node.run_until(20)
     assert (node.begun, await reader.read()) == ({"a": 0, "b": 4, "c": 9}, b"")
@@ -181,7 +174,7 @@ async def test_requests_that_were_not_read_grow_old_too(node: Node) -> None:
     for second, count in ((8, 2), (16, 3)):
         await node.run_until(second)
         assert len(node.begun) == count
-        await until(lambda: next(iter(node.shared.connections.values())).info.queued)
+        await spin_until(lambda: next(iter(node.shared.connections.values())).info.queued)
     await node.run_until(29)
     assert node.begun == {"a": 0, "b": 7, "c": 15}
     assert not node.shared.connections
@@ -196,8 +189,8 @@ async def test_nothing_begins_of_a_client_that_has_given_up(node: Node) -> None:
     await writer.wait_closed()
     (connection,) = node.shared.connections.values()
     await node.run_until(7 - STEP_S / 2)
-    await until(lambda: connection._has_probed)
-    await until(lambda: _is_disconnected(connection._transport.get_extra_info("socket")))
+    await spin_until(lambda: connection._has_probed)
+    await spin_until(lambda: _is_disconnected(connection._transport.get_extra_info("socket")))
     await node.run_until(8)
     assert (node.begun, node.shared.connections, node.meter.pause_s(PRODUCED)) == ({"a": 0}, {}, 0)
 
@@ -224,7 +217,7 @@ async def test_requests_without_acknowledgements_go_on_when_their_connection_is_
     node.limit(500)
     await node.sent(produce("a", acks=0), produce("b", acks=0), produce("x"), produce("c", acks=0))
     (connection,) = node.shared.connections.values()
-    await until(lambda: connection.info.queued == 3)
+    await spin_until(lambda: connection.info.queued == 3)
     connection._transport.abort()
     await node.run_until(4)
     assert (node.begun, node.shared.connections) == ({"a": 0, "b": 1, "c": 3}, {})
@@ -247,7 +240,7 @@ async def test_requests_without_acknowledgements_leave_half_of_the_memory_too(no
     _, writer = await asyncio.open_connection("127.0.0.1", node.port)
     node.writers.append(writer)
     writer.write(produce("x", acks=0))
-    await until(lambda: (one := node.shared.connections.get(3)) and one.info.client_id + "." * one.info.queued)
+    await spin_until(lambda: (one := node.shared.connections.get(3)) and one.info.client_id + "." * one.info.queued)
     writer.write(produce("y", acks=0))
     writer.close()
     await node.run_until(1)
@@ -263,7 +256,7 @@ async def test_requests_without_acknowledgements_outlast_their_connection_behind
     _, writer = await node.sent(list_groups, produce("a", acks=0), produce("b", acks=0))
     (connection,) = node.shared.connections.values()
     writer.close()
-    await until(connection._transport.is_closing)
+    await spin_until(connection._transport.is_closing)
     await node.run_until(5)
     assert (node.begun, node.shared.connections) == ({"a": 3, "b": 3}, {})
 

@@ -163,11 +163,3 @@ async def settled(work: Callable[[], Awaitable[T]]) -> T:
             with contextlib.suppress(OutcomeUnknown, SubmitRefused):
                 return await work()
             await asyncio.sleep(RETRY_S)
-
-
-async def until(condition: object, timeout_s: float = WAIT_S) -> None:
-    """Wait until condition() holds."""
-    assert callable(condition)
-    async with asyncio.timeout(timeout_s):
-        while not condition():  # noqa: ASYNC110  conditions of all kinds: there is no one event to wait for
-            await asyncio.sleep(RETRY_S)

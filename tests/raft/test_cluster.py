@@ -11,7 +11,8 @@ import pytest
 from penstock.raft.cluster import OutcomeUnknown, RaftConfig, RaftNode, SubmitRefused
 from penstock.raft.errors import ForeignJournalError, JournalLockedError, JournalNotFormattedError
 from penstock.raft.machine import MAX_COMMAND_BYTES
-from tests.raft.members import RETRY_S, WAIT_S, Ledger, Member, Members, settled, until
+from tests.raft.members import RETRY_S, WAIT_S, Ledger, Member, Members, settled
+from tests.waiting import until
 
 
 async def test_commands_from_every_node_are_applied_on_every_node_in_one_order(tmp_path: Path) -> None:

@@ -9,8 +9,9 @@ from penstock.raft.journal import RaftJournal
 from penstock.raft.metadata.command import decode_result
 from penstock.raft.metadata.machine import MetadataStateMachine
 from penstock.raft.metadata.view import MetadataCache
-from tests.raft.members import WAIT_S, until
+from tests.raft.members import WAIT_S
 from tests.raft.metadata.golden import history_1
+from tests.waiting import until
 
 
 @asynccontextmanager

@@ -15,7 +15,8 @@ from penstock.raft.journal_records import NO_OP
 from penstock.raft.metadata.command import UUID_LEVEL, decode_result, encode, uuid_given_by
 from penstock.raft.metadata.machine import MetadataStateMachine
 from penstock.v1 import common_pb2
-from tests.raft.members import WAIT_S, Member, Members, settled, until
+from tests.raft.members import WAIT_S, Member, Members, settled
+from tests.waiting import until
 
 UUID = "upgraded:5f0c1b1e"
 

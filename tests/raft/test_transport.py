@@ -21,7 +21,7 @@ from penstock.raft.machine import Event, PeerConnected, PeerDisconnected, Receiv
 from penstock.raft.snapshot import SnapshotChunk
 from penstock.raft.transport import RaftInbox, RaftServicer, RaftTransport
 from tests.nodes import BEHIND_A_DEAD_PROXY
-from tests.raft.members import until
+from tests.waiting import until
 
 
 class End:

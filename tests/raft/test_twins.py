@@ -9,8 +9,8 @@ from penstock.raft.errors import NodeIdTakenError, TwinError
 from penstock.raft.machine import PeerConnected, PeerDisconnected
 from penstock.raft.twins import MAX_RIVALS, NodeIdClaims
 from tests.mutation import mutant_of
-from tests.raft.members import until
 from tests.raft.test_transport import End, ends, numbered
+from tests.waiting import until
 
 Claims = type[NodeIdClaims]
 

@@ -11,14 +11,6 @@ WAIT_S = 60
 POLL_S = 0.05
 
 
-def until(condition: Callable[[], object], what: str) -> None:
-    """Wait for a condition."""
-    deadline = time.monotonic() + WAIT_S
-    while not condition():
-        assert time.monotonic() < deadline, f"waited in vain until {what}"
-        time.sleep(POLL_S)
-
-
 def ask(bootstrap: str, stub: Callable[[grpc.Channel], Any], method: str, request: Any) -> Any:
     """Ask the nodes in turn, until one answers without an error in any result."""
     deadline, addresses = time.monotonic() + WAIT_S, cycle(bootstrap.split(","))

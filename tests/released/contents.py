@@ -14,7 +14,8 @@ import confluent_kafka
 
 from penstock.client import Acl, Record, TopicPartition, blocking
 from tests.released import mirror_contents, queue_contents
-from tests.released.calls import POLL_S, WAIT_S, until
+from tests.released.calls import POLL_S, WAIT_S
+from tests.waiting import wait_until
 
 KEYS = 20
 TRIMMED = 30
@@ -62,7 +63,7 @@ def fill(bootstrap: str, kafka: str) -> None:
         admin.set_quota({"producer_byte_rate": 1e9}, user="alice")
         queue_contents.fill(bootstrap, admin)
         mirror_contents.fill(bootstrap, admin)
-        until(lambda: _is_compacted(admin), "the topic `latest` is compacted")
+        wait_until(lambda: _is_compacted(admin), what="the topic `latest` is compacted")
 
 
 def _write(bootstrap: str) -> None:

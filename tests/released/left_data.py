@@ -20,8 +20,8 @@ from penstock.client.local.cluster import PENSTOCKD, DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.released import contents
-from tests.released.calls import until
 from tests.released.releases import FIRST, RECORDED
+from tests.waiting import wait_until
 
 FOR_EVER_MS = 100 * 365 * 24 * 3600 * 1000
 CALM = {"session_timeout_ms": 60_000, "replica_lag_max_ms": 60_000}
@@ -48,7 +48,9 @@ def leave(checkout: Path, record: Path) -> dict[str, Any]:
             cluster.start()
             cluster.wait_serving()
             contents.fill(cluster.bootstrap, cluster.bootstrap)
-            until(lambda: all(segments(cluster, node_id) for node_id in cluster.node_ids), "each store has a segment")
+            wait_until(
+                lambda: all(segments(cluster, node_id) for node_id in cluster.node_ids), what="each store has a segment"
+            )
             found = contents.describe(cluster.bootstrap)
             backup = ["backup", "create", str(Path(scratch, "backup")), "-b", cluster.bootstrap]
             subprocess.run([*released, sys.executable, "-P", "-m", "penstock", *backup], check=True)

@@ -14,7 +14,8 @@ from penstock.client import TopicPartition, blocking, not_before
 from penstock.protocol.limits import MAX_LEASE_MS
 from penstock.v1 import queue_service_pb2 as pb
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
-from tests.released.calls import ask, until
+from tests.released.calls import ask
+from tests.waiting import wait_until
 
 QUEUE, JOBS, LETTERS, RECEIPTS = "work", "jobs", "jobs-dead", "receipts"
 DELAYED, DONE, RETRIED, GIVEN_UP, LEASED, BEHIND_KEY = [0], [1, 2], [3], [4, 5], [6, 7], [8]
@@ -40,7 +41,7 @@ def fill(bootstrap: str, admin: blocking.Admin) -> None:
     jobs = _take(bootstrap, dict.fromkeys(DONE + RETRIED + GIVEN_UP + LEASED + PUT_BACK, 1))
     for offsets, action in ((DONE, "DONE"), (RETRIED + GIVEN_UP, "GIVE_UP"), (PUT_BACK, "AGAIN")):
         _settle(bootstrap, [jobs[offset] for offset in offsets], action)
-    until(lambda: not _partition(admin, QUEUE).counts.dying, "the dead letters are written")
+    wait_until(lambda: not _partition(admin, QUEUE).counts.dying, what="the dead letters are written")
     assert admin.retry_jobs(QUEUE, max_jobs=len(RETRIED)).retried == len(RETRIED)
     _send(bootstrap, UNREAD)
     with blocking.Producer(bootstrap) as producer:
@@ -64,7 +65,7 @@ def _take(bootstrap: str, deliveries: dict[int, int]) -> dict[int, bytes]:
         jobs.extend(ask(bootstrap, QueueServiceStub, "Take", request).jobs)
         return len(jobs) >= len(deliveries)
 
-    until(has_all, f"the jobs {deliveries} are given")
+    wait_until(has_all, what=f"the jobs {deliveries} are given")
     found = sorted((job.offset, job.value, job.deliveries) for job in jobs)
     assert found == [(offset, b"%d" % offset, count) for offset, count in sorted(deliveries.items())], found
     return {job.offset: job.receipt for job in jobs}
@@ -88,7 +89,7 @@ def describe(bootstrap: str, admin: blocking.Admin) -> Iterator[tuple[str, Any]]
     for queue in (each for each in admin.list_queues() if each.name == QUEUE):
         yield from ((f"queue {QUEUE} {name}", value) for name, value in asdict(queue.settings).items())
         (end,) = admin.list_offsets(JOBS, "latest")
-        until(lambda end=end: _partition(admin, QUEUE).end_offset == end.offset, "the queue knows its end")
+        wait_until(lambda end=end: _partition(admin, QUEUE).end_offset == end.offset, what="the queue knows its end")
         counts = asdict(_partition(admin, QUEUE).counts)
         del counts["oldest_age_ms"]
         yield from ((f"queue {QUEUE} {name} live", count) for name, count in counts.items())

@@ -27,11 +27,12 @@ from tests.cluster.conftest import CALM
 from tests.cluster.groups.grouping import Nodes, failure_of
 from tests.cluster.mirrors.mirror_calls import Mirrored
 from tests.cluster.queues.queueing import OK, raw_queue
-from tests.cluster.reading import healthy, read_all, until
+from tests.cluster.reading import healthy, read_all
 from tests.cluster.writing import check
 from tests.nodes import running
 from tests.released.released_code import unpack_code
 from tests.released.releases import RELEASES, SINCE_MIRRORS
+from tests.waiting import poll_until
 
 APPLICATION = str(Path(__file__).with_name("application.py"))
 LINE_BYTES = 1 << 28
@@ -95,7 +96,7 @@ async def stop(cluster: DevCluster, admin: Admin, node_id: int) -> None:
     async def may_stop() -> bool:
         return not (await admin.check_downtime(node_id)).objections
 
-    await until(may_stop)
+    await poll_until(may_stop)
     assert await asyncio.to_thread(cluster.stop, [node_id], STOP_S) == []
 
 
@@ -192,7 +193,7 @@ async def test_no_application_notices_an_upgrade_and_every_record_stays_in_its_p
             for node_id in (2, 3):
                 await upgrade(cluster, admin, node_id)
                 await work()
-            await until(has_uuid)
+            await poll_until(has_uuid)
             await admin.set_quota({"producer_byte_rate": 1e9}, client_id="")
             await do_a_job(cluster)
             await check_level_15(cluster, is_reached=True)

@@ -19,6 +19,7 @@ from tests.simulation.outcomes.world import OutcomeMachine
 from tests.simulation.queues import queueing
 from tests.simulation.queues.queueing.clients import JOBS, OperatorClient
 from tests.simulation.queues.queueing.world import QueueWorld
+from tests.waiting import until
 
 TOPIC, DEAD = "mails", "dead"
 AT_ONCE = {"finished_retention_time": {}}
@@ -55,9 +56,7 @@ class Script(ClientProcess):
         return self.world.leader_of(key).broker.replicas.find(key)
 
     async def until(self, condition):
-        async with asyncio.timeout(15):
-            while not condition():  # noqa: ASYNC110  virtual time
-                await asyncio.sleep(0.01)
+        await until(condition, timeout_s=15, every_s=0.01)
 
     async def call(self, request, timeout_s=10.0):
         return await self.caller.call(request, timeout_s, self.via)

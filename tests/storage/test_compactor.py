@@ -6,8 +6,8 @@ import signal
 import subprocess
 import sys
 import textwrap
-import time
 from collections.abc import AsyncIterator, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -29,6 +29,7 @@ from penstock.storage.compactor import task_of
 from penstock.storage.directory import READERS_FILE
 from penstock.storage.errors import DamagedStoreError, StorageError
 from penstock.storage.log import Log
+from tests import waiting
 from tests.storage.support import append, batch, commit, done, new_log, new_store, settle, use_small_limits
 
 TASK = CompactionParameters(now_ms=10, delete_retention_ms=5, min_lag_ms=0, passed_offset=10**9, max_key_bytes=2**20)
@@ -273,10 +274,4 @@ def children(pid: int) -> list[int]:
     return found
 
 
-def wait_until(condition: object, timeout_s: float = 20.0) -> None:
-    """Look until it holds: another process gets there by itself."""
-    assert callable(condition)
-    deadline = time.monotonic() + timeout_s
-    while not condition():
-        assert time.monotonic() < deadline
-        os.sched_yield()
+wait_until = partial(waiting.wait_until, timeout_s=20.0, every_s=0)

@@ -10,6 +10,7 @@ from penstock.chaos.checker import Verdict, check
 from penstock.chaos.history import Entry, Recorder, entries
 from penstock.chaos.workload import Access, Workload, WorkloadOptions
 from penstock.client.local.cluster import DevCluster
+from tests.waiting import poll_until
 
 PATIENCE_S = 60.0
 PATIENCE_MS = 120_000
@@ -24,9 +25,14 @@ def nodes_of(cluster: DevCluster) -> dict[int, str]:
 
 async def until(condition: Callable[[], bool], workload: Workload | None = None) -> None:
     """Wait for a condition, or for the failure of this workload; the test's timeout is the bound."""
-    while not condition():
+
+    def holds() -> bool:
+        if condition():
+            return True
         assert workload is None or workload.failure is None
-        await asyncio.sleep(0.02)
+        return False
+
+    await poll_until(holds)
 
 
 def done(history: list[Entry]) -> Counter[str]:

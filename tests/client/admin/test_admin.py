@@ -23,8 +23,9 @@ from penstock.client.clock import SystemClock
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from tests.client.conftest import HOUR_MS, until, with_clock
+from tests.client.conftest import HOUR_MS, with_clock
 from tests.client.reference_server import Cluster, PartitionLog
+from tests.waiting import until
 
 
 async def test_topics_from_creation_to_deletion(cluster: Cluster) -> None:

@@ -5,7 +5,7 @@ from penstock.client.backup.backup_plan import ResumePosition
 from penstock.client.backup.cluster import BackupLogReader
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.session import ClientSession
-from tests.client.conftest import until
+from tests.waiting import until
 
 
 async def test_a_stream_that_has_ended_between_two_batches_is_opened_again(cluster):

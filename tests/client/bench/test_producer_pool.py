@@ -14,8 +14,8 @@ from penstock.client.bench.report import BenchmarkCounters
 from penstock.client.bench.workload import BenchmarkPhase, BenchmarkPlan
 from penstock.protocol.reasons import Reason
 from penstock.v1 import topic_service_pb2 as topic_pb
-from tests.client.conftest import until
 from tests.client.reference_server import Cluster
+from tests.waiting import until
 
 
 def plan(**changes: Any) -> BenchmarkPlan:

@@ -15,7 +15,7 @@ from penstock.client.consumer.cursor import PartitionCursor
 from penstock.client.records import TopicPartition
 from penstock.protocol.reasons import Reason
 from penstock.v1 import consumer_service_pb2 as pb
-from tests.client.conftest import until
+from tests.waiting import until
 
 TOPIC_ID = b"t" * 16
 FIRST, SECOND = (PartitionCursor(TOPIC_ID, TopicPartition("orders", partition), 0) for partition in range(2))

@@ -28,8 +28,8 @@ from penstock.client.network.dependencies import ClientDependencies
 from penstock.protocol.batch import NewRecord, build, header_of, seal
 from penstock.protocol.reasons import Reason
 from penstock.v1.record_pb2 import RecordSet
-from tests.client.conftest import until
 from tests.client.reference_server import Cluster
+from tests.waiting import until
 
 P0, P1 = TopicPartition("orders", 0), TopicPartition("orders", 1)
 

@@ -15,7 +15,7 @@ from penstock.internal.v1.data_pb2 import ConsumedPartition, ConsumeResponse, St
 from penstock.protocol.batch import NO_PRODUCER, NewRecord, ProducerStamp, build
 from penstock.protocol.payload import check_payload, to_kafka
 from penstock.protocol.reasons import Reason
-from tests.client.conftest import until
+from tests.waiting import until
 
 EPOCH = 5
 PAYLOAD = build([NewRecord(None, bytes(1000), 0, [])], stamp=ProducerStamp(7, 0, 0)).SerializeToString()

@@ -6,10 +6,11 @@ import pytest
 
 from penstock.client import Consumer, InvalidRequestError, TopicPartition, UnknownTopicError, blocking
 from penstock.client.consumer.options import Start
-from tests.client.conftest import ServedCluster, until
+from tests.client.conftest import ServedCluster
 from tests.client.consumer.test_consumer import P0, P1, fill, read
 from tests.client.reference_server import Cluster
 from tests.refusing import REFUSING
+from tests.waiting import until
 
 
 async def test_all_partitions_are_read_from_the_beginning(cluster: Cluster) -> None:

@@ -17,9 +17,10 @@ from penstock.client.network.advertised import unreachable
 from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.network.session import ClientSession
 from penstock.protocol.connecting import plain_reason
-from tests.client.conftest import HOUR_MS, ServedCluster, until, with_clock
+from tests.client.conftest import HOUR_MS, ServedCluster, with_clock
 from tests.client.reference_server import Cluster, reference_cluster
 from tests.forks import program
+from tests.waiting import until
 
 NO_HOST = (
     "errors resolving broker-1:9092: [field:hostname lookup error:address lookup failed for broker-1:9092: "

@@ -8,8 +8,8 @@ import pytest
 
 from penstock.client import Admin, ClientClosedError, OutcomeUnknownError
 from penstock.protocol.reasons import Reason
-from tests.client.conftest import until
 from tests.client.reference_server import Cluster
+from tests.waiting import until
 
 
 def describe(admin: Admin) -> Coroutine[Any, Any, object]:

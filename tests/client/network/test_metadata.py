@@ -10,9 +10,9 @@ from penstock.client.network.catalog import MetadataCatalog
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1.cluster_service_pb2 import ClusterMetadata
-from tests.client.conftest import until
 from tests.client.reference_server import Cluster
 from tests.mutation import mutant_of
+from tests.waiting import until
 
 
 async def test_a_refresh_that_no_broker_answered_is_repeated_soon(

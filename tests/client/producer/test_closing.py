@@ -13,8 +13,9 @@ from penstock.client import (
     blocking,
 )
 from penstock.client.blocking import record_sender
-from tests.client.conftest import ServedCluster, is_ours, until
+from tests.client.conftest import ServedCluster, is_ours
 from tests.client.reference_server import Cluster
+from tests.waiting import until
 
 
 async def test_a_failure_that_nobody_got_is_raised(cluster: Cluster) -> None:

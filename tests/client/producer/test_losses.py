@@ -7,8 +7,9 @@ import pytest
 
 from penstock.client import Producer, UnknownTopicError, blocking
 from penstock.client.producer import deliveries
-from tests.client.conftest import ServedCluster, until
+from tests.client.conftest import ServedCluster
 from tests.client.reference_server import Cluster
+from tests.waiting import until
 
 NOBODY = "a producer gave up {} that nobody waited for: "
 NO_TOPIC = "topic 'nope' does not exist"

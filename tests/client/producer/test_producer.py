@@ -27,8 +27,9 @@ from penstock.client import (
 from penstock.protocol.keys import partition_of
 from penstock.protocol.reasons import Reason
 from penstock.v1 import common_pb2, topic_service_pb2
-from tests.client.conftest import HOUR_MS, until, with_clock
+from tests.client.conftest import HOUR_MS, with_clock
 from tests.client.reference_server import Cluster
+from tests.waiting import until
 
 
 def values(cluster: Cluster, topic: str = "orders", partition: int = 0) -> list[bytes]:

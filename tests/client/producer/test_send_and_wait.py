@@ -14,8 +14,9 @@ from penstock.client import (
     UnknownTopicError,
     blocking,
 )
-from tests.client.conftest import ServedCluster, until
+from tests.client.conftest import ServedCluster
 from tests.client.reference_server import Cluster
+from tests.waiting import until
 
 FOREVER_MS = 60_000
 """A linger time that is longer than any test."""

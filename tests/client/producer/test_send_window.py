@@ -14,7 +14,8 @@ from penstock.client.producer import waiting_sends
 from penstock.client.producer.send_window import DRAIN_MS, LEAST_BYTES, MEMORY_MS, SendWindow
 from penstock.client.producer.waiting_sends import PATIENCE_MS
 from penstock.v1 import producer_service_pb2 as pb
-from tests.client.conftest import SkippingClock, until
+from tests.client.conftest import SkippingClock
+from tests.waiting import until
 
 MIB = 1 << 20
 BUFFER_BYTES = 64 * MIB

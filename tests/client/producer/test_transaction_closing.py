@@ -2,8 +2,6 @@
 
 import asyncio
 import threading
-import time
-from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
@@ -17,8 +15,9 @@ from penstock.client import (
     blocking,
 )
 from penstock.protocol.reasons import Reason
-from tests.client.conftest import ServedCluster, SkippingClock, is_ours, until
+from tests.client.conftest import ServedCluster, SkippingClock, is_ours
 from tests.client.reference_server import Cluster
+from tests.waiting import until, wait_until
 
 
 @pytest.fixture
@@ -155,12 +154,6 @@ async def test_closing_ends_though_nobody_waits_for_the_abort_any_more(orders: C
             await closing
         assert not [task for task in asyncio.all_tasks() - before if is_ours(task)]
         await tx.abort()
-
-
-def wait_until(holds: Callable[[], bool]) -> None:
-    """As `until`, in a thread."""
-    while not holds():
-        time.sleep(0.001)
 
 
 def test_a_blocking_producer_that_is_closed_by_another_thread_leaves_nobody_waiting(

@@ -21,8 +21,9 @@ from penstock.client import (
 )
 from penstock.protocol.batch import header_of
 from penstock.protocol.reasons import Reason
-from tests.client.conftest import HOUR_MS, ServedCluster, until, with_clock
+from tests.client.conftest import HOUR_MS, ServedCluster, with_clock
 from tests.client.reference_server import Cluster
+from tests.waiting import until
 
 
 @pytest.fixture

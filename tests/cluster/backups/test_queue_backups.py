@@ -20,10 +20,11 @@ from penstock.client.local.ports import free_ports
 from penstock.internal.v1.metadata_pb2 import MetadataCommand
 from penstock.node.cluster.controller.shell import MAX_PRODUCER_IDS
 from tests.cluster.conftest import CALM
-from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs, Shell, tapped, until
+from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs, Shell, tapped
 from tests.cluster.queues.queueing import AGAIN, GIVE_UP, PATIENCE_S, seconds
 from tests.cluster.reading import POLL_S
 from tests.nodes import formatted, running
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
@@ -154,7 +155,7 @@ def test_a_backup_gets_through_a_start_that_keeps_moving_and_says_so(shell, admi
     wipe(admin)
     shell("backup", "restore", tmp_path)
     assert jobs.take_all(3) == [(offset, 1) for offset in range(gone, gone + 3)]
-    until(lambda: admin.describe_queue(jobs.queue).summary.counts.vanished == gone)
+    wait_until(lambda: admin.describe_queue(jobs.queue).summary.counts.vanished == gone)
 
 
 def test_topics_under_other_names(shell, admin, jobs, saved):
@@ -227,7 +228,7 @@ def test_a_dead_letter_topic_alone_comes_back_with_what_was_retried(shell, admin
     restore = ("backup", "restore", tmp_path, "--topics", jobs.dead)
     jobs.call("Take", topics=[jobs.topic], wait=seconds(0))
     assert "it has workers" in shell.refusal(*restore)
-    until(lambda: not admin.describe_queue(jobs.queue).workers)
+    wait_until(lambda: not admin.describe_queue(jobs.queue).workers)
     assert shell(*restore)["queues"] == [jobs.queue]
     assert admin.retry_jobs(jobs.queue).retried == 1
     assert jobs.take_all(1) == [(1, 1)]

@@ -17,8 +17,8 @@ from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.client.backup.seaweed import BUCKET, needs_seaweed, seaweed
 from tests.cluster.conftest import CALM
-from tests.cluster.reading import until
 from tests.nodes import formatted, running
+from tests.waiting import poll_until
 
 pytestmark = pytest.mark.long
 
@@ -86,14 +86,14 @@ async def local_start_reaches(admin, topic, offset, node_ids=None):
         logs = [log for broker in await admin.list_logs(node_ids, topics=[topic]) for log in broker.logs]
         return logs and all(log.log_start_offset >= offset for log in logs)
 
-    await until(has_reached)
+    await poll_until(has_reached)
 
 
 async def reasons_become(admin, wanted):
     async def have_become():
         return {one.reason for one in (await admin.health()).problems if "TIER" in one.reason} == wanted
 
-    await until(have_become)
+    await poll_until(have_become)
 
 
 async def offset_at(admin, topic, position):
@@ -288,7 +288,7 @@ async def test_rule_102_two_unclean_elections_join_no_histories(tmp_path, locati
                     info = (await admin.describe_topic("t")).partitions[0]
                     return info.leader == node_id and info.isr == (node_id,)
 
-                await until(leads)
+                await poll_until(leads)
                 return await send(cluster, "t", names)
 
             async def save(node_id, offset, code=0):

@@ -53,7 +53,7 @@ async def read(consumer: Consumer, count: int) -> list[Record]:
     return out
 
 
-async def until(holds: Callable[[], bool], *consumers: Consumer) -> None:
+async def consume_until(holds: Callable[[], bool], *consumers: Consumer) -> None:
     """Poll until something holds; records that come are dropped."""
     while not holds():
         await asyncio.gather(*(consumer.poll(timeout=0.05) for consumer in consumers))

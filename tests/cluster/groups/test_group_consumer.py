@@ -23,9 +23,18 @@ from penstock.client import (
 )
 from penstock.client.local.cluster import DevCluster
 from penstock.client.network.dependencies import ClientDependencies
-from tests.client.conftest import until as happens
-from tests.cluster.groups.group_consuming import SHORT_MS, Heard, committed, new_group, produce, read, topic, until
+from tests.cluster.groups.group_consuming import (
+    SHORT_MS,
+    Heard,
+    committed,
+    consume_until,
+    new_group,
+    produce,
+    read,
+    topic,
+)
 from tests.names import new_name
+from tests.waiting import until
 
 
 @pytest.fixture(scope="module")
@@ -42,7 +51,7 @@ async def test_members_share_and_what_stays_is_not_interrupted(boot: str) -> Non
         generation = first.group_member.generation
         cursors = dict(first._runtime.fetcher.cursors)
         async with Consumer(boot, group=group, topics=name) as second:
-            await until(lambda: len(second.assignment()) == 2, first, second)
+            await consume_until(lambda: len(second.assignment()) == 2, first, second)
             stayed = first.assignment()
             assert len(stayed) == 2
             assert set(stayed) | set(second.assignment()) == {TopicPartition(name, p) for p in range(4)}
@@ -51,7 +60,7 @@ async def test_members_share_and_what_stays_is_not_interrupted(boot: str) -> Non
             await produce(boot, name, 4, records=1)
             both = await asyncio.gather(read(first, 2), read(second, 2))
             assert {record.offset for records in both for record in records} == {5}
-        await until(lambda: len(heard.events) == 3, first)
+        await consume_until(lambda: len(heard.events) == 3, first)
         moved = {p for _, p in cursors} - {p for _, p in stayed}
         assert heard.events == [("assigned", {0, 1, 2, 3}), ("revoked", moved), ("assigned", moved)]
     assert heard.events[-1] == ("revoked", {0, 1, 2, 3})
@@ -105,7 +114,7 @@ async def test_a_revocation_lets_what_is_in_hand_finish_and_be_committed(boot: s
         in_hand = await first.poll()  # one poll: what an earlier one gave would be done
         assert [record.offset for record in in_hand] == [0, 0]
         async with Consumer(boot, group=group, topics=name) as second:
-            await until(lambda: len(first.assignment()) == 1, second)  # the first one does not ask: it works
+            await consume_until(lambda: len(first.assignment()) == 1, second)  # the first one does not ask: it works
             assert second.assignment() == ()
             await produce(boot, name, 2, records=1)
             await first.poll(timeout=0)
@@ -138,7 +147,7 @@ async def test_heartbeats_go_on_while_a_handler_blocks_the_loop(boot: str) -> No
         assert consumer._runtime.group is not None
         watchdog = consumer._runtime.group._watchdog
         assert watchdog is not None
-        await happens(lambda: bool(watchdog._beat.address))
+        await until(lambda: bool(watchdog._beat.address))
         watchdog.alive(replace(watchdog._beat, interval_ms=50))  # the last that it hears of the loop
         for _ in range(3):
             last_ms = watchdog.acknowledged_ms
@@ -166,7 +175,7 @@ async def test_a_member_that_was_frozen_knows_that_it_has_nothing_and_is_told(bo
         assert ("lost", {0}) in heard.events
         assert [record.offset for record in records[:1]] in ([], [5])
         await asyncio.to_thread(thread.join)
-        await until(lambda: len(frozen.assignment()) == 1, frozen)
+        await consume_until(lambda: len(frozen.assignment()) == 1, frozen)
 
 
 def _take_over(boot: str, group: str, name: str, done: threading.Event) -> None:
@@ -189,7 +198,7 @@ async def test_the_death_of_the_coordinator_costs_no_rebalance(boot: str, calm_c
         calm_cluster.kill(node_id)
         try:
             await consumer.commit({TopicPartition(name, 0): 1})
-            await until(lambda: consumer.group_member == member, consumer)
+            await consume_until(lambda: consumer.group_member == member, consumer)
             await produce(boot, name, 2, records=1)
             assert {record.offset for record in await read(consumer, 2)} == {1}
             await consumer.commit()
@@ -209,14 +218,14 @@ async def test_a_static_member_that_comes_back_has_its_partitions_and_nobody_not
     heard = Heard()
     async with Consumer(boot, group=group, topics=name, listener=heard) as other:
         async with Consumer(boot, group=group, topics=name, instance_id="i") as static:
-            await until(lambda: len(static.assignment()) == len(heard.held) == 2, other, static)
+            await consume_until(lambda: len(static.assignment()) == len(heard.held) == 2, other, static)
             had = set(static.assignment())
             seen = list(heard.events)
             async with Consumer(boot, group=group, topics=name, instance_id="i") as twin:
                 assert await twin.poll(timeout=0.3) == []
                 assert twin.assignment() == ()
         async with Consumer(boot, group=group, topics=name, instance_id="i") as static:
-            await until(lambda: len(static.assignment()) == 2, other, static)
+            await consume_until(lambda: len(static.assignment()) == 2, other, static)
             assert set(static.assignment()) == had
         assert heard.events == seen
 
@@ -225,7 +234,7 @@ async def test_subscribing_to_a_missing_topic_is_told(boot: str) -> None:
     missing = new_name("topic")
     async with Consumer(boot, group=new_group(), topics=missing) as consumer:
         with pytest.raises(UnknownTopicError, match=missing):
-            await until(lambda: False, consumer)
+            await consume_until(lambda: False, consumer)
         await topic(boot, 1, records=1, name=missing)
         records: list[Record] = []
         while not records:
@@ -238,7 +247,7 @@ async def test_topics_of_a_pattern_and_added_partitions_are_picked_up_from_their
     stem = new_name("of-pattern")
     await topic(boot, 1, records=1, name=f"{stem}-a")
     async with Consumer(boot, group=new_group(), pattern=f"{stem}-.*", start="latest") as consumer:
-        await until(lambda: len(consumer.assignment()) == 1, consumer)
+        await consume_until(lambda: len(consumer.assignment()) == 1, consumer)
         await produce(boot, f"{stem}-a", 1, records=1)
         assert [(record.partition, record.offset) for record in await read(consumer, 1)] == [(0, 1)]
         await topic(boot, 1, records=2, name=f"{stem}-b")
@@ -257,13 +266,13 @@ async def test_latest_is_committed_at_once_and_error_asks_for_a_seek(boot: str) 
     name, group = await topic(boot, 1, records=5), new_group()
     place = TopicPartition(name, 0)
     async with Consumer(boot, group=group, topics=name, start="latest", auto_commit=False) as consumer:
-        await until(lambda: len(consumer.assignment()) == 1, consumer)
+        await consume_until(lambda: len(consumer.assignment()) == 1, consumer)
     await produce(boot, name, 1, records=1)
     async with Consumer(boot, group=group, topics=name, start="latest") as consumer:
         assert (await read(consumer, 1))[0].offset == 5
     async with Consumer(boot, group=new_group(), topics=name, start="error") as consumer:
         with pytest.raises(InvalidRequestError, match="no committed offset"):
-            await until(lambda: False, consumer)
+            await consume_until(lambda: False, consumer)
         await consumer.seek(place, 2)
         assert (await read(consumer, 1))[0].offset == 2
 
@@ -276,7 +285,7 @@ async def test_pause_and_seek_outlast_a_rebalance(boot: str) -> None:
             consumer.pause(partition)
             await consumer.seek(partition, 3)
         async with Consumer(boot, group=group, topics=name) as other:
-            await until(lambda: len(other.assignment()) == 1, consumer, other)
+            await consume_until(lambda: len(other.assignment()) == 1, consumer, other)
             (stayed,) = consumer.assignment()
             assert consumer.paused() == (stayed,)
             assert consumer.position(stayed) == 3

@@ -25,8 +25,8 @@ from penstock.client import (
 from penstock.client.consumer.consumer import Offsets
 from penstock.client.consumer.processing.policies import PREFIX
 from penstock.client.local.cluster import DevCluster
-from tests.client.conftest import until
 from tests.names import new_name
+from tests.waiting import until
 
 GUIDE = Path(__file__).parents[3] / "docs" / "delivery.md"
 ALL_EXAMPLES = re.findall(r"^```python\n(.*?)^```$", GUIDE.read_text(), re.MULTILINE | re.DOTALL)

@@ -17,7 +17,7 @@ from penstock.v1 import common_pb2, topic_service_pb2, topic_service_pb2_grpc
 from penstock.v1 import consumer_service_pb2 as consumer
 from penstock.v1 import group_service_pb2 as pb
 from tests.cluster.groups.grouping import TIMEOUT_S, Member, Nodes, failure_of, persistently, reason_of, results_of
-from tests.cluster.reading import until
+from tests.waiting import poll_until
 
 ZERO = bytes(16)
 
@@ -441,7 +441,7 @@ async def test_offsets_expire_with_their_topic_or_their_time_and_then_the_group(
             async def only_one_is_kept() -> bool:
                 return await nodes.fetch("brief") == {(kept.name, 0): 3}
 
-            await until(only_one_is_kept)
+            await poll_until(only_one_is_kept)
             await member.send(leave=pb.LeaveGroup())
             await member.ended()
 
@@ -449,4 +449,4 @@ async def test_offsets_expire_with_their_topic_or_their_time_and_then_the_group(
             listed = await nodes.any.ListGroups(pb.ListGroupsRequest(), timeout=TIMEOUT_S)
             return not listed.groups
 
-        await until(it_is_gone)
+        await poll_until(it_is_gone)

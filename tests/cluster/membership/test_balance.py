@@ -12,8 +12,9 @@ from penstock.client import Admin, Producer
 from penstock.client.local.cluster import DevCluster
 from tests.cluster.commands import Commands
 from tests.cluster.conftest import CALM
-from tests.cluster.reading import controller_of, healthy, read_all, until
+from tests.cluster.reading import controller_of, healthy, read_all
 from tests.cluster.writing import Writer, check
+from tests.waiting import poll_until
 
 PARTITIONS = 6
 VALUE = 50_000
@@ -61,7 +62,7 @@ async def test_a_new_node_gets_its_share_though_the_controller_fails(
         async def is_complete() -> bool:
             return not await admin.list_reassignments()
 
-        await until(is_complete)
+        await poll_until(is_complete)
         await writer.more(100)
         await writer.stop()
         await healthy(cluster)
@@ -73,7 +74,7 @@ async def test_a_new_node_gets_its_share_though_the_controller_fails(
             topics = [await admin.describe_topic(name) for name in ("orders", "written")]
             return 4 in {one.leader for topic in topics for one in topic.partitions}
 
-        await until(leads)
+        await poll_until(leads)
     check(writer, await read_all(cluster.bootstrap, "written"))
     kept = await read_all(cluster.bootstrap, "orders")
     assert {len(rows) for rows in kept.values()} == {VALUES}

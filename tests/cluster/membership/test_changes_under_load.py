@@ -12,8 +12,9 @@ import pytest
 from penstock.client import Admin, Consumer, Producer, TopicPartition
 from penstock.client.local.cluster import DevCluster
 from tests.cluster.conftest import CALM
-from tests.cluster.reading import controller_of, healthy, read_all, until
+from tests.cluster.reading import controller_of, healthy, read_all
 from tests.cluster.writing import Writer, check
+from tests.waiting import poll_until
 
 TOPIC = "load"
 Change = Callable[[Admin], Awaitable[object]]
@@ -71,7 +72,7 @@ async def test_no_client_notices_a_change_in_which_the_controller_fails(
                 assert not reading.done(), reading.exception()
                 return seen == {partition: len(rows) for partition, rows in found.items()}
 
-            await until(has_read_all)
+            await poll_until(has_read_all)
             reading.cancel()
     assert writer.unknown == set()
     check(writer, found)
@@ -83,4 +84,4 @@ async def settled(admin: Admin) -> None:
     async def is_settled() -> bool:
         return not await admin.list_reassignments()
 
-    await until(is_settled)
+    await poll_until(is_settled)

@@ -13,9 +13,9 @@ from penstock.client.errors import PenstockError
 from penstock.client.local.cluster import DevCluster
 from tests.cluster.conftest import CALM
 from tests.cluster.network.test_wrong_broker import WAIT_MS, values
-from tests.cluster.reading import healthy, read_all, until
+from tests.cluster.reading import healthy, read_all
 from tests.node.test_main import penstockd
-from tests.raft import members
+from tests.waiting import poll_until, until
 
 pytestmark = pytest.mark.long
 ORDERS = TopicPartition("orders", 0)
@@ -82,13 +82,13 @@ async def test_one_voter_and_an_observer_become_a_whole_cluster_again(
 
         # The clients that ran have found the only address that answers.
         assert {topic.name for topic in await admin.list_topics()} == set(PLACES)
-        await members.until(lambda: sum(line.startswith(WENT_BACK) for line in caplog.messages) == 4)
+        await until(lambda: sum(line.startswith(WENT_BACK) for line in caplog.messages) == 4)
         with pytest.raises(PenstockError):
             await unfinished.__aexit__(None, None, None)
 
         # The lost nodes return, and are a majority of the former cluster.
         cluster.start([2, 3])
-        await members.until(lambda: all("another cluster" in cluster.log_path(one).read_text() for one in (2, 3)))
+        await until(lambda: all("another cluster" in cluster.log_path(one).read_text() for one in (2, 3)))
         assert [one.node_id for one in await admin.list_brokers() if not one.fenced] == [1, 4]
 
         for node_id in (2, 3):
@@ -104,7 +104,7 @@ async def test_one_voter_and_an_observer_become_a_whole_cluster_again(
             async def votes(node_id: int = node_id) -> bool:
                 return any(one.node_id == node_id and one.voter for one in await admin.list_brokers())
 
-            await until(votes)
+            await poll_until(votes)
         assert (await admin.group_offsets("g"))[ORDERS].offset == 1
         await producer.send_and_wait("orders", b"new")
         assert await values(member, 2) == [b"last", b"new"]

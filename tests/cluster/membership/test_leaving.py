@@ -17,8 +17,9 @@ from penstock.v1.backup_service_pb2 import RestoreBatchesRequest
 from penstock.v1.backup_service_pb2_grpc import BackupServiceStub
 from tests.cluster.commands import Commands
 from tests.cluster.conftest import CALM
-from tests.cluster.reading import POLL_S, healthy, read_all, until
+from tests.cluster.reading import POLL_S, healthy, read_all
 from tests.cluster.writing import Writer, check
+from tests.waiting import poll_until
 
 
 @pytest.fixture(scope="module")
@@ -119,7 +120,7 @@ async def test_health_says_whether_a_restore_runs_whichever_node_it_sends_to(clu
                     return await BackupServiceStub(channel).RestoreBatches(request) is not None
             return False
 
-        await until(is_sent)
+        await poll_until(is_sent)
         assert "so it still runs or has just stopped" in await warning()
         await admin.delete_topic("restored")
 
@@ -149,7 +150,7 @@ async def test_a_node_is_replaced_drained_and_decommissioned_while_its_partition
         async def is_empty() -> bool:
             return not any(4 in replicas for replicas in await nodes())
 
-        await until(is_empty)
+        await poll_until(is_empty)
         await writer.more(100)
         await asyncio.to_thread(cluster.stop, [4])
         assert await removal == {"node_id": 4, "removed": True}

@@ -6,8 +6,9 @@ from collections.abc import Callable
 from penstock.client import Admin, Producer
 from penstock.client.local.cluster import DevCluster
 from tests.cluster.conftest import CALM
-from tests.cluster.reading import controller_of, healthy, leaders_of, read_all, until
+from tests.cluster.reading import controller_of, healthy, leaders_of, read_all
 from tests.cluster.writing import Writer, check
+from tests.waiting import poll_until
 
 OBSERVER = 4
 REPLICAS = [[4, 1, 2], [4, 2, 3], [4, 3, 1], [1, 4, 2], [2, 3, 4], [3, 1, 2]]
@@ -37,7 +38,7 @@ async def test_an_observer_serves_and_leads_while_the_controller_dies(
             leaders = await leaders_of(admin, "observed")
             return await controller_of(admin) in {1, 2, 3} - {controller} and controller not in leaders
 
-        await until(is_replaced)
+        await poll_until(is_replaced)
         leaders = await leaders_of(admin, "observed")
         assert [leaders[index] for index in LED] == [OBSERVER] * len(LED)
         cluster.start([controller])

@@ -12,8 +12,9 @@ from penstock.protocol.calls import from_call
 from penstock.protocol.reasons import Reason
 from tests.cluster.conftest import CALM
 from tests.cluster.peer_port import addressee_in, peer_channel
-from tests.cluster.reading import POLL_S, controller_of, healthy, read_all, until
+from tests.cluster.reading import POLL_S, controller_of, healthy, read_all
 from tests.cluster.writing import Writer, check
+from tests.waiting import poll_until
 
 
 async def reassign(cluster: DevCluster, admin: Admin, topic: str, replicas: list[int]) -> None:
@@ -35,7 +36,7 @@ async def reassign(cluster: DevCluster, admin: Admin, topic: str, replicas: list
         assert [change.refusal for change in response.changes] == [0]
         return True
 
-    await until(is_accepted)
+    await poll_until(is_accepted)
 
 
 async def moved(admin: Admin, topic: str, replicas: list[int]) -> PartitionDescription:

@@ -35,7 +35,7 @@ from penstock.protocol.empty_batch import EMPTY_PAYLOAD
 from penstock.v1 import mirror_service_pb2 as pb
 from penstock.v1.topic_service_pb2 import TopicConfig
 from tests.cluster.conftest import CALM
-from tests.cluster.reading import until
+from tests.waiting import poll_until
 
 
 @pytest.fixture(scope="module")
@@ -89,7 +89,7 @@ class Sites:
                 return runner.has_started or (task.done() and task.result())
 
             try:
-                await until(has_started)
+                await poll_until(has_started)
                 yield task
             finally:
                 task.cancel()
@@ -108,7 +108,7 @@ class Sites:
         async def holds():
             return list((await self.target.log_starts([(await self.target.topics())[self.name]])).values()) == [offset]
 
-        await until(holds)
+        await poll_until(holds)
 
     async def status(self):
         return (await self.target.list_mirrors([self.name], include_partitions=True))[0]
@@ -118,13 +118,13 @@ class Sites:
             reports = [one.progress for one in (await self.status()).partitions]
             return tuple(one.end_offset for one in reports) == ends and all(one.has_caught_up for one in reports)
 
-        await until(holds)
+        await poll_until(holds)
 
     async def stops(self):
         async def holds():
             return (await self.status()).status == pb.MIRROR_STATUS_STOPPED
 
-        await until(holds)
+        await poll_until(holds)
         return await self.status()
 
     async def has_problem(self, words):
@@ -134,7 +134,7 @@ class Sites:
             problem = (await self.status()).problem
             return words in problem if words else not problem
 
-        await until(holds)
+        await poll_until(holds)
 
     async def has_offset(self, group, *offsets):
         async def holds():
@@ -142,7 +142,7 @@ class Sites:
             found = await self.target.group_offsets(group) if group in groups else {}
             return [one.offset for one in found.values()] == list(offsets)
 
-        await until(holds)
+        await poll_until(holds)
 
     async def promote(self, *others, **options):
         async with self.source() as source:
@@ -173,7 +173,7 @@ class Sites:
             )
             return is_incomplete and words in left_out if words else status.status == pb.MIRROR_STATUS_FOLLOWING
 
-        await until(holds)
+        await poll_until(holds)
 
     async def records(self, bootstrap):
         found = []
@@ -321,7 +321,7 @@ async def test_a_topic_that_was_made_again_is_not_continued_and_can_be_forced(si
         async def is_told():
             return "created again" in (await sites.status()).problem
 
-        await until(is_told)
+        await poll_until(is_told)
         forced = await ForcedPromotionJob(sites.target, 30_000, sites.told.append).run([sites.name])
     assert [(one.end, "created again" in one.problem) for one in forced.partitions] == [(2, True)]
     assert await sites.records(sites.here) == before
@@ -404,7 +404,7 @@ async def test_rule_59_a_transaction_that_was_refused_takes_no_offset(sites, is_
             return False
         return True
 
-    await until(has_its_id)
+    await poll_until(has_its_id)
     async with early:
         with pytest.raises(PenstockError):
             async with early.transaction() as transaction:
@@ -413,7 +413,7 @@ async def test_rule_59_a_transaction_that_was_refused_takes_no_offset(sites, is_
     async def has_ended():
         return all(one.state == "empty" for one in (await sites.target.list_transactions()).transactions)
 
-    await until(has_ended)
+    await poll_until(has_ended)
     assert await sites.target.log_ends([(await sites.target.topics())[sites.name]]) == {(sites.name, 0): 0}
 
 
@@ -514,7 +514,7 @@ async def test_a_group_that_is_set_back_at_the_source_after_its_move_must_move_a
         async def is_named():
             return any("'replay' are not copied" in one for one in sites.told)
 
-        await until(is_named)
+        await poll_until(is_named)
         for validate_only in (True, False):
             with pytest.raises(PromotionRefusedError, match=r"'replay' .* would skip 5 offsets") as refused:
                 await sites.promote(validate_only=validate_only)
@@ -567,7 +567,7 @@ async def test_a_topic_whose_settings_cannot_be_read_waits_or_keeps_them(sites, 
         async def is_created():
             return new in await sites.target.topics()
 
-        await until(is_created)
+        await poll_until(is_created)
         notes = (await sites.promote()).notes
     assert notes == [f"the retention of topic {sites.name} cannot be compared with the source's: no permission"]
 
@@ -598,7 +598,7 @@ async def test_a_refusal_does_not_end_a_mirror_that_has_started(sites, monkeypat
             refusing[who].error = MirrorError("status 401")
             await sites.write(2)
             await sites.has_problem("status 401")
-            await until(was_told)
+            await poll_until(was_told)
             refusing[who].error = None
             await sites.reaches(2)
             await sites.has_problem("")
@@ -771,7 +771,7 @@ async def test_rule_79_a_group_that_is_no_longer_followed_is_named(sites, how):
             await sites.admin.alter_offsets(group, {partition: next(offsets)})
             return f"group '{group}' are not copied" in (await sites.status()).partitions[0].progress.left_out
 
-        await until(goes_on_and_is_named)
+        await poll_until(goes_on_and_is_named)
         assert f"keep those offsets: '{group}'" in "".join((await sites.force()).notes)
         if how == "committed":
             assert f"keep those offsets: '{group}'" in "".join((await sites.promote(validate_only=True)).notes)

@@ -15,7 +15,7 @@ from penstock.v1.mirror_service_pb2 import MIRROR_STATUS_FOLLOWING
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.cluster.mirrors import test_mirror_jobs
 from tests.cluster.queues.queueing import AGAIN, GIVE_UP, RawQueue, seconds
-from tests.cluster.reading import until
+from tests.waiting import poll_until
 
 clusters, sites = test_mirror_jobs.clusters, test_mirror_jobs.sites
 HOUR = seconds(3600)
@@ -39,7 +39,7 @@ async def has_progress(queue, cursor, *jobs):
             states = (await queue.call("ReadQueueState")).state.partitions
             return [(one.cursor, *(job.offset for job in one.jobs)) for one in states] == [(cursor, *jobs)]
 
-    await until(holds)
+    await poll_until(holds)
 
 
 async def has_settings(sites, settings):
@@ -48,7 +48,7 @@ async def has_settings(sites, settings):
     async def holds():
         return {one.name: one.settings for one in await sites.target.list_queues()}.get(sites.name) == settings
 
-    await until(holds)
+    await poll_until(holds)
 
 
 async def offsets(queue, count):
@@ -194,7 +194,7 @@ async def test_within_one_cluster_a_queue_does_not_follow_itself(sites):
             (copy,) = await sites.target.list_mirrors([f"{sites.name}-copy"], include_partitions=True)
             return copy.status == MIRROR_STATUS_FOLLOWING and copy.partitions[0].progress.offsets_have_caught_up
 
-        await until(has_followed)
+        await poll_until(has_followed)
     assert (await sites.target.describe_queue(sites.name)).summary.topics == (sites.name,)
     assert "does not follow within one cluster" in "".join((await one.preview(renames=renames)).notes)
 

@@ -31,8 +31,8 @@ from tests.access.kafka_requests import batch
 from tests.cluster.commands import Commands
 from tests.cluster.conftest import CALM
 from tests.kafka.access.raw_client import RawClient, part
-from tests.kafka.shares.members import until
 from tests.nodes import formatted, running
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
@@ -79,7 +79,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
             for node in plan.nodes:
                 with grpc.insecure_channel(node.client) as channel:
                     ask = ClusterServiceStub(channel).GetMetadata
-                    until(lambda ask=ask: ask(ALL, **CALL).metadata.topics, bool)
+                    wait_until(lambda ask=ask: ask(ALL, **CALL).metadata.topics, bool)
             yield Site(cluster, ports, topic_id)
     cluster.delete()
 
@@ -102,7 +102,7 @@ def outcome(call: Any, request: Any) -> Any:
 
 
 def found(call: Any, request: Any) -> Any:
-    return until(lambda: outcome(call, request), lambda answer: not isinstance(answer, Status))
+    return wait_until(lambda: outcome(call, request), lambda answer: not isinstance(answer, Status))
 
 
 def told_by_grpc(port: int, node_id: int, topic_id: bytes) -> Iterator[tuple[int, tuple[str, int]]]:
@@ -125,7 +125,7 @@ def told_by_grpc(port: int, node_id: int, topic_id: bytes) -> Iterator[tuple[int
             yield one.node_id, address(one)
         beats = (group_service_pb2.HeartbeatRequest(group_id=f"g{n}", member_id="m") for n in range(10_000))
         yield hint(
-            until(lambda: outcome(groups.Heartbeat, next(beats)), lambda one: "host" in from_status(one).metadata)
+            wait_until(lambda: outcome(groups.Heartbeat, next(beats)), lambda one: "host" in from_status(one).metadata)
         )
         produced = ProducerServiceStub(channel).Produce(iter([ProduceRequest(acks=ACKS_ALL, batches=[other])]), **CALL)
         yield hint(next(produced).results[0].error)
@@ -161,7 +161,7 @@ def told_by_kafka(client: RawClient, topic_id: bytes) -> Iterator[list[Any]]:
     yield client.call("Metadata", topics=[part("Metadata", "MetadataRequestTopic", topic_id)]).brokers
     yield client.call("DescribeCluster").brokers
     keys = [f"g{number}" for number in range(20)]
-    yield until(
+    yield wait_until(
         lambda: [one for one in client.call("FindCoordinator", coordinator_keys=keys).coordinators if one.port > 0],
         bool,
     )
@@ -171,7 +171,7 @@ def told_by_kafka(client: RawClient, topic_id: bytes) -> Iterator[list[Any]]:
     topic = part("Fetch", "FetchTopic", "t", topic_id, [part("Fetch", "FetchPartition", 1)])
     yield client.call("Fetch", topics=[topic]).node_endpoints
     shared = {"group_id": "s", "member_id": "m", "max_records": 1, "topics": [(topic_id, [(1, 0, ())])]}
-    yield until(lambda: client.call("ShareFetch", **shared).node_endpoints, bool)
+    yield wait_until(lambda: client.call("ShareFetch", **shared).node_endpoints, bool)
 
 
 def test_the_port_decides_which_addresses_a_client_of_kafka_is_told(site: Site) -> None:

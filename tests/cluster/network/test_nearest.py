@@ -16,8 +16,8 @@ from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.v1 import consumer_service_pb2, consumer_service_pb2_grpc
 from tests.cluster.conftest import CALM
-from tests.kafka.shares.members import until
 from tests.nodes import formatted, running
+from tests.waiting import wait_until
 
 VALUES = [b"%d" % number for number in range(20)]
 
@@ -87,4 +87,4 @@ def test_the_follower_in_the_rack_serves(racks: DevCluster, read: Callable[[DevC
         assert read(racks) == VALUES
         return sent_by_follower(racks) - before
 
-    until(served_by_follower, lambda size: size >= sum(map(len, VALUES)))
+    wait_until(served_by_follower, lambda size: size >= sum(map(len, VALUES)))

@@ -20,10 +20,10 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import cluster_service_pb2, consumer_service_pb2, producer_service_pb2, topic_service_pb2
 from tests.access.callers import Caller
-from tests.client.conftest import until
 from tests.cluster.conftest import CALM
 from tests.nodes import formatted, running
 from tests.refusing import REFUSING
+from tests.waiting import until
 
 WAIT_S = 60.0
 VALUES = [b"0", b"1", b"2"]

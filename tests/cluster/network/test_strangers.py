@@ -18,8 +18,9 @@ from penstock.protocol.reasons import Outcome
 from penstock.v1 import topic_service_pb2
 from tests.cluster.conftest import CALM
 from tests.cluster.peer_port import addressee_in, peer_channel
-from tests.cluster.reading import create_topic, healthy, until
+from tests.cluster.reading import create_topic, healthy
 from tests.nodes import formatted, running
+from tests.waiting import poll_until
 
 
 def named_production(home: Path, ports: list[int]) -> DevCluster:
@@ -84,7 +85,7 @@ async def test_a_node_of_a_lost_cluster_does_not_get_into_the_one_that_was_made_
                     )
                     return all("another cluster of the same name" in log for log in logs)
 
-                await until(both_have_refused)
+                await poll_until(both_have_refused)
                 await producer.send_and_wait("restored", b"x")
                 described = await admin.describe_cluster()
             finally:

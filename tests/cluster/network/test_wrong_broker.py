@@ -18,11 +18,11 @@ from penstock.protocol.calls import answer_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import topic_service_pb2, topic_service_pb2_grpc
-from tests.client.conftest import until
 from tests.client.reference_server import reference_cluster
 from tests.cluster.conftest import CALM
 from tests.cluster.reading import create_topic
 from tests.nodes import formatted, running
+from tests.waiting import until
 
 WAIT_MS = 60_000
 GONE_AFTER_S = "penstock.client.network.addressee.GONE_AFTER_S"

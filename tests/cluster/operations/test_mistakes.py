@@ -14,10 +14,11 @@ from penstock.client.cli.topics import deletions
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
-from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Shell, until
+from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Shell
 from tests.mutation import SourceMutant
 from tests.names import new_name
 from tests.nodes import formatted, running
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
@@ -70,7 +71,7 @@ def test_a_script_is_told_what_retention_deletes_and_is_not_asked(shell, admin, 
     assert told in shell.text("topic", "alter", topic, *A_DAY, "--dry-run", "--format", "tsv")[1]
     assert "deletes" not in shell("topic", "alter", topic, "--config", f"retention_ms={3 * DAY_MS}")
     assert told in shell.text("topic", "alter", topic, *A_DAY)[1]
-    until(lambda: kept(admin, topic)[0] == 4)
+    wait_until(lambda: kept(admin, topic)[0] == 4)
     assert "deletes" not in shell("topic", "alter", topic, "--config", "max_batch_bytes=4096")
 
 
@@ -78,7 +79,7 @@ def test_the_bytes_that_go_are_at_most_those_that_were_told(shell, admin, topic)
     _, size = kept(admin, topic)
     told = shell("topic", "alter", topic, "--config", f"retention_bytes={size // 4}")["deletes"]
     assert told == {"records": None, "bytes": size - 2 * (size // 4), "is_known": True}
-    assert size - until(lambda: kept(admin, topic), lambda left: left[0] == 6)[1] <= told["bytes"]
+    assert size - wait_until(lambda: kept(admin, topic), lambda left: left[0] == 6)[1] <= told["bytes"]
 
 
 def test_what_begins_to_apply_counts_too(shell, admin, topic):
@@ -133,7 +134,7 @@ def restore(shell, admin, topic, tmp_path):
 @contextmanager
 def member(bootstrap, admin, group):
     with blocking.Consumer(bootstrap, group=group, topics=[f"{group}-other"]) as consumer:
-        until(lambda: consumer.poll(timeout=0.05) or admin.describe_group(group, lag=False).members)
+        wait_until(lambda: consumer.poll(timeout=0.05) or admin.describe_group(group, lag=False).members)
         yield
 
 
@@ -163,7 +164,7 @@ def test_a_group_that_starts_meanwhile_fails_the_restore_until_it_is_repeated(
         patch.setattr(RestoreJob, "_fill", fill_and_join)
         assert f"the offsets of group '{topic}' are not restored" in shell.refusal(*restore)
     assert admin.describe_topic(topic).config.restoring
-    until(lambda: not admin.describe_group(topic, lag=False).members)
+    wait_until(lambda: not admin.describe_group(topic, lag=False).members)
     assert shell(*restore, "--config", f"retention_ms={9 * DAY_MS}")["groups"] == 1
     config = admin.describe_topic(topic).config
     assert (config.restoring, config.retention_ms) == ("", 9 * DAY_MS)

@@ -13,19 +13,10 @@ from penstock.protocol.calls import from_call
 from penstock.v1 import queue_service_pb2 as pb
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.cluster.queues.queueing import DONE, OK, PATIENCE_S, seconds
-from tests.cluster.reading import POLL_S
 from tests.names import new_name
+from tests.waiting import wait_until
 
 FEW_PARTITIONS = {"offsets_topic_partitions": 1, "transactions_topic_partitions": 1}
-
-
-def until(look, holds=bool):
-    """Return what `look` returns as soon as it is as expected."""
-    deadline = time.monotonic() + PATIENCE_S
-    while not holds(found := look()):
-        assert time.monotonic() < deadline, found
-        time.sleep(POLL_S)
-    return found
 
 
 class Shell:
@@ -101,7 +92,7 @@ class Jobs:
         def holds(summary):
             return all(getattr(summary.counts, name) == count for name, count in expected.items())
 
-        return until(lambda: self.call("DescribeQueue").summary, holds)
+        return wait_until(lambda: self.call("DescribeQueue").summary, holds)
 
 
 class _TappedCall:

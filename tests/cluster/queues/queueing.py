@@ -12,6 +12,7 @@ from penstock.protocol.limits import MAX_MESSAGE_BYTES
 from penstock.v1 import queue_service_pb2 as pb
 from penstock.v1.queue_service_pb2_grpc import QueueServiceStub
 from tests.names import new_name
+from tests.waiting import until
 
 DONE, AGAIN, GIVE_UP = pb.SETTLEMENT_ACTION_DONE, pb.SETTLEMENT_ACTION_AGAIN, pb.SETTLEMENT_ACTION_GIVE_UP
 EXTEND, UNTOUCHED = pb.SETTLEMENT_ACTION_EXTEND, pb.SETTLEMENT_ACTION_UNTOUCHED
@@ -60,15 +61,11 @@ class RawQueue:
 
     async def until(self, **expected):
         """Wait until the queue has these counts, and return its summary."""
-        summary = None
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(PATIENCE_S):
-                while True:
-                    summary = (await self.call("DescribeQueue")).summary
-                    if all(getattr(summary.counts, name) == count for name, count in expected.items()):
-                        return summary
-                    await asyncio.sleep(0.02)
-        raise AssertionError(f"not {expected}: {summary}")
+
+        def holds(answer):
+            return all(getattr(answer.summary.counts, name) == count for name, count in expected.items())
+
+        return (await until(lambda: self.call("DescribeQueue"), holds, what=str(expected))).summary
 
     async def letters(self, count):
         found = []

@@ -11,6 +11,7 @@ import pytest
 from penstock.client import Consumer, DeadLetter, HandlerError, Retry, Skip, Stop, blocking
 from tests.cluster.queues.queueing import PATIENCE_S, raw_queue
 from tests.cluster.queues.test_queue_workers import nothing, numbers, process_until, told, worker
+from tests.waiting import until
 
 
 class Threads:
@@ -30,12 +31,6 @@ def threads():
     handler = Threads()
     yield handler
     handler.go_on.set()
-
-
-async def until(holds):
-    async with asyncio.timeout(PATIENCE_S):
-        while not holds():  # noqa: ASYNC110 - other threads make it true
-            await asyncio.sleep(0.01)
 
 
 async def open_jobs(queue):

@@ -30,9 +30,10 @@ from penstock.client.consumer.queue.coordinator import QueueCoordinatorClient
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from tests.cluster.conftest import CALM
-from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs, Shell, lost_answer, tapped, until
+from tests.cluster.queues.operating_queues import FEW_PARTITIONS, Jobs, Shell, lost_answer, tapped
 from tests.cluster.queues.queueing import AGAIN, GIVE_UP, seconds
 from tests.nodes import formatted, running
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long
 
@@ -115,7 +116,7 @@ def test_a_queue_that_stands_still_says_why(shell, admin, jobs):
     taken = jobs.create(admin, 5, max_open=3).take(3)
     admin.delete_topic(jobs.dead)
     jobs.settle(taken[:1], GIVE_UP)
-    until(lambda: admin.describe_queue(jobs.queue).summary.dead_letter_error)
+    wait_until(lambda: admin.describe_queue(jobs.queue).summary.dead_letter_error)
     out, err = shell.text("queue", "list")
     assert "full, dead letters stuck" in out
     assert f"penstock queue describe {jobs.queue}" in err
@@ -237,7 +238,7 @@ def test_a_job_whose_letter_is_too_large_is_dropped_and_frees_its_key(bootstrap,
         for value in (random.Random(1).randbytes(200_000), b"next"):
             producer.send_and_wait(jobs.topic, value, key=b"k")
     jobs.settle(jobs.take(1), GIVE_UP)
-    until(lambda: admin.list_leases(jobs.queue, all_open=True), lambda found: found[0].state == "oversized")
+    wait_until(lambda: admin.list_leases(jobs.queue, all_open=True), lambda found: found[0].state == "oversized")
     drop = "queue", "job", "drop", jobs.queue, f"{jobs.topic}:0:0"
     assert "dry run: no job was changed" in shell.text(*drop, "--dry-run")[1]
     assert shell(*drop)["jobs"][0]["state"] == "oversized"
@@ -350,7 +351,7 @@ def test_consume_keeps_its_lease_while_the_output_is_slow(shell, admin, jobs, mo
     def write(_, data):
         if not printed:
             extended_s = time.monotonic() + lease_s + 1
-            until(lease_end_s, lambda end_s: end_s > extended_s)
+            wait_until(lease_end_s, lambda end_s: end_s > extended_s)
         printed.extend(data.split())
 
     printed, lease_s = [], 14  # half of it is left when it is extended, and outlasts a stall of this process
@@ -383,7 +384,7 @@ def test_consume_does_not_end_before_its_worker_has_asked(shell, admin, jobs, mo
 
     prepare, describe, has_looked = QueueCoordinatorClient.prepare, Admin.describe_queue, asyncio.Event()
     jobs.create(admin)
-    until(lambda: admin.describe_queue(jobs.queue).partitions[0].end_offset == 0)
+    wait_until(lambda: admin.describe_queue(jobs.queue).partitions[0].end_offset == 0)
     jobs.send(1)  # a queue without workers looks at its topic once a second
     monkeypatch.setattr(QueueCoordinatorClient, "prepare", late)
     monkeypatch.setattr(Admin, "describe_queue", described)
@@ -405,7 +406,7 @@ def test_consume_does_not_end_while_the_leader_of_its_jobs_is_silent(start_clust
         (leader,) = set(cluster.node_ids) - set(state.replicas)
         admin.create_topic("jobs", assignments=[[leader]])
         admin.create_queue("jobs", ["jobs"])
-        until(lambda: admin.describe_queue("jobs").partitions[0].end_offset == 0)
+        wait_until(lambda: admin.describe_queue("jobs").partitions[0].end_offset == 0)
     with blocking.Producer(cluster.bootstrap) as producer:
         producer.send("jobs", b"0")
     cluster.signal(leader, signal.SIGSTOP)
@@ -445,8 +446,8 @@ def test_finished_records_go_on_request_and_describe_says_what_keeps_the_rest(ad
     assert "no effect" in shell.refusal("topic", "alter", jobs.topic, *setting, "--config", "cleanup_policy=compact")
     assert "what its queues have finished" in shell.text("topic", "alter", jobs.topic, *setting)[1]
     why = f"partition 0 is kept from offset 3: queue {jobs.queue!r} has given up the job there"
-    until(lambda: shell.text("topic", "describe", jobs.topic)[0], lambda text: why in text)
-    until(lambda: admin.list_logs(topics=[jobs.topic])[0].logs[0].log_start_offset == 3)
+    wait_until(lambda: shell.text("topic", "describe", jobs.topic)[0], lambda text: why in text)
+    wait_until(lambda: admin.list_logs(topics=[jobs.topic])[0].logs[0].log_start_offset == 3)
     assert admin.retry_jobs(jobs.queue).retried == 1
 
 

@@ -20,6 +20,7 @@ from penstock.node.settings.config import load
 from penstock.protocol.health import serves
 from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import queues_index
+from tests import waiting
 from tests.cluster.conftest import CALM
 from tests.cluster.queues.queueing import AGAIN, GIVE_UP, OK, PATIENCE_S, raw_queue, seconds
 from tests.nodes import formatted, running
@@ -54,11 +55,7 @@ async def exported(cluster, node_id, **labels):
     }
 
 
-async def until(look, is_wanted=bool):
-    async with asyncio.timeout(PATIENCE_S + PATIENCE_MS / 1000):
-        while not is_wanted(found := await look()):  # noqa: ASYNC110  nodes are polled
-            await asyncio.sleep(0.2)
-    return found
+until = partial(waiting.until, timeout_s=PATIENCE_S + PATIENCE_MS / 1000, every_s=0.2)
 
 
 async def said(admin, **about):

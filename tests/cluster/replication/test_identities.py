@@ -23,7 +23,7 @@ from tests.cluster.conftest import CALM
 from tests.cluster.network.test_wrong_broker import WAIT_MS, values
 from tests.cluster.reading import POLL_S, create_topic, healthy
 from tests.nodes import formatted, running
-from tests.raft.members import until
+from tests.waiting import until
 
 pytestmark = pytest.mark.long
 ZEROS = bytes(1 << 20)

@@ -13,9 +13,10 @@ from penstock.client.local.plan import ClusterPlan, NodePlan, make_plan, node_co
 from penstock.client.local.ports import free_ports
 from tests.cluster.commands import Commands
 from tests.cluster.conftest import CALM
-from tests.cluster.reading import controller_of, healthy, read_all, until
+from tests.cluster.reading import controller_of, healthy, read_all
 from tests.cluster.writing import Writer, check
 from tests.nodes import formatted, running
+from tests.waiting import poll_until
 
 MACHINES = dict(enumerate("abcabc", 1))
 
@@ -44,7 +45,7 @@ async def lose_the_controllers_machine(cluster: local.DevCluster) -> str:
         async def are_fenced() -> bool:
             return {one.node_id for one in await admin.list_brokers() if one.fenced} == nodes
 
-        await until(are_fenced)
+        await poll_until(are_fenced)
         await writer.more(1000)
         await writer.stop()
         await admin.create_topic("later", partitions=12)

@@ -8,8 +8,9 @@ import pytest
 from penstock.client import Admin, Producer
 from penstock.client.local.cluster import START_MARK, DevCluster
 from tests.cluster.conftest import CALM
-from tests.cluster.reading import healthy, leaders_of, read_all, until
+from tests.cluster.reading import healthy, leaders_of, read_all
 from tests.cluster.writing import Writer, check
+from tests.waiting import poll_until
 
 PARTITIONS = 9
 STOP_S = 90.0
@@ -32,7 +33,7 @@ async def left(admin: Admin, node_id: int) -> None:
     async def has_left() -> bool:
         return node_id not in await leaders_of(admin, "rolling")
 
-    await until(has_left)
+    await poll_until(has_left)
 
 
 @pytest.mark.long

@@ -7,7 +7,8 @@ from penstock.client import Admin, OutcomeUnknownError, Producer
 from penstock.client.local.cluster import DevCluster
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from tests.cluster.reading import controller_of, healthy, read_all, until
+from tests.cluster.reading import controller_of, healthy, read_all
+from tests.waiting import poll_until
 
 
 async def follower_of(admin: Admin, topic: str) -> int:
@@ -66,7 +67,7 @@ async def test_too_few_in_sync_refuse_before_anything_happens(calm_cluster: DevC
         async def has_left() -> bool:
             return dead not in (await admin.describe_topic("strict")).partitions[0].isr
 
-        await until(has_left)
+        await poll_until(has_left)
         async with Producer(cluster.bootstrap, delivery_timeout_ms=500) as producer:
             reasons: list[Reason] = []
             while Reason.NOT_ENOUGH_REPLICAS not in reasons:  # another where time is up before the leader was heard
@@ -77,7 +78,7 @@ async def test_too_few_in_sync_refuse_before_anything_happens(calm_cluster: DevC
             assert not report.healthy
             return {problem.reason for problem in report.problems} >= {"BROKER_FENCED", "UNDER_MIN_ISR"}
 
-        await until(is_told)
+        await poll_until(is_told)
         cluster.start([dead])
         await asyncio.to_thread(cluster.wait_serving)
         assert await publish(cluster, "strict", b"after") == 1  # nothing was appended in between

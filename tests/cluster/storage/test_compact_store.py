@@ -10,9 +10,10 @@ from penstock.client import Admin, Consumer, Producer, UnavailableError
 from penstock.client.local.cluster import DevCluster
 from penstock.protocol.reasons import Reason
 from tests.cluster.conftest import CALM
-from tests.cluster.reading import create_topic, healthy, read_all, until
+from tests.cluster.reading import create_topic, healthy, read_all
 from tests.cluster.writing import Writer, check
 from tests.forks import program
+from tests.waiting import poll_until
 
 MIB = 1 << 20
 VALUE = b"v" * 100_000
@@ -54,7 +55,7 @@ async def leave_free_room(admin: Admin, producer: Producer, node_id: int) -> Non
         room = await admin.store_room(node_id)
         return room.disk_bytes - room.used_bytes > before.disk_bytes - before.used_bytes + MIB / 2
 
-    await until(swept)
+    await poll_until(swept)
 
 
 def has_trimmed_records(cluster: DevCluster, node_id: int) -> bool:
@@ -114,7 +115,7 @@ async def test_a_node_compacts_its_store_while_records_come_and_go(cluster: DevC
         async def all_seen() -> bool:
             return sum(map(len, seen.values())) >= len(writer.acknowledged)
 
-        await until(all_seen)
+        await poll_until(all_seen)
         follower.cancel()
     assert writer.unknown == set()
     check(writer, await read_all(cluster.bootstrap, "kept"))

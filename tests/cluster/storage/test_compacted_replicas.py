@@ -5,7 +5,8 @@ from collections.abc import Callable
 from penstock.client import Admin, Producer
 from penstock.client.local.cluster import DevCluster
 from tests.cluster.conftest import CALM
-from tests.cluster.reading import create_topic, read_all, until
+from tests.cluster.reading import create_topic, read_all
+from tests.waiting import poll_until
 
 KEYS = 10
 RECORDS = 200
@@ -24,6 +25,6 @@ async def test_each_replica_keeps_the_last_record_of_each_key(start_cluster: Cal
             nodes = await admin.list_logs(topics=["state"])
             return [log.record_count for node in nodes for log in node.logs] == [KEYS] * 3
 
-        await until(is_compacted)
+        await poll_until(is_compacted)
     (rows,) = (await read_all(bootstrap, "state")).values()
     assert rows == [(number, b"%d" % number) for number in range(RECORDS - KEYS, RECORDS)]

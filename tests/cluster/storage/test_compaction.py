@@ -15,7 +15,8 @@ from penstock.storage import Store
 from penstock.storage.env import StoreOptions
 from penstock.v1 import record_pb2
 from tests.cluster.conftest import CALM
-from tests.cluster.reading import healthy, until
+from tests.cluster.reading import healthy
+from tests.waiting import poll_until
 
 TOPIC = "compacted"
 PARTITION = TopicPartition(TOPIC, 0)
@@ -147,7 +148,7 @@ async def killed_while_compacting(cluster: DevCluster, admin: Admin, node_id: in
         most = max(most, now)
         return now < most
 
-    await until(is_at_it)
+    await poll_until(is_at_it)
     await restart(cluster, node_id)
 
 
@@ -199,7 +200,7 @@ async def test_each_replica_keeps_the_latest_of_each_key_and_readers_never_see_l
             async def follows() -> bool:
                 return max(passes[0].records, default=-1) >= max(written.records)
 
-            await until(follows)
+            await poll_until(follows)
         assert len(passes) > 2
         for one in passes:
             one.check(written)
@@ -212,7 +213,7 @@ async def test_each_replica_keeps_the_latest_of_each_key_and_readers_never_see_l
         async def all_clean() -> bool:
             return all(cleaned == end for _, cleaned in (await counts(admin)).values())
 
-        await until(all_clean)
+        await poll_until(all_clean)
         found = await read_on(cluster.bootstrap)
         found.check(written)
         assert [sent.key for sent in found.records.values()] == list({s.key: None for s in found.records.values()})
@@ -228,7 +229,7 @@ async def test_each_replica_keeps_the_latest_of_each_key_and_readers_never_see_l
         async def tombstones_went() -> bool:
             return [count for count, _ in (await counts(admin)).values()] == [len(written.live())] * 3
 
-        await until(tombstones_went)
+        await poll_until(tombstones_went)
         assert (await read_on(cluster.bootstrap)).records == written.live()
         (delivery,) = await producer.append(TOPIC, 0, [NewRecord(b"next", b"key-00")])
         assert delivery.offset == end + 1

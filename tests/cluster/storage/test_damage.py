@@ -17,10 +17,11 @@ from penstock.node.settings.config import load
 from penstock.protocol.reasons import Reason
 from penstock.storage.block_index import SEGMENT_FROM_BYTES
 from tests.cluster.conftest import CALM
-from tests.cluster.reading import create_topic, healthy, read_all, until
+from tests.cluster.reading import create_topic, healthy, read_all
 from tests.cluster.storage.test_compact_store import penstock
 from tests.forks import program
 from tests.storage.support import settle
+from tests.waiting import poll_until
 
 RECORDS = 20
 
@@ -70,7 +71,7 @@ async def test_three_replicas_that_are_damaged_in_other_places_end_up_whole(clus
     await write_and_damage(cluster, "mended", {1: 3, 2: 9, 3: 15})
     cluster.start()
     await healthy(cluster)
-    await until(lambda: all_are_whole(cluster))
+    await poll_until(lambda: all_are_whole(cluster))
     for node_id, offset in {1: 3, 2: 9, 3: 15}.items():
         assert f"repaired the damage between offsets {offset} and {offset}" in cluster.log_path(node_id).read_text()
     assert await read_all(cluster.bootstrap, "mended") == {
@@ -85,7 +86,7 @@ async def until_lost_on(admin: Admin, nodes: set[str]) -> None:
         problems = (await admin.health()).problems
         return {one.metadata["node_id"] for one in problems if one.reason == "RECORDS_LOST"} >= nodes
 
-    await until(are_lost)
+    await poll_until(are_lost)
 
 
 async def read_around_the_loss(cluster: DevCluster) -> list[int]:
@@ -134,9 +135,9 @@ async def test_records_without_a_copy_are_reported_over_a_restart_until_they_are
         arguments = ("topic", "give-up", "--topic", "lost", "--partition", "0", "--yes")
         return (await penstock(cluster, *arguments))[0] == 0
 
-    await until(is_given_up)
+    await poll_until(is_given_up)
     await healthy(cluster)
-    await until(lambda: all_are_whole(cluster))
+    await poll_until(lambda: all_are_whole(cluster))
     assert [offset for offset, _ in (await read_all(cluster.bootstrap, "lost"))[TopicPartition("lost", 0)]] == rest
     logs = "".join((cluster.data_dir(node_id) / "audit.log").read_text() for node_id in cluster.node_ids)
     settings = [one for line in logs.splitlines() for one in json.loads(line).get("settings", ())]
@@ -180,7 +181,7 @@ async def test_coordinators_go_on_and_write_again_what_is_given_up(start_cluster
         async def are_written_again() -> bool:
             return all(now > end for now, end in zip(await log_ends(), ends, strict=True))
 
-        await until(are_written_again)  # before any operator acts
+        await poll_until(are_written_again)  # before any operator acts
         for each in internal:
             assert await admin.give_up_records(each, 0)
         await healthy(alone)
@@ -224,4 +225,4 @@ async def test_a_coordinator_writes_its_state_again_while_a_replica_is_down(
         async def is_written_again() -> bool:
             return (await admin.list_offsets("__transactions"))[0].offset > before.offset
 
-        await until(is_written_again)
+        await poll_until(is_written_again)

@@ -22,7 +22,8 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import producer_service_pb2 as pb
 from penstock.v1 import producer_service_pb2_grpc
 from tests.cluster.conftest import CALM
-from tests.cluster.reading import create_topic, healthy, leaders_of, read_all, until
+from tests.cluster.reading import create_topic, healthy, leaders_of, read_all
+from tests.waiting import poll_until
 
 
 @pytest.fixture(scope="module")
@@ -99,7 +100,7 @@ async def test_a_trim_inside_a_batch_is_exact_on_every_replica_and_under_the_nex
         async def agree() -> bool:
             return await starts_of(admin, "trimmed") == [17, 17, 17]
 
-        await until(agree)
+        await poll_until(agree)
         (all_,) = await admin.trim_topic("trimmed", "everything")
         assert all_.log_start_offset == 30
         assert await offsets(cluster.bootstrap, "trimmed") == []
@@ -189,14 +190,14 @@ async def test_retention_changes_on_a_live_topic_and_followers_follow(cluster: D
             # The oldest go while those behind them hold as much: three of 50 kB stay.
             return [(log.log_start_offset, log.record_count) for log in await logs_of(admin, "kept")] == [(17, 3)] * 3
 
-        await until(by_size)
+        await poll_until(by_size)
         assert await offsets(cluster.bootstrap, "kept") == [17, 18, 19]
         await fill(producer, "kept", 5, 1, b"v" * 50_000)
 
         async def goes_on() -> bool:
             return await starts_of(admin, "kept") == [22, 22, 22]
 
-        await until(goes_on)
+        await poll_until(goes_on)
         await admin.alter_topic("kept", {"retention_ms": 3_600_000}, reset=["retention_bytes"])
         old = time.time_ns() // 1_000_000 - 7_200_000
         await producer.append("kept", 0, [NewRecord(b"new")])
@@ -209,7 +210,7 @@ async def test_retention_changes_on_a_live_topic_and_followers_follow(cluster: D
         async def by_time() -> bool:
             return [(log.log_start_offset, log.record_count) for log in await logs_of(admin, "kept")] == [(27, 0)] * 3
 
-        await until(by_time)
+        await poll_until(by_time)
         await admin.alter_topic("kept", reset=["retention_ms"])
         (next_,) = await producer.append("kept", 0, [NewRecord(b"next")])
         assert next_.offset == 27
@@ -252,7 +253,7 @@ async def test_a_replica_that_comes_late_begins_at_the_trimmed_log_and_knows_its
         async def leads_and_agrees() -> bool:
             return await leaders_of(admin, topic) == [3] and await starts_of(admin, topic) == [52, 52, 52]
 
-        await until(leads_and_agrees)
+        await poll_until(leads_and_agrees)
         assert await publish(cluster.bootstrap, topic, "once") == first
         (delivery,) = await asyncio.gather(await producer.send(topic, b"51"))
         assert delivery.offset == 52

@@ -13,9 +13,10 @@ from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from tests.cluster.reading import create_topic, healthy, read_all, until
+from tests.cluster.reading import create_topic, healthy, read_all
 from tests.cluster.writing import Writer, check
 from tests.nodes import formatted, running
+from tests.waiting import poll_until
 
 NODES = (1, 2, 3)
 DISK_BYTES = 64 * 1024 * 1024
@@ -63,7 +64,7 @@ async def test_one_full_disk_costs_a_replica_and_nothing_else(nodes: DevCluster,
         async def is_out() -> bool:
             return (await stores(admin))[2] == "full" and not any(2 in isr for isr in await isrs(admin))
 
-        await until(is_out)
+        await poll_until(is_out)
         assert disks.free_bytes(2) < 64 * 1024
         await writer.more(2_000)
         assert {problem.reason for problem in (await admin.health()).problems} >= {"STORE_FULL", "UNDER_REPLICATED"}
@@ -80,7 +81,7 @@ async def test_one_full_disk_costs_a_replica_and_nothing_else(nodes: DevCluster,
         cluster.kill(2)
         cluster.start([2])
         await asyncio.to_thread(cluster.wait_serving)  # it starts on the full disk
-        await until(is_out)
+        await poll_until(is_out)
         await writer.more(500)
 
         disks.unfill(2)
@@ -117,7 +118,7 @@ async def test_all_disks_full_refuse_writes_and_serve_reads(nodes: DevCluster, d
                 await refusal(cluster.bootstrap, FILLER_TOPIC, bytes(50_000), partition)
             return set((await stores(admin)).values()) == {"full"}
 
-        await until(is_full)
+        await poll_until(is_full)
         assert [len(isr) for isr in await isrs(admin)] == [1] * 3
         reasons = set()
         while Reason.STORE_FULL not in reasons:  # another where time is up before the leader was heard
@@ -159,16 +160,16 @@ async def test_retention_alone_brings_writing_back(nodes: DevCluster, disks: Dis
         async def all_are(state: str) -> bool:
             return set((await stores(admin)).values()) == {state}
 
-        await until(lambda: all_are("full"))
+        await poll_until(lambda: all_are("full"))
         while await refusal(cluster.bootstrap, KEPT_TOPIC, b"refused") is not Reason.STORE_FULL:
             pass
         await admin.alter_topic(HEAP_TOPIC, {"retention_bytes": 2_000_000})
-        await until(lambda: all_are("ok"))
+        await poll_until(lambda: all_are("ok"))
 
         async def is_returned() -> bool:
             return all(disks.free_bytes(node_id) > 400 * len(VALUE) for node_id in NODES)
 
-        await until(is_returned)
+        await poll_until(is_returned)
         await healthy(cluster)
         assert await isrs(admin, KEPT_TOPIC) == [NODES] * 3
         await asyncio.gather(*[await producer.send(KEPT_TOPIC, b"again %d" % number) for number in range(100)])

@@ -27,8 +27,8 @@ from penstock.v1 import (
     topic_service_pb2,
     topic_service_pb2_grpc,
 )
-from tests.cluster.reading import until
 from tests.names import new_name
+from tests.waiting import poll_until
 
 T = TypeVar("T")
 ALL = common_pb2.ACKS_ALL
@@ -116,7 +116,7 @@ async def wire(cluster: DevCluster) -> AsyncIterator[Wire]:
         async def has_taken_over() -> bool:
             return await wire.end() == 0
 
-        await until(has_taken_over)
+        await poll_until(has_taken_over)
         yield wire
 
 

@@ -21,8 +21,8 @@ from penstock.client import (
     blocking,
 )
 from penstock.client.local.cluster import DevCluster
-from tests.client.conftest import until
 from tests.names import new_name
+from tests.waiting import until
 
 PARTITIONS = 3
 

@@ -2,7 +2,8 @@
 
 from penstock.node.guard.access.call_rules import ALTER_CONFIGS, DELETE, DESCRIBE, GROUP, READ, TOPIC
 from tests.kafka.access.test_every_api import codes
-from tests.kafka.shares.members import ACCEPT, PASSING, Member, only, until
+from tests.kafka.shares.members import ACCEPT, PASSING, Member, only
+from tests.waiting import wait_until
 
 TOPIC_DENIED, GROUP_DENIED = 29, 30
 
@@ -20,7 +21,7 @@ def test_a_member_that_loses_a_right_is_refused_at_its_next_request(users):
         created = root.call(
             "CreateTopics", topics=[(name, 1, 1, [], []) for name in ("jobs", "dead")], timeout_ms=30_000
         )
-        assert until(lambda: beat(0, ["jobs"]), lambda code: code not in PASSING) == 0
+        assert wait_until(lambda: beat(0, ["jobs"]), lambda code: code not in PASSING) == 0
         member = Member(client, "q", created.topics[0].topic_id)
         assert only(member.fetch()).error_code == 0
         letters = [(32, "q", [("errors.deadletterqueue.topic.name", 0, "dead")])]

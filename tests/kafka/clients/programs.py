@@ -4,15 +4,16 @@ import os
 import shutil
 import subprocess
 import tempfile
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from benchmarks.peers.kafka import jars
 from benchmarks.system import UnavailableError
+from tests import waiting
 
 HERE = Path(__file__).parent
 CACHE = Path.home() / ".cache" / "penstock"
@@ -41,12 +42,7 @@ def run(command: list[str], timeout_s: float = RUN_TIMEOUT_S, **environment: str
     return printed
 
 
-def until(condition: Callable[[], bool]) -> None:
-    """Wait until a program has done something."""
-    end = time.monotonic() + WAIT_TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.2)
+until = partial(waiting.wait_until, timeout_s=WAIT_TIMEOUT_S, every_s=0.2)
 
 
 @contextmanager

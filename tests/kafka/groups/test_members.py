@@ -9,10 +9,11 @@ import pytest
 
 from penstock.client import Admin, TopicPartition
 from penstock.client.local.cluster import DevCluster
-from tests.cluster.reading import POLL_S, create_topic, until
+from tests.cluster.reading import POLL_S, create_topic
 from tests.garbage import LEAVES_SOCKETS_OPEN
 from tests.kafka.groups.members import KINDS, KafkaPython, Librdkafka, Member, SelfAssigning, Share, confluent_kafka
 from tests.kafka.groups.members import kafka as kafka_python
+from tests.waiting import poll_until
 
 PARTITIONS = 8
 MOVING = {"NOT_COORDINATOR", "COORDINATOR_NOT_AVAILABLE", "COORDINATOR_LOAD_IN_PROGRESS"}
@@ -62,7 +63,7 @@ async def reads(members: Sequence[Member], values: int) -> None:
             member.check()
         return wanted <= {value for member in members for value in list(member.read)}
 
-    await until(have_read)
+    await poll_until(have_read)
 
 
 async def test_members_of_every_protocol_share_a_group_that_grows_and_shrinks(kafka: DevCluster) -> None:
@@ -150,7 +151,7 @@ async def test_a_cooperative_kafka_python_member_that_was_removed_joins_again(
             return member.member_id != former
 
         member.before_poll = remove
-        await until(is_back)
+        await poll_until(is_back)
         share.settles(member)
         produce(kafka, topic, range(80, 160))
         await reads([member], 160)
@@ -256,5 +257,5 @@ async def test_a_group_is_listed_with_the_type_that_kafka_gives_it(kafka: DevClu
             group = f"g-typed-{protocol}"
             with Librdkafka("a", group, share, kafka.bootstrap, **{"group.protocol": protocol}) as member:
                 share.settles(member)
-                await until(lambda group=group, expected=expected: is_listed(group, expected))
-        await until(lambda: is_listed("g-typed-classic", types.CLASSIC))
+                await poll_until(lambda group=group, expected=expected: is_listed(group, expected))
+        await poll_until(lambda: is_listed("g-typed-classic", types.CLASSIC))

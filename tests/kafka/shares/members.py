@@ -4,28 +4,20 @@ import time
 
 from tests.cluster.queues.queueing import PATIENCE_S
 from tests.kafka.access.raw_client import RawClient
+from tests.waiting import wait_until
 
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 PASSING = {14, 15, 16}
 """The codes of a coordinator that is not ready."""
 
 
-def until(ask, is_done=bool):
-    """Ask until the answer is as wanted, and return it."""
-    end = time.monotonic() + PATIENCE_S
-    while not is_done(answer := ask()):
-        assert time.monotonic() < end, answer
-        time.sleep(0.02)
-    return answer
-
-
 def at_coordinator(client, group):
     """Connect to the node that keeps a group's members, once it does."""
-    found = until(
+    found = wait_until(
         lambda: client.call("FindCoordinator", coordinator_keys=[group]).coordinators[0], lambda one: one.port > 0
     )
     coordinator = RawClient(found.port)
-    until(lambda: coordinator.call("ShareGroupDescribe", group_ids=[group]).groups[0].error_code not in PASSING)
+    wait_until(lambda: coordinator.call("ShareGroupDescribe", group_ids=[group]).groups[0].error_code not in PASSING)
     return coordinator
 
 

@@ -22,8 +22,8 @@ from tests.kafka.shares.members import (
     acquired,
     at_coordinator,
     only,
-    until,
 )
+from tests.waiting import wait_until
 
 GROUP_SETTINGS = 32
 LONG = seconds(600)
@@ -51,7 +51,7 @@ class Share:
     def beat(self, client, epoch=0, **fields):
         topics = [self.queue.topic] if epoch == 0 else None
         asked = {"group_id": self.queue.name, "member_id": "m", "subscribed_topic_names": topics} | fields
-        return until(
+        return wait_until(
             lambda: client.call("ShareGroupHeartbeat", member_epoch=epoch, **asked),
             lambda answer: answer.error_code not in PASSING,
         )
@@ -144,7 +144,7 @@ async def test_a_fetch_whose_client_has_gone_on_takes_nothing(kafka):
         former = share.member()
         waiting = asyncio.create_task(asyncio.to_thread(former.fetch, max_wait_ms=50_000))
         member, is_open = share.member(), ErrorCode.INVALID_SHARE_SESSION_EPOCH
-        await asyncio.to_thread(until, lambda: member.acknowledge(share_session_epoch=9) == is_open)
+        await asyncio.to_thread(wait_until, lambda: member.acknowledge(share_session_epoch=9) == is_open)
         member.epoch = 0
         assert acquired(member.fetch()) == {}
         await share.queue.send(b"job")
@@ -202,7 +202,7 @@ async def test_a_quota_holds_back_jobs_and_no_acknowledgements(kafka):
     async with share_of(kafka) as share, Admin(kafka.bootstrap) as admin:
         await share.queue.send(bytes(100_000), bytes(100_000))
         await admin.set_quota({"consumer_byte_rate": 10}, client_id="slow")
-        until(lambda: share.connect().call("DescribeClientQuotas").entries)
+        wait_until(lambda: share.connect().call("DescribeClientQuotas").entries)
         member = share.member(client_id="slow")
         assert member.take(1) == {0: 1}
         response = member.fetch((0, 0, [ACCEPT]), max_wait_ms=200)
@@ -224,7 +224,7 @@ async def test_the_first_heartbeat_creates_the_queue_which_begins_at_the_end(kaf
         assert share.member().take(1) == {2: 1}
         assert share.beat(coordinator, joined.member_epoch).assignment is None
         await admin.add_partitions(share.queue.topic, 2)
-        grown = until(lambda: share.beat(coordinator, joined.member_epoch), lambda answer: answer.assignment)
+        grown = wait_until(lambda: share.beat(coordinator, joined.member_epoch), lambda answer: answer.assignment)
         assert grown.assignment.topic_partitions == [(share.topic_id, [0, 1])]
         (group,) = coordinator.call("ShareGroupDescribe", group_ids=[share.queue.name] * 2).groups
         assert [(one.member_id, one.member_epoch) for one in group.members] == [("m", grown.member_epoch)]
@@ -288,7 +288,7 @@ async def test_offsets_are_set_shown_and_deleted(kafka):
         asked = [(topic, [(0, 4), (1, 0)]), ("missing", [(0, 0)])]
         altered = coordinator.call("AlterShareGroupOffsets", group_id=name, topics=asked)
         assert [one.error_code for answer in altered.responses for one in answer.partitions] == [0, 3, 3]
-        assert until(share.offsets, lambda found: found[0][1] >= 0) == [(4, 6)]
+        assert wait_until(share.offsets, lambda found: found[0][1] >= 0) == [(4, 6)]
         beyond = coordinator.call("AlterShareGroupOffsets", group_id=name, topics=[(topic, [(0, 11)])])
         assert (beyond.error_code, "above the end 10" in beyond.error_message) == (ErrorCode.INVALID_REQUEST, True)
         for code, left in ((3, 1), (0, 0)):
@@ -323,5 +323,5 @@ async def test_only_a_member_that_joins_creates_the_queue(kafka):
         epoch = share.beat(coordinator).member_epoch
         async with Admin(share.queue.cluster.bootstrap) as admin:
             await admin.delete_queue(name, force=True)
-            until(lambda: share.beat(coordinator, epoch).error_code == ErrorCode.GROUP_ID_NOT_FOUND)
+            wait_until(lambda: share.beat(coordinator, epoch).error_code == ErrorCode.GROUP_ID_NOT_FOUND)
             assert name not in [one.name for one in await admin.list_queues()]

@@ -1,7 +1,6 @@
 """Nodes with consensus, controller and session over real gRPC, and journals on disk. No store, no replication."""
 
 import asyncio
-from collections.abc import Callable
 from pathlib import Path
 
 from penstock.internal.v1 import controller_pb2_grpc, metadata_pb2, raft_pb2_grpc
@@ -20,6 +19,7 @@ from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import common_pb2 as common
 from tests.node.cluster.forwarders import forwarder_over
 from tests.raft.metadata.metadata_world import CLUSTER, id16
+from tests.waiting import until
 
 WAIT_S = 60.0
 LIMITS = NodeLimits(preferred_leader_delay_ms=500, session_timeout_ms=60_000)
@@ -116,7 +116,7 @@ class MetadataCluster:
         for node in self.nodes.values():
             node.format()
         await asyncio.gather(*(node.start() for node in self.nodes.values()))
-        await self.until(lambda: all(node.session.serving for node in self.nodes.values()))
+        await until(lambda: all(node.session.serving for node in self.nodes.values()))
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -136,9 +136,3 @@ class MetadataCluster:
         """Return the partition, from the node with the latest metadata."""
         newest = max(self.up, key=lambda node: node.view.image.version)
         return newest.view.image.partition(topic_id, index)
-
-    async def until(self, condition: Callable[[], bool]) -> None:
-        """Wait for a condition."""
-        async with asyncio.timeout(WAIT_S):
-            while not condition():  # noqa: ASYNC110  conditions of any kind, across nodes
-                await asyncio.sleep(0.005)

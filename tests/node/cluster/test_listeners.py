@@ -18,6 +18,7 @@ from penstock.raft.metadata.image import NodeListener
 from penstock.raft.metadata.records import decode_image, encode_image
 from tests.node.cluster.metadata_cluster import MetadataCluster
 from tests.raft.metadata.metadata_world import World
+from tests.waiting import until
 
 AT = pb.NodeAddress(host="balancer", port=9094)
 BOTH, ONLY_GRPC = pb.NodeListener(name="out", client=AT, kafka=AT), pb.NodeListener(name="out", client=AT)
@@ -84,8 +85,8 @@ async def test_listeners_take_effect_when_the_last_node_is_upgraded(
         await first.stop()
         first.listeners = [BOTH]
         await first.start()
-        await cluster.until(lambda: first.session.serving)
+        await until(lambda: first.session.serving)
         assert (first.view.image.feature_level, first.view.image.nodes[1].listeners) == (LISTENERS_LEVEL - 1, ())
         last.supported_level = LISTENERS_LEVEL
         last.session.register_again()
-        await cluster.until(lambda: bool(first.view.image.nodes[1].listeners) and first.session.serving)
+        await until(lambda: bool(first.view.image.nodes[1].listeners) and first.session.serving)

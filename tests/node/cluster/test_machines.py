@@ -28,6 +28,7 @@ from penstock.v1 import topic_service_pb2 as v1
 from tests.node.cluster.controller.test_placement import image_of, with_topic
 from tests.node.cluster.metadata_cluster import MetadataCluster
 from tests.raft.metadata.metadata_world import World
+from tests.waiting import until
 
 PROPERTY = settings(max_examples=100, deadline=None, derandomize=True)
 Replicas = tuple[int, ...]
@@ -260,8 +261,8 @@ async def test_machines_take_effect_when_the_last_node_is_upgraded(
         await first.stop()
         first.machine = "a"
         await first.start()
-        await cluster.until(lambda: first.session.serving)
+        await until(lambda: first.session.serving)
         assert (first.view.image.feature_level, first.view.image.nodes[1].machine) == (MACHINE_LEVEL - 1, "")
         last.supported_level = MACHINE_LEVEL
         last.session.register_again()
-        await cluster.until(lambda: first.view.image.nodes[1].machine == "a" and first.session.serving)
+        await until(lambda: first.view.image.nodes[1].machine == "a" and first.session.serving)

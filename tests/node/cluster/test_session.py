@@ -1,8 +1,7 @@
 """The session's shell, with a controller that answers as the test says and a clock that the test moves."""
 
-import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -18,6 +17,7 @@ from penstock.raft.metadata.view import MetadataCache
 from penstock.storage import StoreIdentity
 from penstock.v1 import common_pb2 as common
 from tests.raft.metadata.metadata_world import World
+from tests.waiting import until
 
 NO_CONTROLLER = PenstockError(Reason.NO_CONTROLLER, "as told")
 
@@ -99,11 +99,6 @@ class Stand:
         self.session.on_change.append(lambda node_epoch, serving: self.changes.append((node_epoch, serving)))
         self.session.on_accepted.append(self.accepted.append)
 
-    async def until(self, condition: Callable[[], bool]) -> None:
-        async with asyncio.timeout(60):
-            while not condition():  # noqa: ASYNC110  conditions of any kind, some of a fake clock
-                await asyncio.sleep(0.001)
-
     def pass_time(self, milliseconds: int) -> None:
         """Advance the clock and wake the session."""
         self.now_ms += milliseconds
@@ -120,10 +115,10 @@ async def stand() -> AsyncIterator[Stand]:
 async def test_it_registers_and_serves_once_the_view_has_it(stand: Stand) -> None:
     stand.controller.hold_view = True
     await stand.session.start()
-    await stand.until(lambda: stand.session.node_epoch is not None)
+    await until(lambda: stand.session.node_epoch is not None)
     assert not stand.session.serving
     stand.controller.show()
-    await stand.until(lambda: stand.session.serving)
+    await until(lambda: stand.session.serving)
     node_epoch = stand.session.node_epoch
     assert stand.changes == [(node_epoch, False), (node_epoch, True)]
 
@@ -132,9 +127,9 @@ async def test_a_busy_controller_that_answers_late_keeps_the_session() -> None:
     stand = Stand(NodeLimits().session_timeout_ms)
     stand.controller.takes_s = 1.4
     await stand.session.start()
-    await stand.until(lambda: stand.session.serving)
+    await until(lambda: stand.session.serving)
     stand.pass_time(300)
-    await stand.until(lambda: "heartbeat" in stand.controller.calls)
+    await until(lambda: "heartbeat" in stand.controller.calls)
     stand.pass_time(2_800)
     is_serving = stand.session.serving
     await stand.session.stop()
@@ -144,7 +139,7 @@ async def test_a_busy_controller_that_answers_late_keeps_the_session() -> None:
 async def test_rule_27_only_an_accepted_registration_lets_the_store_forget_earlier_starts(stand: Stand) -> None:
     stand.controller.world.register(1)  # by a former process; the view does not show it yet
     await stand.session.start()
-    await stand.until(lambda: stand.session.serving)
+    await until(lambda: stand.session.serving)
     assert stand.controller.calls == ["register", "register"]
     assert stand.accepted == [b"new"]
 
@@ -152,34 +147,34 @@ async def test_rule_27_only_an_accepted_registration_lets_the_store_forget_earli
 async def test_after_an_answered_registration_the_store_may_forget_the_starts_before(stand: Stand) -> None:
     stand.controller.failures.append(NO_CONTROLLER)
     await stand.session.start()
-    await stand.until(lambda: stand.controller.calls == ["register"])
+    await until(lambda: stand.controller.calls == ["register"])
     stand.pass_time(50)
-    await stand.until(lambda: stand.session.serving)
+    await until(lambda: stand.session.serving)
     assert stand.accepted == [b"new"]
     assert stand.controller.start_ids == [b"old", b"new"]
 
 
 async def test_serving_ends_with_the_session_even_if_nothing_else_happens(stand: Stand) -> None:
     await stand.session.start()
-    await stand.until(lambda: stand.session.serving)
+    await until(lambda: stand.session.serving)
     stand.controller.failures.extend([NO_CONTROLLER] * 100)
     stand.now_ms += 1_500
     assert not stand.session.serving
     stand.session._changed.set()
-    await stand.until(lambda: stand.changes[-1] == (stand.session.node_epoch, False))
+    await until(lambda: stand.changes[-1] == (stand.session.node_epoch, False))
     stand.controller.failures.clear()
     stand.pass_time(50)
-    await stand.until(lambda: stand.session.serving)
+    await until(lambda: stand.session.serving)
     assert "register" not in stand.controller.calls[1:]
 
 
 async def test_it_registers_again_when_told_so(stand: Stand) -> None:
     await stand.session.start()
-    await stand.until(lambda: stand.session.serving)
+    await until(lambda: stand.session.serving)
     first = stand.session.node_epoch
     stand.controller.known = False
     stand.pass_time(300)
-    await stand.until(lambda: stand.session.serving and stand.session.node_epoch != first)
+    await until(lambda: stand.session.serving and stand.session.node_epoch != first)
     assert stand.controller.calls == ["register", "heartbeat", "register"]
 
 
@@ -189,23 +184,23 @@ async def test_a_refusal_is_logged_once_and_asked_again_less_often(
     refusal = PenstockError(Reason.NOT_SERVING, "another node 1 is alive")
     stand.controller.failures.extend([refusal, refusal])
     await stand.session.start()
-    await stand.until(lambda: stand.controller.calls == ["register"])
+    await until(lambda: stand.controller.calls == ["register"])
     stand.pass_time(999)
-    await stand.until(lambda: not stand.session._core.is_waiting)
+    await until(lambda: not stand.session._core.is_waiting)
     assert stand.controller.calls == ["register"]
     for calls in (2, 3):
         stand.pass_time(1_000)
-        await stand.until(lambda calls=calls: len(stand.controller.calls) == calls)  # type: ignore[misc]
-    await stand.until(lambda: stand.session.serving)
+        await until(lambda calls=calls: len(stand.controller.calls) == calls)  # type: ignore[misc]
+    await until(lambda: stand.session.serving)
     assert caplog.text.count("another node 1 is alive") == 1
 
 
 async def test_a_fault_of_the_controllers_answer_does_not_end_the_session(stand: Stand) -> None:
     stand.controller.failures.append(RuntimeError("a bug"))
     await stand.session.start()
-    await stand.until(lambda: stand.controller.calls == ["register"])
+    await until(lambda: stand.controller.calls == ["register"])
     stand.pass_time(50)
-    await stand.until(lambda: stand.session.serving)
+    await until(lambda: stand.session.serving)
 
 
 async def test_a_listeners_fault_does_not_end_the_session(stand: Stand) -> None:
@@ -214,12 +209,12 @@ async def test_a_listeners_fault_does_not_end_the_session(stand: Stand) -> None:
 
     stand.session.on_change.insert(0, fails)
     await stand.session.start()
-    await stand.until(lambda: stand.session.serving and len(stand.changes) > 0)
+    await until(lambda: stand.session.serving and len(stand.changes) > 0)
 
 
 async def test_draining_waits_until_all_leaderships_have_moved(stand: Stand) -> None:
     await stand.session.start()
-    await stand.until(lambda: stand.session.serving)
+    await until(lambda: stand.session.serving)
     stand.controller.leaderships = 3
     assert await stand.session.drain(60.0)
     assert stand.controller.calls.count("drain") == 4
@@ -231,7 +226,7 @@ async def test_draining_waits_until_all_leaderships_have_moved(stand: Stand) -> 
 
 async def test_draining_gives_up_in_time_and_leaving_never_fails(stand: Stand) -> None:
     await stand.session.start()
-    await stand.until(lambda: stand.session.serving)
+    await until(lambda: stand.session.serving)
     stand.controller.leaderships = 10_000
     assert not await stand.session.drain(0.02)
     stand.controller.failures.append(NO_CONTROLLER)
@@ -278,17 +273,17 @@ def test_a_registration_says_who_the_node_is(word: str, durability: int) -> None
 
 async def test_heartbeats_tell_the_store_and_the_clock_at_once_when_it_changed(stand: Stand) -> None:
     await stand.session.start()
-    await stand.until(lambda: stand.session.serving)
+    await until(lambda: stand.session.serving)
     stand.pass_time(300)
-    await stand.until(lambda: len(stand.controller.heartbeats) == 1)
+    await until(lambda: len(stand.controller.heartbeats) == 1)
     stand.store_state = common.STORE_STATE_FULL
     stand.controller.cluster_ms = 777
     stand.now_ms += 5
     stand.session.tell()
-    await stand.until(lambda: len(stand.controller.heartbeats) == 2)
+    await until(lambda: len(stand.controller.heartbeats) == 2)
     told = [(beat.store_state, beat.wall_time_ms) for beat in stand.controller.heartbeats]
     assert told == [(1, 1_000_300), (3, 1_000_305)]
-    await stand.until(lambda: stand.cluster_times[1:] == [(777, 305, False, True)])
+    await until(lambda: stand.cluster_times[1:] == [(777, 305, False, True)])
 
 
 @pytest.mark.parametrize(
@@ -299,11 +294,11 @@ async def test_heartbeats_tell_the_store_and_the_clock_at_once_when_it_changed(s
 async def test_rule_30_it_serves_only_with_the_time_and_takes_a_few_clocks_meanwhile(stand: Stand, clocks, heard):
     stand.controller.clocks = clocks
     await stand.session.start()
-    await stand.until(lambda: stand.session.node_epoch is not None)
+    await until(lambda: stand.session.node_epoch is not None)
     assert (stand.session.serving, [told[:3] for told in stand.cluster_times]) == (False, heard)
     stand.controller.cluster_ms = 777
     stand.pass_time(300)
-    await stand.until(lambda: stand.session.serving)
+    await until(lambda: stand.session.serving)
 
 
 @pytest.mark.parametrize(("middle_ms", "later_ms"), [(1_400_000, 1_800_000), (600_000, 1_000_000)])
@@ -312,5 +307,5 @@ async def test_rule_30_it_finds_the_later_of_two_clocks_from_their_middle(stand:
     stand.controller.show()
     stand.controller.clocks = {"wall_time_ms": middle_ms, "clocks_disagree": True}
     await stand.session.start()
-    await stand.until(lambda: stand.session.serving)
+    await until(lambda: stand.session.serving)
     assert stand.cluster_times == [(later_ms, 0, True, False)]

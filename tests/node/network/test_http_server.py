@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from functools import partial
 from typing import Any
 
@@ -27,6 +27,7 @@ from penstock.protocol.limits import MAX_QUEUE_PARTITIONS, MAX_TOPIC_NAME
 from penstock.protocol.reasons import Reason
 from tests.node.network.http_wire import Wire
 from tests.node.schemas.schema_node import SchemaNode
+from tests.waiting import spin_until
 
 ADDRESS = Endpoint("127.0.0.1", 1)
 TOKEN = "t" * MAX_TOKEN
@@ -39,14 +40,8 @@ def request(start: str, body: bytes = b"", *lines: str) -> bytes:
     return "\r\n".join((f"{start} HTTP/1.1", *fields, "", "")).encode() + body
 
 
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110  nothing tells when
-            await asyncio.sleep(0)
-
-
 async def status(wire: Wire) -> int:
-    await until(lambda: wire.received)
+    await spin_until(lambda: wire.received)
     return int(wire.received[9:12])
 
 
@@ -163,7 +158,7 @@ async def test_only_a_connection_without_a_login_has_a_time_for_it(
     monkeypatch.setattr(budget, "LOGIN_S", 0.0)
     user, unguarded, stranger = ports.call("ListBrokers"), Wire(ports.registry), Wire(ports.console)
     assert await status(user) == 200
-    await until(stranger.is_closing)
+    await spin_until(stranger.is_closing)
     assert not user.is_closing()
     assert not unguarded.is_closing()
 
@@ -182,7 +177,7 @@ async def test_only_users_take_the_places_of_a_port(ports: Ports) -> None:
     assert await status(ports.call("DescribeTopic", is_deaf=True)) == 200
     refused = ports.call("CreateTopic")
     assert await status(refused) == 503
-    await until(lambda: b"nothing was done" in refused.received)
+    await spin_until(lambda: b"nothing was done" in refused.received)
     assert ports.gateway.calls == ["DescribeTopic"]
 
 
@@ -191,10 +186,10 @@ async def test_the_ports_share_their_room_and_a_body_waits_for_it(
 ) -> None:
     monkeypatch.setattr(http_server, "MAX_HELD_BYTES", MIB)
     half = Wire(ports.registry, request("POST /subjects/a", bytes(MIB))[: MIB // 2])
-    await until(lambda: ports.console.memory.size)
+    await spin_until(lambda: ports.console.memory.size)
     waiting = ports.call("Publish", b" " * 5_000)
     assert await status(ports.call("ListBrokers")) == 200
-    await until(lambda: not waiting.connection._unread)
+    await spin_until(lambda: not waiting.connection._unread)
     assert not waiting.received
     half.close()
     assert await status(waiting) == 200
@@ -210,7 +205,7 @@ async def test_a_client_that_stalls_gives_way(ports: Ports, monkeypatch: pytest.
     monkeypatch.setattr(http_server, "MAX_HELD_BYTES", MIB)
     monkeypatch.setattr(http_server, "STALL_S", 0.0)
     deaf = ports.call("DescribeTopic", is_deaf=True)
-    await until(deaf.connection.is_stalled)
+    await spin_until(deaf.connection.is_stalled)
     assert not deaf.is_closing()
     assert await status(ports.call("DescribeTopic")) == 200
     assert deaf.is_closing()
@@ -229,7 +224,7 @@ async def test_scrapes_at_once_share_a_page_also_if_the_first_leaves(monkeypatch
     metrics = exporter.PrometheusExporter([lambda: [Metric("a", "", "gauge")]])
     accepts = ["", "text/plain", *(f"application/openmetrics-text;version=1.0.{patch}" for patch in range(9))]
     first, *others = (asyncio.create_task(metrics.page(accept)) for accept in ["", *accepts])
-    await until(lambda: metrics._pages)
+    await spin_until(lambda: metrics._pages)
     first.cancel()
     assert len({id(page.body) for page in await asyncio.gather(*others)}) == 2
 

@@ -5,6 +5,7 @@ A scenario is one coroutine that runs as the client. It starts and stops the ser
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 import grpc
@@ -16,6 +17,7 @@ from penstock.node.network.loop_grpc.server import LoopServer
 from penstock.node.services.rpc.server import SERVER_OPTIONS
 from penstock.node.services.rpc.status import ErrorStatusInterceptor
 from penstock.protocol.address import Address
+from tests import waiting
 from tests.simulation.kernel.loop import SimLoop
 from tests.simulation.kernel.network import Network
 from tests.simulation.kernel.rpc import SimChannel, SimServer
@@ -24,10 +26,7 @@ from tests.simulation.kernel.scheduler import Scheduler
 LIMIT_S = 30.0
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    """Wait for a condition."""
-    while not condition():  # noqa: ASYNC110  what it waits for happens in another process
-        await asyncio.sleep(0.002)
+until = partial(waiting.until, timeout_s=None, every_s=0.002)
 
 
 class RealWorld:

@@ -17,6 +17,7 @@ from tests.simulation.kernel.rpc_context import ServerCall
 from tests.simulation.outcomes.caller import Caller
 from tests.simulation.outcomes.writes import draw_writes
 from tests.violation import Violation
+from tests.waiting import until
 
 BURST_S = 0.04
 """Most calls begin within this time."""
@@ -106,8 +107,7 @@ class WritingClient(ClientProcess):
         await asyncio.gather(*map(self._judge, writes, errors))
 
     async def _until(self, condition):
-        while not condition():  # noqa: ASYNC110  virtual time
-            await asyncio.sleep(0.05)
+        await until(condition, timeout_s=None, every_s=0.05)
 
     async def _make(self, caller, write):
         """Return the call's error, or None."""

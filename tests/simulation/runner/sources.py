@@ -14,6 +14,7 @@ from tests.simulation.runner.worlds import KINDS, Kind
 PRODUCT = ("proto", "storage", "raft", "client", "node")
 SIMULATION = "tests/simulation"
 REPLICATION = "tests/node/partitions/replication"
+HARNESS = ("tests/violation.py", "tests/waiting.py")
 _LIBRARIES = ("pysyncobj", "grpcio", "protobuf", "lmdb", "cramjam", "google-crc32c")
 _FRESH_RANGES = 1000
 _FRESH_SEEDS = 1_000_000
@@ -86,6 +87,7 @@ def _product(root: Path) -> Iterator[Path]:
     for folder in PRODUCT:
         yield from (root / folder).rglob("*.py")
     yield from (root / REPLICATION).glob("*.py")
+    yield from (root / file for file in HARNESS)
     for path in (root / SIMULATION).rglob("*.py"):
         parts = path.relative_to(root / SIMULATION).parts
         if parts[0] != "runner" and not path.name.startswith("test_"):

@@ -120,7 +120,7 @@ def rendered_check(release: Release, settings: str) -> str:
     release.run("kubectl delete --ignore-not-found --cascade=foreground -f -", job)
     release.run("kubectl create -f -", job)
     path = f"/apis/batch/v1/namespaces/{release.name}/jobs/{release.name}-check"
-    status = until(lambda: (now := api("GET", path)["status"]).keys() & {"failed", "succeeded"} and now, "the job")
+    status = until(lambda: (now := api("GET", path)["status"]).keys() & {"failed", "succeeded"} and now, what="the job")
     said = release.run(f"kubectl logs job/{release.name}-check") if "failed" in status else ""
     release.run("kubectl delete -f -", job)
     return said
@@ -133,8 +133,8 @@ def restart_during_a_rollout(release: Release, settings: str) -> None:
     pod = release.kubelet.pods[f"{release.name}-1"]
     former = pod.running
     former.send(signal.SIGKILL)
-    until(lambda: pod.running is not former, "a new container")
-    until(lambda: is_ready(pod.found), "the former pod to be ready")
+    until(lambda: pod.running is not former, what="a new container")
+    until(lambda: is_ready(pod.found), what="the former pod to be ready")
     release.kubelet.held.clear()
     release.wait()
 
@@ -173,7 +173,9 @@ class TestNew:
     def test_volumes_grow_and_no_node_restarts(self, release: Release) -> None:
         pods, token = release.pods(), release.token()
         release.upgrade("--set storage.size=2Gi")
-        until(lambda: all((one["store_capacity_bytes"] or 0) > 1 << 30 for one in release.brokers()), "the new room")
+        until(
+            lambda: all((one["store_capacity_bytes"] or 0) > 1 << 30 for one in release.brokers()), what="the new room"
+        )
         assert (release.pods(), release.token(), sizes(release)) == (pods, token, {"2Gi"})
         assert release.spec()["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"] == "2Gi"
 
@@ -214,11 +216,13 @@ class TestNew:
         release.kubelet.held |= {"penstock-2", "penstock-3"}
         pods = release.pods()
         release.run("kubectl delete pod penstock-2 penstock-3 --wait=false")
-        until(lambda: release.pods() - pods and "preStop: waiting" in release.logs("[23]"), "one to go, one to wait")
+        until(
+            lambda: release.pods() - pods and "preStop: waiting" in release.logs("[23]"), what="one to go, one to wait"
+        )
         release.shell("echo 1 | penstock produce other")
         assert len(release.pods() & pods) == 2
         release.kubelet.held.clear()
-        until(lambda: len(release.pods() & pods) == 1, "the other one to go")
+        until(lambda: len(release.pods() & pods) == 1, what="the other one to go")
         release.wait()
 
     def test_each_pod_has_a_load_balancer(self, release: Release) -> None:
@@ -256,7 +260,7 @@ class TestTiers:
             counts = [log["record_count"] for log in logs if log["topic"] == "orders"]
             return len(counts) == 18 and max(counts) <= 1
 
-        until(have_left, "the records to leave the volumes")
+        until(have_left, what="the records to leave the volumes")
         values = release.shell("penstock consume orders --from-beginning --exit-at-end").split()
         assert sorted(map(int, values)) == [0] * 6 + [*range(1, 101)]
 
@@ -264,8 +268,8 @@ class TestTiers:
         pods, name = release.pods(), f"{self.name}-backup-0"
         former = release.kubelet.pods[name]
         release.upgrade("--set backup.every=3s")
-        until(lambda: release.kubelet.pods[name] is not former, "a new pod")
-        until(lambda: "written" in release.kubelet.pods[name].log.read_text(), "its first backup")
+        until(lambda: release.kubelet.pods[name] is not former, what="a new pod")
+        until(lambda: "written" in release.kubelet.pods[name].log.read_text(), what="its first backup")
         assert release.pods() == pods
 
 
@@ -295,9 +299,9 @@ class TestFormer:
         release.run(f"kubectl delete pod {self.name}-3")
         release.run(f"kubectl delete pod {self.name}-2 --wait=false")
         pods = release.pods()
-        until(lambda: "a node is down or behind" in release.logs(2), "node 2 to wait")
+        until(lambda: "a node is down or behind" in release.logs(2), what="node 2 to wait")
         release.kubelet.held.clear()
-        until(lambda: release.kubelet.pods[f"{self.name}-2"].found["metadata"]["uid"] not in pods, "node 2 to go")
+        until(lambda: release.kubelet.pods[f"{self.name}-2"].found["metadata"]["uid"] not in pods, what="node 2 to go")
         release.wait()
 
     def test_the_upgrade_that_adds_the_token_does_not_wait_in_vain(self, release: Release) -> None:
@@ -340,6 +344,6 @@ class TestSmall:
         )
         release.wait()
         lookup = "getent hosts ${PENSTOCK_HOST#*.}. || true"
-        until(lambda: release.shell(lookup), "DNS to forget that the former release was uninstalled")
+        until(lambda: release.shell(lookup), what="DNS to forget that the former release was uninstalled")
         release.upgrade("--set config.log_format=json")
         assert "the whole cluster stops" in release.logs(1)

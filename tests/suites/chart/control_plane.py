@@ -8,10 +8,10 @@ import os
 import secrets
 import ssl
 import subprocess
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from http import HTTPStatus
 from http.client import HTTPSConnection
 from pathlib import Path
@@ -21,6 +21,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from penstock.client.certificates import authority
+from tests import waiting
 from tests.suites.chart.suite import HOME
 
 HOST = "10.0.0.1"
@@ -39,13 +40,7 @@ Object = dict[str, Any]
 T = TypeVar("T")
 
 
-def until(find: Callable[[], T | None], what: str) -> T:
-    """Return the first result that is true."""
-    end = time.monotonic() + WAIT_S
-    while not (found := find()):
-        assert time.monotonic() < end, f"waited in vain for {what}"
-        time.sleep(0.5)
-    return found
+until = partial(waiting.wait_until, timeout_s=WAIT_S, every_s=0.5)
 
 
 def shell(*lines: str) -> None:
@@ -137,7 +132,7 @@ def start() -> None:
         " --service-account-key-file=tls.key --service-account-signing-key-file=tls.key"
         " --disable-admission-plugins=TaintNodesByCondition"
     )
-    until(_is_up, "the API server")
+    until(_is_up, what="the API server")
     alone = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
     _spawn(f"kube-controller-manager {alone} --root-ca-file=ca.crt --controllers={CONTROLLERS}")
     _spawn(f"kube-scheduler {alone}")

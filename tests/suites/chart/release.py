@@ -39,7 +39,7 @@ class Release:
     def wait(self) -> None:
         """Wait until all pods are new and ready, and the others are gone."""
         self.run(f"kubectl rollout status statefulset/{self.name} --timeout={WAIT_S:.0f}s")
-        until(lambda: len(self.pods()) == self.spec()["replicas"], "the pods to leave")
+        until(lambda: len(self.pods()) == self.spec()["replicas"], what="the pods to leave")
 
     def spec(self) -> Object:
         """Return the specification of the StatefulSet."""
@@ -97,4 +97,4 @@ class Release:
     def uninstall(self) -> None:
         """Remove the release, and wait for its pods."""
         self.run(f"helm uninstall {self.name}")
-        until(lambda: not self.pods(), "the pods to end")
+        until(lambda: not self.pods(), what="the pods to end")

@@ -96,7 +96,7 @@ class Proxy:
             self._process = subprocess.Popen(
                 [self.program, *options[self.program]], cwd=self._folder, stdout=log, stderr=log, start_new_session=True
             )
-        wait_until(self._passes_a_call, f"a call passes {self.file}")
+        wait_until(self._passes_a_call, what=f"a call passes {self.file}")
 
     def _passes_a_call(self) -> bool:
         assert self._process is not None

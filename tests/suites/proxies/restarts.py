@@ -71,7 +71,7 @@ class _Counter:
     def wait_for_more(self) -> None:
         """Return when it has processed further records."""
         before = len(self.said("processed"))
-        wait_until(lambda: len(self.said("processed")) > before + 20, f"more is processed in {self._output}")
+        wait_until(lambda: len(self.said("processed")) > before + 20, what=f"more is processed in {self._output}")
 
     def node_id(self) -> int:
         """Return the node that has sent its latest records. A position ends with the node, the stream and a number."""
@@ -79,19 +79,21 @@ class _Counter:
 
     def wait_for_another_node(self, node_id: int) -> None:
         """Return when it has given up the stream of this frozen node, and has got a new record from another one."""
-        wait_until(lambda: self.said("repeated"), f"the stream is given up in {self._output}")
+        wait_until(lambda: self.said("repeated"), what=f"the stream is given up in {self._output}")
         self._site.publish(self._topic, ["late"], next(other for other in HOSTS if other != node_id))
-        wait_until(lambda: self.said("processed")[-1][-1] == "late", f"the new record is processed in {self._output}")
+        wait_until(
+            lambda: self.said("processed")[-1][-1] == "late", what=f"the new record is processed in {self._output}"
+        )
         assert self.node_id() != node_id
 
     def finish(self) -> str:
         """End its publishing, compare what it did with the log, and return the counts."""
         assert self._process.stdin is not None
         self._process.stdin.close()
-        wait_until(lambda: self.said("published"), f"publishing ends in {self._output}")
+        wait_until(lambda: self.said("published"), what=f"publishing ends in {self._output}")
         count, log = int(self.said("published")[0][0]), self._site.log(self._topic)
         assert sorted(int(record.value_text) for record in log) == list(range(count)), "the log differs"
-        wait_until(lambda: len(self.said("processed")) >= count, f"all is processed in {self._output}")
+        wait_until(lambda: len(self.said("processed")) >= count, what=f"all is processed in {self._output}")
         expected = [[str(record.partition), str(record.offset), record.value_text] for record in log]
         processed, in_log = (sorted(rows, key=lambda row: row[0]) for rows in (self.said("processed"), expected))
         assert processed == in_log, "what was processed differs from the log"
@@ -174,7 +176,7 @@ def frozen(site: Site, node_id: int) -> Iterator[None]:
         yield
     finally:
         site.cluster.signal(node_id, signal.SIGCONT)
-        wait_until(lambda: all(map(site.is_ready, HOSTS)), "all nodes are ready")
+        wait_until(lambda: all(map(site.is_ready, HOSTS)), what="all nodes are ready")
 
 
 def _lines_through_a_restart(site: Site, proxy: Proxy, program: Program) -> list[str]:
@@ -192,7 +194,7 @@ def _lines_through_a_restart(site: Site, proxy: Proxy, program: Program) -> list
         proxy.kill()
         rest = threads.submit(process.stdout.readlines)
         try:
-            wait_until(lambda: RETRY in errors.read_text() or rest.done(), f"a call is repeated in {errors}")
+            wait_until(lambda: RETRY in errors.read_text() or rest.done(), what=f"a call is repeated in {errors}")
         finally:
             proxy.start()
         lines = [first, *rest.result()]
@@ -205,7 +207,7 @@ def _lines_through_a_restart(site: Site, proxy: Proxy, program: Program) -> list
 def example_reads_all_once(site: Site, proxy: Proxy, program: Program) -> None:
     """An example publishes one order, and prints each record of the log once."""
     with site.direct() as channel:
-        wait_until(lambda: _has_no_group(channel), "the group billing is deleted")
+        wait_until(lambda: _has_no_group(channel), what="the group billing is deleted")
     before = len(site.log(BACKLOG))
     printed = _lines_through_a_restart(site, proxy, program)
     log = [f"{record.key_text} {record.value_text}" for record in site.log(BACKLOG)]

@@ -8,11 +8,11 @@ import shutil
 import ssl
 import subprocess
 import sys
-import time
 import tomllib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +31,7 @@ from penstock.v1.consumer_service_pb2_grpc import ConsumerServiceStub
 from penstock.v1.producer_service_pb2_grpc import ProducerServiceStub
 from penstock.v1.topic_service_pb2 import CreateTopicRequest
 from penstock.v1.topic_service_pb2_grpc import TopicServiceStub
+from tests import waiting
 
 ROOT = Path(__file__).parents[3]
 PENSTOCK = str(Path(sys.executable).with_name("penstock"))
@@ -46,13 +47,7 @@ def new_name(stem: str) -> str:
     return f"{stem}-{secrets.token_hex(4)}"
 
 
-def wait_until(condition: Callable[[], object], what: str) -> None:
-    """Raises TimeoutError."""
-    deadline = time.monotonic() + WAIT_S
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"waited {WAIT_S} s in vain until {what}")
-        time.sleep(0.2)
+wait_until = partial(waiting.wait_until, timeout_s=WAIT_S, every_s=0.2)
 
 
 @dataclass
@@ -126,7 +121,7 @@ class Site:
     def start(self, node_ids: Sequence[int]) -> None:
         """Start these nodes, and wait until they are ready."""
         self.cluster.start(node_ids)
-        wait_until(lambda: all(map(self.is_ready, node_ids)), f"the nodes {node_ids} are ready")
+        wait_until(lambda: all(map(self.is_ready, node_ids)), what=f"the nodes {node_ids} are ready")
 
 
 @contextmanager

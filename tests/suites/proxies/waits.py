@@ -76,10 +76,10 @@ def subscriber_exits(site: Site, address: str) -> None:
     command = [sys.executable, "-m", "tests.suites.proxies.subscriber", address, topic]
     with subprocess.Popen(command, cwd=ROOT, env=os.environ | site.environment) as process:
         try:
-            wait_until(lambda: _members(site, topic) == 1, "the subscriber is in its group")
+            wait_until(lambda: _members(site, topic) == 1, what="the subscriber is in its group")
         finally:
             process.kill()
-    wait_until(lambda: _members(site, topic) == 0, "the subscriber has left its group")
+    wait_until(lambda: _members(site, topic) == 0, what="the subscriber has left its group")
     site.publish(topic, values)
     with site.channel(address) as channel:
         request = consuming.SubscribeRequest(topics=[topic], group=topic, auto_acknowledge=True, until_end=True)

@@ -22,9 +22,9 @@ from penstock.client.records import CommitPoint
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb
-from tests.client.conftest import until
 from tests.client.consumer.group.talk import assignment, joined, partition
 from tests.client.reference_server import Cluster
+from tests.waiting import until
 
 
 class Told:

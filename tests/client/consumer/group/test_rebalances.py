@@ -24,9 +24,9 @@ from penstock.client.records import TopicPartition
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import group_service_pb2 as pb
-from tests.client.conftest import until
 from tests.client.consumer.group.talk import assignment, joined, partition
 from tests.client.reference_server import Cluster
+from tests.waiting import until
 
 P0, P1 = partition(0), partition(1)
 

@@ -26,8 +26,8 @@ from penstock.client import (
 from penstock.client.consumer.processing.policies import PREFIX
 from penstock.protocol.batch import NewRecord, build
 from penstock.protocol.reasons import Reason
-from tests.client.conftest import until
 from tests.client.reference_server import Cluster
+from tests.waiting import until
 
 P0, P1 = TopicPartition("orders", 0), TopicPartition("orders", 1)
 

@@ -17,7 +17,8 @@ from penstock.client.network.dependencies import ClientDependencies
 from penstock.client.producer.producer import Producer
 from penstock.client.records import CommitPoint
 from penstock.protocol.reasons import Reason
-from tests.client.conftest import SkippingClock, until
+from tests.client.conftest import SkippingClock
+from tests.waiting import until
 
 P0, P1 = TopicPartition("orders", 0), TopicPartition("orders", 1)
 

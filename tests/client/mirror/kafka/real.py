@@ -16,6 +16,7 @@ from penstock.client.mirror.errors import MirrorError, SourceUnavailableError
 from penstock.client.mirror.kafka import open_kafka_source
 from tests.client.mirror.reading import PATIENCE_S
 from tests.names import new_name
+from tests.waiting import until
 
 JARS = jars.CACHE / f"kafka-{jars.kafka_version()}"
 JVM = ("-Xmx300m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
@@ -72,15 +73,16 @@ async def refusal(bootstrap, properties=None):
 
 
 async def eventually(ask, holds=bool):
-    """Return the first answer for which something holds."""
-    async with asyncio.timeout(PATIENCE_S):
-        while True:
-            try:
-                if holds(found := await ask()):
-                    return found
-            except SourceUnavailableError:
-                pass
-            await asyncio.sleep(0.05)
+    """Return the first answer for which something holds. A source that is unavailable is asked again."""
+
+    async def answers():
+        try:
+            return [await ask()]
+        except SourceUnavailableError:
+            return []
+
+    (answer,) = await until(answers, lambda found: found and holds(found[0]), timeout_s=PATIENCE_S, every_s=0.05)
+    return answer
 
 
 async def described(source, name):

@@ -1,8 +1,6 @@
 """A controller with a consensus of one node, and helpers for tests."""
 
-import asyncio
 import random
-from collections.abc import Callable
 
 import pytest
 
@@ -17,6 +15,7 @@ from penstock.v1 import common_pb2 as common
 from penstock.v1 import topic_service_pb2 as v1
 from tests.node.cluster.fake_consensus import FakeConsensus
 from tests.raft.metadata.metadata_world import CLUSTER, id16
+from tests.waiting import until
 
 T = 60.0
 
@@ -52,7 +51,7 @@ class ControllerDriver:
         """Take over, and let nodes register."""
         await self.controller.start()
         self.raft.lead(self.raft.term + 1)
-        await self.until(lambda: self.controller.is_active and self.view.image.feature_level > 0)
+        await until(lambda: self.controller.is_active and self.view.image.feature_level > 0)
         for node_id in range(1, nodes + 1):
             await self.register(node_id)
 
@@ -61,11 +60,6 @@ class ControllerDriver:
         fields.setdefault("supported_level", self.supported_level)
         request = pb.RegisterRequest(registration=registration(node_id, **fields), previous_node_epoch=follows)
         return await self.controller.register(request, T)
-
-    async def until(self, condition: Callable[[], bool]) -> None:
-        async with asyncio.timeout(T):
-            while not condition():  # noqa: ASYNC110  conditions of any kind, some of a fake clock
-                await asyncio.sleep(0.001)
 
     async def create(self, name: str = "orders", **fields: object) -> v1.CreateTopicResponse:
         request = v1.CreateTopicRequest(name=name, **fields)  # type: ignore[arg-type]

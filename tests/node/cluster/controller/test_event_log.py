@@ -10,6 +10,7 @@ from penstock.internal.v1 import metadata_pb2 as metadata
 from penstock.node.cluster.controller.event_log import event_lines
 from tests.node.cluster.controller.controller_driver import ControllerDriver, T, refusal
 from tests.node.cluster.controller.test_requests import assigned, reassigned
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -105,7 +106,7 @@ async def test_moves_begin_and_end(driver: ControllerDriver, caplog) -> None:
     change = metadata.IsrChange(topic_id=topic_id, leader=1, partition_epoch=1, isr=[1, 2, 3, 4])
     change.node_epochs.add(node_id=4, node_epoch=epoch)
     await alter(driver, change)
-    await driver.until(lambda: "finished" in caplog.text)
+    await until(lambda: "finished" in caplog.text)
     assert [line for line in told(caplog) if "mov" in line] == [
         "moving replicas of partition 0 of 'orders' and 1 more",
         "cancelled the move of partition 1 of 'orders'",

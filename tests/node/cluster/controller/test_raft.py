@@ -11,6 +11,7 @@ from penstock.raft.metadata.image import PartitionInfo
 from penstock.v1 import topic_service_pb2 as v1
 from tests.node.cluster.metadata_cluster import WAIT_S, MetadataCluster, MetadataNode
 from tests.raft.members import settled
+from tests.waiting import until
 
 
 async def create(cluster: MetadataCluster, leader: int, name: str = "t") -> bytes:
@@ -27,7 +28,7 @@ async def create(cluster: MetadataCluster, leader: int, name: str = "t") -> byte
 async def controller_of(cluster: MetadataCluster) -> MetadataNode:
     """Wait for the active controller and return it."""
     while True:
-        await cluster.until(lambda: cluster.controller is not None)
+        await until(lambda: cluster.controller is not None)
         if cluster.controller is not None:
             return cluster.controller
 
@@ -40,7 +41,7 @@ async def test_one_node_founds_a_cluster_serves_and_returns_with_its_state(tmp_p
         assert await node.client.allocate_producer_ids(10, WAIT_S) == range(10)
         await node.stop()
         await node.start()
-        await cluster.until(lambda: node.session.serving)
+        await until(lambda: node.session.serving)
         info = present(cluster, topic_id)
         assert node.session.node_epoch is not None
         assert first is not None
@@ -67,11 +68,11 @@ async def test_a_dead_node_is_fenced_and_followed_and_comes_back_to_lead(tmp_pat
         victim = next(node for node in cluster.up if node is not controller)
         topic_id = await create(cluster, victim.node_id)
         await victim.stop()
-        await cluster.until(lambda: led_by_another(cluster, topic_id, victim.node_id))
+        await until(lambda: led_by_another(cluster, topic_id, victim.node_id))
         await victim.start()
-        await cluster.until(lambda: victim.session.serving)
+        await until(lambda: victim.session.serving)
         await rejoin(cluster, topic_id, victim.node_id)
-        await cluster.until(lambda: leader_of(cluster, topic_id) == victim.node_id)  # the preferred leader again
+        await until(lambda: leader_of(cluster, topic_id) == victim.node_id)  # the preferred leader again
 
 
 async def test_the_controllers_own_partitions_are_led_again_when_it_dies(tmp_path: Path) -> None:
@@ -79,8 +80,8 @@ async def test_the_controllers_own_partitions_are_led_again_when_it_dies(tmp_pat
         victim = await controller_of(cluster)
         topic_id = await create(cluster, victim.node_id)
         await victim.stop()
-        await cluster.until(lambda: led_by_another(cluster, topic_id, victim.node_id))
-        await cluster.until(lambda: all(node.session.serving for node in cluster.up))
+        await until(lambda: led_by_another(cluster, topic_id, victim.node_id))
+        await until(lambda: all(node.session.serving for node in cluster.up))
 
 
 async def test_a_node_that_leaves_hands_over_before_it_goes(tmp_path: Path) -> None:
@@ -92,7 +93,7 @@ async def test_a_node_that_leaves_hands_over_before_it_goes(tmp_path: Path) -> N
         await settled(lambda: node.raft.barrier(WAIT_S))  # its metadata has everything that is committed
         assert all(info.leader != 2 for topic in node.view.image.topics.values() for info in topic.partitions)
         await node.session.leave(WAIT_S)
-        await cluster.until(lambda: all(other.view.image.nodes[2].fenced for other in cluster.up))
+        await until(lambda: all(other.view.image.nodes[2].fenced for other in cluster.up))
         assert not node.session.serving
 
 
@@ -103,7 +104,7 @@ async def test_a_fenced_node_that_lives_registers_again_by_itself(tmp_path: Path
         assert former is not None
         fence = encode(metadata_pb2.MetadataCommand(fence_node=metadata_pb2.FenceNode(node_id=3, node_epoch=former)))
         await settled(lambda: cluster.nodes[1].raft.submit(fence, WAIT_S))
-        await cluster.until(lambda: node.session.serving and (node.session.node_epoch or 0) > former)
+        await until(lambda: node.session.serving and (node.session.node_epoch or 0) > former)
 
 
 def present(cluster: MetadataCluster, topic_id: bytes) -> PartitionInfo:

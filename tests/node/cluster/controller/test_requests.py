@@ -19,6 +19,7 @@ from penstock.v1 import topic_service_pb2 as v1
 from tests.node.cluster.controller.controller_driver import ControllerDriver, T, refusal, registration
 from tests.node.cluster.fake_consensus import REFUSED, UNKNOWN
 from tests.raft.metadata.metadata_world import id16
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -431,7 +432,7 @@ async def test_a_node_that_leaves_is_fenced_and_followed_at_once(driver: Control
     node_epoch = driver.view.image.nodes[1].node_epoch
     await driver.controller.leave(pb.LeaveRequest(node_id=1, node_epoch=node_epoch), T)
     assert driver.view.image.nodes[1].fenced
-    await driver.until(lambda: driver.view.image.topics[topic_id].partitions[0].leader in {2, 3})
+    await until(lambda: driver.view.image.topics[topic_id].partitions[0].leader in {2, 3})
 
 
 async def test_a_node_reported_unreachable_is_fenced_if_the_controller_finds_so_too(driver: ControllerDriver) -> None:
@@ -441,7 +442,7 @@ async def test_a_node_reported_unreachable_is_fenced_if_the_controller_finds_so_
     driver.now_ms += 451  # its next heartbeat is late
     heartbeat = pb.HeartbeatRequest(node_id=2, node_epoch=driver.view.image.nodes[2].node_epoch)
     assert (await driver.controller.heartbeat(heartbeat, T)).status == pb.HEARTBEAT_STATUS_OK
-    await driver.until(lambda: driver.view.image.nodes[3].fenced)
+    await until(lambda: driver.view.image.nodes[3].fenced)
     assert not driver.view.image.nodes[2].fenced
 
 
@@ -485,7 +486,7 @@ async def test_rule_15_a_cluster_that_went_back_in_time_gives_out_other_producer
     for _ in range(3):
         driver.raft.machine.image = snapshot
         driver.raft.lead(driver.raft.term + 1)
-        await driver.until(lambda: driver.controller.is_active)
+        await until(lambda: driver.controller.is_active)
         for _ in range(2):
             block = await driver.controller.allocate_producer_ids(pb.AllocateProducerIdsRequest(count=10), T)
             given += range(block.first_producer_id, block.first_producer_id + block.count)
@@ -531,7 +532,7 @@ async def test_a_reign_begins_with_a_barrier_that_is_tried_until_it_holds() -> N
     await driver.controller.start()
     driver.raft.lead(1)
     assert not driver.controller.is_active
-    await driver.until(lambda: driver.controller.is_active)
+    await until(lambda: driver.controller.is_active)
     assert driver.raft.barriers == 3
     await driver.controller.stop()
 
@@ -551,7 +552,7 @@ async def test_each_term_is_a_reign_of_its_own_with_fresh_sessions(driver: Contr
     driver.raft.lead(2, leader=False)
     driver.raft.lead(3)
     assert (await refusal(driver.create())).reason is Reason.NO_CONTROLLER  # not before the barrier
-    await driver.until(lambda: driver.controller.is_active)
+    await until(lambda: driver.controller.is_active)
     assert driver.raft.barriers == 2
     driver.now_ms += 1_400
     heartbeat = pb.HeartbeatRequest(node_id=1, node_epoch=driver.view.image.nodes[1].node_epoch)
@@ -570,7 +571,7 @@ async def test_a_command_lost_by_the_controllers_own_loop_is_decided_again(drive
     driver.raft.failures.append(REFUSED)
     driver.now_ms += 1_500
     driver.controller.wake()
-    await driver.until(lambda: all(node.fenced for node in driver.view.image.nodes.values()))
+    await until(lambda: all(node.fenced for node in driver.view.image.nodes.values()))
 
 
 async def test_a_controller_that_stood_still_reads_the_waiting_heartbeats_before_it_fences(
@@ -590,12 +591,12 @@ async def test_a_controller_that_stood_still_reads_the_waiting_heartbeats_before
     driver.now_ms += 60_000
     driver.loop_ms += 60_000
     term.wake.set()
-    await driver.until(lambda: "event loop was blocked" in caplog.text)
+    await until(lambda: "event loop was blocked" in caplog.text)
     seen = decided
-    await driver.until(lambda: decided >= seen + 2)
+    await until(lambda: decided >= seen + 2)
     assert not any(node.fenced for node in driver.view.image.nodes.values())
     driver.now_ms += 1_500
-    await driver.until(lambda: all(node.fenced for node in driver.view.image.nodes.values()))
+    await until(lambda: all(node.fenced for node in driver.view.image.nodes.values()))
 
 
 async def test_a_fault_in_deciding_is_logged_and_does_not_end_the_reign(
@@ -606,10 +607,10 @@ async def test_a_fault_in_deciding_is_logged_and_does_not_end_the_reign(
     decide = core.decide
     monkeypatch.setattr(core, "decide", lambda image, now_ms: 1 // 0)
     driver.controller.wake()
-    await driver.until(lambda: "failed to decide" in caplog.text)
+    await until(lambda: "failed to decide" in caplog.text)
     monkeypatch.setattr(core, "decide", decide)
     driver.now_ms += 1_500
-    await driver.until(lambda: all(node.fenced for node in driver.view.image.nodes.values()))
+    await until(lambda: all(node.fenced for node in driver.view.image.nodes.values()))
 
 
 async def test_a_look_at_a_node_that_fails_may_be_had_again(
@@ -625,7 +626,7 @@ async def test_a_look_at_a_node_that_fails_may_be_had_again(
     monkeypatch.setattr(driver.controller, "_refuses", fails)
     for wanted in (1, 2):
         driver.controller.probe(1)
-        await driver.until(lambda wanted=wanted: looks == wanted)  # type: ignore[misc]
+        await until(lambda wanted=wanted: looks == wanted)  # type: ignore[misc]
         await asyncio.sleep(0)
 
 
@@ -644,7 +645,7 @@ async def test_rule_27_a_voter_with_a_new_journal_is_removed_and_added_before_it
         await driver.controller.heartbeat(heartbeat, T)
     blank = {"store_id": id16("blank"), "start_ids": [id16("s")], "journal_id": id16("new"), "may_vote": False}
     await driver.register(3, **blank)
-    await driver.until(lambda: driver.view.image.nodes[3].may_vote)
+    await until(lambda: driver.view.image.nodes[3].may_vote)
     assert driver.raft.changes == [("remove", 3), ("add", 3)]
     assert driver.view.image.nodes[3].voter
     await driver.controller.stop()
@@ -673,7 +674,7 @@ async def test_rule_27_an_admission_is_noted_again_only_where_its_change_is_comm
         await driver.controller.heartbeat(heartbeat, T)
     blank = {"store_id": id16("blank"), "start_ids": [id16("s")], "journal_id": id16("new"), "may_vote": False}
     await driver.register(3, **blank)
-    await driver.until(lambda: driver.view.image.nodes[3].may_vote)
+    await until(lambda: driver.view.image.nodes[3].may_vote)
     assert driver.raft.changes == ([] if committed else [("add", 3)])
     await driver.controller.stop()
 
@@ -732,7 +733,7 @@ async def test_a_reassignment_ends_by_itself_when_its_new_replica_is_in_sync(dri
         node_epochs=[metadata.NodeEpoch(node_id=4, node_epoch=epoch)],
     )
     await driver.controller.alter_partitions(pb.AlterPartitionsRequest(changes=[change]), T)
-    await driver.until(lambda: driver.view.image.topics[topic_id].partitions[0].replicas == (2, 3, 4))
+    await until(lambda: driver.view.image.topics[topic_id].partitions[0].replicas == (2, 3, 4))
     assert driver.view.image.topics[topic_id].partitions[0].leader == 2
 
 
@@ -795,7 +796,7 @@ async def test_a_node_that_has_ended_is_fenced_before_a_heartbeat_is_late(driver
     driver.refusing, driver.raft.gone = {2}, {2}
     for tell in driver.raft.on_gone:
         tell(2)
-    await driver.until(lambda: driver.view.image.nodes[2].fenced)
+    await until(lambda: driver.view.image.nodes[2].fenced)
 
 
 async def test_nodes_do_not_register_before_the_cluster_is_founded() -> None:
@@ -824,7 +825,7 @@ async def test_rule_27_a_leader_that_is_back_within_its_session_follows_unless_a
     driver.controller.has_served = lambda: has_served
     driver.raft.voters = dict(list(driver.raft.voters.items())[:voters])
     driver.raft.lead(driver.raft.term + 1)
-    await driver.until(lambda: driver.controller.is_active)
+    await until(lambda: driver.controller.is_active)
     node = driver.view.image.nodes[leader := partition().leader]
     again = await driver.register(leader, node.node_epoch, start_ids=[node.start_id])
     await driver.register(leader, 0, start_ids=[node.start_id, id16("late")])

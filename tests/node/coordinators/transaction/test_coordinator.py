@@ -34,6 +34,7 @@ from penstock.storage import PartitionKey
 from penstock.v1 import transaction_service_pb2 as pb
 from tests.mutation import Edit
 from tests.node.coordinators.transaction.played_partition import PlayedPartition
+from tests.waiting import spin_until
 
 TRANSACTIONS, ORDERS = bytes(15) + b"x", bytes(15) + b"o"
 KEY = PartitionKey(TRANSACTIONS, 3)
@@ -44,12 +45,6 @@ COMMIT, ABORT = pb.TRANSACTION_OUTCOME_COMMIT, pb.TRANSACTION_OUTCOME_ABORT
 def topic(topic_id: bytes, name: str, partitions: int) -> TopicInfo:
     infos = tuple(PartitionInfo(index, (1,), (1,), (), 1, 7, 0, 1) for index in range(partitions))
     return TopicInfo(topic_id, name, TopicConfig(), infos, internal=name.startswith("__"))
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110  conditions of any kind
-            await asyncio.sleep(0)
 
 
 class Node:
@@ -99,7 +94,7 @@ class Node:
         asyncio.get_running_loop().call_soon(done, self.refuses.get(participant))
 
     async def active(self) -> "Node":
-        await until(lambda: self.coordinator.state is CoordinatorState.ACTIVE)
+        await spin_until(lambda: self.coordinator.state is CoordinatorState.ACTIVE)
         return self
 
     async def init(self, instance_id: str = "a", takeover: int | None = None) -> TransactionKey:
@@ -173,7 +168,7 @@ async def test_another_coordinator_goes_on_with_the_log() -> None:
     await node.coordinator.ask(first, P0)
     node.refuses[P0] = PenstockError(Reason.LEADER_NOT_AVAILABLE, "no replica can lead")
     ending = asyncio.ensure_future(node.end(first))
-    await until(lambda: bool(node.told))
+    await spin_until(lambda: bool(node.told))
     node.coordinator.close(PenstockError(Reason.NOT_COORDINATOR, "moved"))
     assert await ending == TransactionKey(first.producer_id, 1)  # the decision is final
     node.refuses.clear()
@@ -190,7 +185,7 @@ async def test_a_record_of_unknown_outcome_ends_the_coordinators_service() -> No
     node.partition.commits_at_once = False
     ending = asyncio.ensure_future(node.end(first))
     waiting = node.coordinator.ask(first, P1)
-    await until(lambda: bool(node.partition.under_way))
+    await spin_until(lambda: bool(node.partition.under_way))
     node.partition.lose()
     with pytest.raises(PenstockError) as unknown:
         await ending
@@ -208,7 +203,7 @@ async def test_a_coordinator_that_closes_while_it_writes_does_not_know_the_outco
     first = await node.init()
     node.partition.commits_at_once = False
     ending = asyncio.ensure_future(node.end(first))
-    await until(lambda: bool(node.partition.under_way))
+    await spin_until(lambda: bool(node.partition.under_way))
     node.coordinator.close(PenstockError(Reason.NOT_COORDINATOR, "moved"))
     with pytest.raises(PenstockError) as unknown:
         await ending
@@ -226,7 +221,7 @@ async def test_a_call_that_is_cancelled_can_be_repeated() -> None:
     await node.coordinator.ask(first, P0)
     node.partition.commits_at_once = False
     ending = asyncio.ensure_future(node.end(first))
-    await until(lambda: bool(node.partition.under_way))
+    await spin_until(lambda: bool(node.partition.under_way))
     ending.cancel()
     with pytest.raises(asyncio.CancelledError):
         await ending
@@ -252,7 +247,7 @@ async def test_a_transaction_whose_topic_is_deleted_ends() -> None:
     await node.coordinator.ask(first, P0)
     node.refuses[P0] = PenstockError(Reason.UNKNOWN_TOPIC, "deleted")
     ending = asyncio.ensure_future(node.end(first))
-    await until(lambda: bool(node.told))
+    await spin_until(lambda: bool(node.told))
     old = node.image
     node.image = replace(old, topics={TRANSACTIONS: old.topics[TRANSACTIONS]})
     node.coordinator.on_image(old, node.image)
@@ -267,7 +262,7 @@ async def test_operators_see_who_does_not_show_a_decision() -> None:
     node.wall_ms += 2_000
     node.refuses[P1] = PenstockError(Reason.LEADER_NOT_AVAILABLE, "no replica can lead")
     aborting = asyncio.ensure_future(node.coordinator.abort("billing-1"))
-    await until(lambda: len(node.told) == 3)
+    await spin_until(lambda: len(node.told) == 3)
     await asyncio.sleep(0)
     [summary] = node.coordinator.summaries()
     assert (summary.transactional_id, summary.state) == ("billing-1", pb.TRANSACTION_STATE_ABORTING)
@@ -303,7 +298,7 @@ async def test_ids_that_are_not_used_are_forgotten_by_a_trusted_clock() -> None:
     assert node.coordinator.summaries()
     node.is_trusted = True
     node.coordinator.tick(monotonic_ms())
-    await until(lambda: not node.coordinator.summaries())
+    await spin_until(lambda: not node.coordinator.summaries())
 
 
 async def test_many_ids_are_forgotten_in_portions_tick_after_tick() -> None:
@@ -313,7 +308,7 @@ async def test_many_ids_are_forgotten_in_portions_tick_after_tick() -> None:
     node.wall_ms += 1_000
     for left in (EXPIRED_AT_ONCE + 1, 1, 0):
         node.coordinator.tick(monotonic_ms())
-        await until(lambda left=left: len(node.coordinator.summaries()) == left)
+        await spin_until(lambda left=left: len(node.coordinator.summaries()) == left)
 
 
 @pytest.mark.parametrize(
@@ -373,7 +368,7 @@ async def committing_with_a_gap() -> tuple[Node, TransactionKey]:
     await node.coordinator.ask(first, P1)
     node.refuses[P1] = PenstockError(Reason.LEADER_NOT_AVAILABLE, "its node is down")
     ending = asyncio.ensure_future(node.end(first))
-    await until(lambda: bool(node.told))
+    await spin_until(lambda: bool(node.told))
     ending.cancel()
     partition = node.partition
     partition.batches = [one._replace(header=one.header._replace(record_count=0)) for one in partition.batches]

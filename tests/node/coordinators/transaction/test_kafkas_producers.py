@@ -11,7 +11,8 @@ from penstock.node.process.clock import monotonic_ms
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.v1 import transaction_service_pb2 as pb
-from tests.node.coordinators.transaction.test_coordinator import P0, Node, until
+from tests.node.coordinators.transaction.test_coordinator import P0, Node
+from tests.waiting import spin_until
 
 ID = "billing-1"
 
@@ -54,7 +55,7 @@ async def test_rule_40_a_renewal_that_waits_for_a_participant_may_be_repeated() 
     await node.coordinator.ask(node.coordinator.present(ID, kept), P0)
     node.refuses[P0] = PenstockError(Reason.LEADER_NOT_AVAILABLE, "there is no leader")
     asking = asyncio.create_task(reason(node, kept))
-    await until(lambda: bool(node.told))
+    await spin_until(lambda: bool(node.told))
     node.coordinator.tick(monotonic_ms() + 6_000)
     assert await asking is Reason.TRANSACTION_ENDING
     node.refuses.clear()
@@ -75,7 +76,7 @@ async def time_out(node: Node, transaction: TransactionKey) -> None:
     """The transaction is open for too long."""
     assert await node.coordinator.ask(transaction, P0) is TransactionRegistrationStatus.REGISTERED
     node.coordinator.tick(monotonic_ms() + 60_000)
-    await until(lambda: node.coordinator.summaries()[0].state == pb.TRANSACTION_STATE_EMPTY)
+    await spin_until(lambda: node.coordinator.summaries()[0].state == pb.TRANSACTION_STATE_EMPTY)
 
 
 @pytest.mark.parametrize("coordinator_moves", [False, True])
@@ -161,7 +162,7 @@ async def test_a_producer_that_aborts_while_others_abort_its_transaction_goes_on
     await node.coordinator.ask(kept, P0)
     node.refuses[P0] = PenstockError(Reason.LEADER_NOT_AVAILABLE, "there is no leader")
     node.coordinator.tick(monotonic_ms() + 60_000)
-    await until(lambda: bool(node.told))
+    await spin_until(lambda: bool(node.told))
     ending = asyncio.create_task(node.coordinator.finish(ID, kept, committed=False, is_kept=True))
     await asyncio.sleep(0)
     node.refuses.clear()
@@ -175,7 +176,7 @@ async def test_a_producer_whose_id_has_expired_gets_a_new_producer_id() -> None:
     kept = await begin(node)
     node.wall_ms += 10_000
     node.coordinator.tick(monotonic_ms() + 60_000)
-    await until(lambda: not node.coordinator.summaries())
+    await spin_until(lambda: not node.coordinator.summaries())
     renewed = await begin(node, kept)
     assert renewed.producer_id != kept.producer_id
     assert await begin(node, kept) == renewed
@@ -213,7 +214,7 @@ async def test_the_end_of_a_producers_transaction_is_not_taken_for_that_of_its_p
     node.refuses.clear()
     node.told.clear()
     node.coordinator.tick(monotonic_ms() + 20_000)
-    await until(lambda: bool(node.told))
+    await spin_until(lambda: bool(node.told))
     await asyncio.sleep(0)  # the participant's answer
     ended = await node.coordinator.finish(ID, kept, committed=False, is_kept=True)
     assert ended.following > kept
@@ -227,7 +228,7 @@ async def test_rule_34_a_replaced_coordinator_refuses_nobody_for_good() -> None:
     assert (await replaced.find_present(ID, kept)).transaction == kept
     node.partition.commits_at_once = False
     asking = asyncio.create_task(replaced.find_present(ID, TransactionKey(kept.producer_id, 9)))
-    await until(lambda: bool(node.partition.under_way))
+    await spin_until(lambda: bool(node.partition.under_way))
     node.partition.lose()
     with pytest.raises(PenstockError) as refused:
         await asking

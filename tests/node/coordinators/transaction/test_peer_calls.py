@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any
 
@@ -30,6 +30,7 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import NO_LEADER
 from penstock.storage import PartitionKey
 from tests.node.cluster.forwarders import forwarder_over
+from tests.waiting import until
 
 PLACE = PartitionKey(b"t" * 16, 3)
 GROUP = TransactionGroupParticipant("g")
@@ -126,13 +127,6 @@ async def pair() -> AsyncIterator[Pair]:
     pair.service.close()
     await pair.channel.close()
     await pair.server.stop(None)
-
-
-async def until(holds: Callable[[], bool]) -> None:
-    while True:
-        if holds():
-            return
-        await asyncio.sleep(0.001)
 
 
 async def test_what_gathers_during_a_message_goes_into_the_next(pair: Pair) -> None:

@@ -23,7 +23,8 @@ from penstock.node.process.clock import monotonic_ms
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
-from tests.node.coordinators.transaction.test_coordinator import P0, P1, Node, until
+from tests.node.coordinators.transaction.test_coordinator import P0, P1, Node
+from tests.waiting import spin_until
 
 ID = "billing-1"
 NEW = 10
@@ -168,7 +169,7 @@ async def test_rule_40_a_replaced_producer_cannot_renew_its_epoch_during_the_tak
     await clients.write(old, 1, P0)
     node.refuses[P0] = PenstockError(Reason.LEADER_NOT_AVAILABLE, "it is getting a new leader")
     starting = asyncio.create_task(clients.init(2))
-    await until(lambda: bool(node.told))
+    await spin_until(lambda: bool(node.told))
     renewing = asyncio.create_task(clients.renew(old, 1))
     for _ in range(50):
         await asyncio.sleep(0)
@@ -261,6 +262,6 @@ async def test_only_a_commit_for_a_former_process_is_fenced_after_the_timeout(
     _, kept = await clients.init(NEW)
     await clients.write(kept, NEW, P0)
     clients.node.coordinator.tick(monotonic_ms() + 60_000)
-    await until(lambda: not clients.node.coordinator.unfinished())
+    await spin_until(lambda: not clients.node.coordinator.unfinished())
     assert await clients.end(kept, connection, committed=True, version=version) == code
     assert "commit of 'billing-1': the transaction was aborted: it was open for longer than its timeout" in caplog.text

@@ -4,7 +4,6 @@ Metadata is the real apply, over an image that all share; it reaches the nodes b
 
 import asyncio
 import random
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -29,6 +28,7 @@ from penstock.raft.metadata.image import NO_LEADER, MetadataImage, PartitionInfo
 from penstock.storage import Committer, LogBatch, PartitionKey, RecordStart, Store, StoreOptions, Writer
 from penstock.storage.disk_space import DiskSpaceState
 from penstock.v1 import common_pb2, record_pb2
+from tests.waiting import until
 
 TOPIC = bytes(15) + b"t"
 KEY = PartitionKey(TOPIC, 0)
@@ -37,14 +37,6 @@ TICK_S = 0.02
 NEWS_S = 0.02
 """How long after an ISR change the nodes learn of it. Who looks at the decision alone is always too early."""
 WAIT_S = 60
-
-
-async def until(condition: Callable[[], bool], what: str) -> None:
-    """Wait for a condition; it is looked at as the loop goes."""
-    async with asyncio.timeout(WAIT_S):
-        while not condition():  # noqa: ASYNC110  any condition, without an event of its own
-            await asyncio.sleep(0.002)
-    assert condition(), what
 
 
 class TestNode:
@@ -159,7 +151,7 @@ class TestCluster:
             self.elect(1)
         await self.until_leading(1)
         slots = self.nodes[1].partition.shell._slots
-        await until(lambda: len(slots) == 2, "both followers have their streams")
+        await until(lambda: len(slots) == 2, what="both followers have their streams")
 
     async def stop(self) -> None:
         for node in self.nodes.values():
@@ -263,7 +255,7 @@ class TestCluster:
             leader = None if core is None else core.leader
             return self.info.isr == isr and leader is not None and leader.isr == frozenset(isr)
 
-        await until(in_force, f"ISR {isr}, is {self.info}")
+        await until(in_force, what=f"ISR {isr}, is {self.info}")
 
     async def until_equal(self) -> None:
         """All running nodes hold the same log, committed to its end."""
@@ -275,10 +267,10 @@ class TestCluster:
             marks = [node.partition.high_watermark for node in running]
             return all(log == logs[0] for log in logs) and marks == [end] * len(running)
 
-        await until(equal, "equal logs")
+        await until(equal, what="equal logs")
 
     async def until_leading(self, node_id: int) -> None:
-        await until(lambda: self.nodes[node_id].partition.is_leader, f"node {node_id} leads")
+        await until(lambda: self.nodes[node_id].partition.is_leader, what=f"node {node_id} leads")
 
 
 def request_of(

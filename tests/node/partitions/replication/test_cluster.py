@@ -32,7 +32,8 @@ from penstock.storage import (
     Write,
 )
 from penstock.v1 import common_pb2
-from tests.node.partitions.replication.cluster import KEY, NODES, TestCluster, read_all, request_of, send, until
+from tests.node.partitions.replication.cluster import KEY, NODES, TestCluster, read_all, request_of, send
+from tests.waiting import until
 
 UNCOMMITTED = common_pb2.ISOLATION_READ_UNCOMMITTED
 
@@ -91,7 +92,7 @@ async def test_a_broken_invariant_stops_only_its_replica(
     cluster.leader.partition.append_batch(request_of(b"x"), lambda _: None)
     if event == "tick":
         shell.tick(monotonic_ms())
-    await until(lambda: shell.failed, "the replica has stopped")
+    await until(lambda: shell.failed, what="the replica has stopped")
     assert "a rule of replication was broken" in caplog.text
     assert node.fatal == []
 
@@ -226,8 +227,8 @@ async def test_what_was_written_before_a_failed_batch_is_not_refused_with_it(clu
         await cluster.nodes[node_id].stop()
     replicas, partition = cluster.leader.replicas, cluster.leader.partition
     written = asyncio.ensure_future(send(partition, request_of(b"written")))
-    await until(lambda: len(cluster.leader.stored()) == 2, "it is on the leader's disk")
-    await until(lambda: partition.shell.leading().log.durable_end == 2, "and the leader knows")
+    await until(lambda: len(cluster.leader.stored()) == 2, what="it is on the leader's disk")
+    await until(lambda: partition.shell.leading().log.durable_end == 2, what="and the leader knows")
     writes: list[Any] = []
     answers: list[Any] = []
     submit, replicas.submit = replicas.submit, writes.append
@@ -281,7 +282,7 @@ async def test_rule_12_a_new_leader_does_not_name_an_end_below_its_epochs_start(
     partition = cluster.nodes[1].partition
     await send(partition, request_of(b"unsure", acks=common_pb2.ACKS_LEADER))
     cluster.elect(1)
-    await until(lambda: partition.is_leader and partition.leader_epoch == cluster.info.leader_epoch, "a new epoch")
+    await until(lambda: partition.is_leader and partition.leader_epoch == cluster.info.leader_epoch, what="a new epoch")
     with pytest.raises(PenstockError) as refused:
         partition.latest(None, UNCOMMITTED)
     assert refused.value.reason is Reason.LEADER_NOT_AVAILABLE
@@ -289,7 +290,7 @@ async def test_rule_12_a_new_leader_does_not_name_an_end_below_its_epochs_start(
     assert await partition.read(PartitionReadRequest(1, 1000, UNCOMMITTED)) == []
     for node_id in (2, 3):
         await cluster.nodes[node_id].start()
-    await until(lambda: partition.high_watermark == 1, "the end is committed")
+    await until(lambda: partition.high_watermark == 1, what="the end is committed")
     assert partition.latest(None, UNCOMMITTED).offset == 1
 
 
@@ -298,7 +299,9 @@ async def test_a_node_that_registers_anew_opens_its_streams_again(cluster: TestC
     node.node_epoch = cluster.register(node)
     cluster.tell()
     streams = cluster.nodes[1].replicas.source._streams
-    await until(lambda: 2 in streams and streams[2].node_epoch == node.node_epoch, "rule 7: fetches in the new epoch")
+    await until(
+        lambda: 2 in streams and streams[2].node_epoch == node.node_epoch, what="rule 7: fetches in the new epoch"
+    )
     await produce(cluster, 3)
     await cluster.until_isr(NODES)
     await cluster.until_equal()
@@ -322,17 +325,17 @@ async def test_data_goes_only_with_the_removed_topic_and_strays_are_kept(cluster
     await node.stop()
     cluster.image = replace(cluster.image, version=cluster.image.version + 1, topics={}, topic_ids={})
     cluster.tell()
-    await until(lambda: cluster.nodes[1].store.log(KEY) is None, "deleted where the removal was applied")
+    await until(lambda: cluster.nodes[1].store.log(KEY) is None, what="deleted where the removal was applied")
     assert cluster.nodes[1].replicas.find(KEY) is None
     await node.start()
     assert node.replicas.strays() == [KEY]
     node.replicas.apply(cluster.image, node.node_epoch, {KEY.topic_id: "t"})  # the journal has the deletion
-    await until(lambda: node.store.log(KEY) is None, "deleted where the node had not seen the topic any more")
+    await until(lambda: node.store.log(KEY) is None, what="deleted where the node had not seen the topic any more")
 
 
 async def test_a_refused_connection_to_the_leader_is_reported(cluster: TestCluster) -> None:
     await cluster.nodes[1].stop()
-    await until(lambda: 1 in cluster.nodes[2].refused, "node 2 reports")
+    await until(lambda: 1 in cluster.nodes[2].refused, what="node 2 reports")
 
 
 async def test_a_stream_meant_for_another_node_or_cluster_is_refused(cluster: TestCluster) -> None:
@@ -417,6 +420,6 @@ async def test_a_call_that_the_leader_cancels_is_dialled_again(cluster: TestClus
     def all_new() -> bool:
         return len(slots) == 2 and all(slot.session > former[follower] for follower, (slot, _) in slots.items())
 
-    await until(all_new, "new sessions of both")
+    await until(all_new, what="new sessions of both")
     await produce(cluster, 1)
     await cluster.until_isr(NODES)

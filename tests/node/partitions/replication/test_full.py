@@ -18,7 +18,8 @@ from penstock.raft.metadata.apply_nodes import note_store_state
 from penstock.storage import Append, Outcome
 from penstock.storage.errors import AppendFailedError, StoreFullError
 from penstock.v1 import common_pb2
-from tests.node.partitions.replication.cluster import KEY, NODES, TestCluster, TestNode, request_of, send, until
+from tests.node.partitions.replication.cluster import KEY, NODES, TestCluster, TestNode, request_of, send
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -72,7 +73,7 @@ async def test_a_follower_with_a_full_store_tries_at_growing_intervals_and_says_
             on_outcomes([one])
 
     monkeypatch.setattr(full.replicas, "on_outcomes", count)
-    await until(lambda: full.partition.shell._link is not None, "it follows")
+    await until(lambda: full.partition.shell._link is not None, what="it follows")
     link = link_of(full)
     with monkeypatch.context() as patch:
         patch.setattr(fetcher, "asyncio", InNoTime())
@@ -81,7 +82,7 @@ async def test_a_follower_with_a_full_store_tries_at_growing_intervals_and_says_
         assert cluster.info.isr == (1, 2)
         sent = [send(cluster.leader.partition, request_of(b"%d" % number)) for number in range(5)]
         await asyncio.gather(*sent)
-        await until(lambda: link._reopen_ms.get(KEY) == REOPEN_LAST_MS, "the pause has grown to its end")
+        await until(lambda: link._reopen_ms.get(KEY) == REOPEN_LAST_MS, what="the pause has grown to its end")
         assert len(failed) <= 10  # 10 + 20 + … + 640 ms
         told = [record for record in caplog.records if "append failed" in record.getMessage()]
         assert len(told) == 1
@@ -89,7 +90,7 @@ async def test_a_follower_with_a_full_store_tries_at_growing_intervals_and_says_
     await cluster.until_isr(NODES)
     await cluster.until_equal()
     opened = link._opened[KEY]
-    await until(lambda: asyncio.get_running_loop().time() - opened > 1, "the session outlives the last pause")
+    await until(lambda: asyncio.get_running_loop().time() - opened > 1, what="the session outlives the last pause")
     session = full.partition.shell.leading().follower
     assert session is not None
     assert session.session is not None
@@ -113,7 +114,7 @@ async def test_a_full_leader_refuses_before_there_is_an_offset_and_keeps_its_lea
         assert leader.partition.log_end_offset == 1
         core: Any = leader.partition.shell.leading().leader
         assert not core.resigned
-    await until(lambda: leader.store.room.state != 3, "the writer has looked again")
+    await until(lambda: leader.store.room.state != 3, what="the writer has looked again")
     assert (await send(leader.partition, request_of(b"after"))).base_offset == 1
     assert cluster.info.leader_epoch == epoch
 
@@ -123,7 +124,7 @@ async def test_a_leader_that_proposed_a_full_member_proposes_it_again_when_it_ha
     note(cluster, 3, common_pb2.STORE_STATE_FULL)
     await send(cluster.leader.partition, request_of(b"1"))
     core: Any = cluster.leader.partition.shell.leading().leader
-    await until(lambda: bool(core._change.refused), "it was proposed, and refused")
+    await until(lambda: bool(core._change.refused), what="it was proposed, and refused")
     assert core.pending is None
     assert cluster.info.isr == (1, 2)
     note(cluster, 3, common_pb2.STORE_STATE_NEARLY_FULL)

@@ -16,7 +16,8 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.apply_partitions import complete_reassignments, reassign_partitions
 from penstock.storage import Append, Write
 from penstock.v1 import common_pb2
-from tests.node.partitions.replication.cluster import KEY, NODES, TOPIC, TestCluster, TestNode, request_of, send, until
+from tests.node.partitions.replication.cluster import KEY, NODES, TOPIC, TestCluster, TestNode, request_of, send
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -140,7 +141,7 @@ async def test_a_removed_follower_gives_back_the_credit_of_what_it_had_not_writt
     monkeypatch.setattr(node.replicas, "submit", written.append)
     payload = bytes(1_000)
     await send(cluster.leader.partition, request_of(payload, acks=common_pb2.ACKS_LEADER))
-    await until(lambda: len(shell._credits) == 1, "the batch is to be written")
+    await until(lambda: len(shell._credits) == 1, what="the batch is to be written")
     link = shell._credits[0][0]
     move(cluster, (1, 2))
     node.replicas.apply(cluster.image, node.node_epoch)
@@ -176,7 +177,7 @@ async def test_rule_28_a_log_that_was_moved_away_is_deleted_at_the_next_registra
     node = cluster.nodes[3]
     register_again(cluster, node)
     assert node.replicas.strays() == []
-    await until(lambda: node.store.log(KEY) is None, "its room is free")
+    await until(lambda: node.store.log(KEY) is None, what="its room is free")
     reassign(cluster, (1, 2, 3))
     cluster.tell()
     await cluster.until_isr(NODES)
@@ -194,7 +195,7 @@ async def test_rule_28_a_partition_comes_back_while_its_log_is_still_being_writt
     submit, held = node.replicas.submit, list[Write]()
     monkeypatch.setattr(node.replicas, "submit", held.append)
     await send(cluster.leader.partition, request_of(b"v", acks=common_pb2.ACKS_LEADER))
-    await until(lambda: any(isinstance(write, Append) for write in held), "a batch is to be written")
+    await until(lambda: any(isinstance(write, Append) for write in held), what="a batch is to be written")
     move(cluster, (1, 2))
     cluster.tell()
     register_again(cluster, node)
@@ -210,7 +211,7 @@ async def test_rule_28_a_partition_comes_back_while_its_log_is_still_being_writt
             stored.append(len(node.stored()))
         return bool(stored)
 
-    await until(has_joined, "it has followed with a new log")
+    await until(has_joined, what="it has followed with a new log")
     assert stored[0] == 6
 
 
@@ -222,12 +223,12 @@ async def test_rule_28_what_a_node_said_of_a_log_before_it_deleted_it_does_not_c
     node, leader = cluster.nodes[3], cluster.leader
     node.node_epoch = cluster.register(node)
     node.replicas.apply(cluster.image, node.node_epoch)
-    await until(lambda: node.store.log(KEY) is None, "deleted")
+    await until(lambda: node.store.log(KEY) is None, what="deleted")
     reassign(cluster, (1, 2, 3))
     leader.replicas.apply(cluster.image, leader.node_epoch)
     core = leader.partition.shell.leading().leader
     assert core is not None
-    await until(lambda: bool(core._change.refused), "the leader has proposed it, by what it said before")
+    await until(lambda: bool(core._change.refused), what="the leader has proposed it, by what it said before")
     assert 3 not in cluster.info.isr
     cluster.tell()
     await cluster.until_isr(NODES)
@@ -243,8 +244,8 @@ async def test_rule_28_a_log_that_was_kept_is_deleted_with_its_topic(cluster: Te
     assert node.replicas.strays() == [KEY]
     cluster.image = replace(cluster.image, version=cluster.image.version + 1, topics={}, topic_ids={})
     cluster.tell()
-    await until(lambda: node.store.log(KEY) is None, "deleted with the others")
-    await until(lambda: cluster.nodes[1].store.log(KEY) is None, "deleted where it was in use")
+    await until(lambda: node.store.log(KEY) is None, what="deleted with the others")
+    await until(lambda: cluster.nodes[1].store.log(KEY) is None, what="deleted where it was in use")
 
 
 async def test_a_removed_replica_closes_its_slot_without_a_search_among_all_of_the_stream(cluster: TestCluster) -> None:
@@ -260,4 +261,4 @@ async def test_a_removed_replica_closes_its_slot_without_a_search_among_all_of_t
     move(cluster, (1, 2))
     node.replicas.apply(cluster.image, node.node_epoch)
     assert (len(link._slots), link._numbers) == (0, {})
-    await until(lambda: 3 not in cluster.leader.partition.shell._slots, "the leader has closed the slot")
+    await until(lambda: 3 not in cluster.leader.partition.shell._slots, what="the leader has closed the slot")

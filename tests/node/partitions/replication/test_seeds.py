@@ -14,7 +14,8 @@ from penstock.node.partitions.replication.wire import SEED_CREDIT
 from penstock.protocol.batch import request_stamp
 from penstock.storage import Log, ResetLog, SeedPortion, StageSeed, StorageError, Write
 from penstock.storage.integrity import row_counts
-from tests.node.partitions.replication.cluster import KEY, NODES, TestCluster, request_of, send, until
+from tests.node.partitions.replication.cluster import KEY, NODES, TestCluster, request_of, send
+from tests.waiting import until
 
 IDS = 12
 PORTION = 2
@@ -48,7 +49,7 @@ class Scene:
         self.follower.replicas.submit = self._submit
         if stall:
             self.held = held = []
-            await until(lambda: len(held) >= SEED_CREDIT, "the first portions")
+            await until(lambda: len(held) >= SEED_CREDIT, what="the first portions")
 
     def _submit(self, write: Write) -> None:
         self.writes.append(write)
@@ -74,7 +75,7 @@ class Scene:
         await self.cluster.until_leading(3)
         await self.cluster.until_isr(NODES)
         assert [await self.publish(number) for number in range(ids)] == [(number, True) for number in range(ids)]
-        await until(lambda: not self.follower.store.garbage, "the sweeps")
+        await until(lambda: not self.follower.store.garbage, what="the sweeps")
         assert not self.follower.store.staged
 
 
@@ -143,7 +144,7 @@ async def test_the_portions_of_a_seed_are_deleted_when_its_leader_is_gone(scene:
     store = scene.follower.store
     next_id = store.next_id
     scene.resume()
-    await until(lambda: store.next_id > next_id and not store.staged and not store.garbage, "the sweeps")
+    await until(lambda: store.next_id > next_id and not store.staged and not store.garbage, what="the sweeps")
     assert row_counts(store)["producers"] == 0
     assert scene.follower.partition.log_start_offset == 0
 
@@ -171,7 +172,7 @@ async def test_retention_waits_for_a_seed(scene: Scene) -> None:
         partition.move_start(IDS + 1)
         return scene.leader.store.log(KEY).state.log_start_offset > IDS  # type: ignore[union-attr]
 
-    await until(has_moved, "retention goes on")
+    await until(has_moved, what="retention goes on")
     await scene.check(IDS + 1)
 
 

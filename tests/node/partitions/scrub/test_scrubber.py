@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import random
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -23,6 +23,7 @@ from penstock.v1.cluster_service_pb2 import CheckStoreResponse, DamagedRange, He
 from tests.node.partitions.repair.replicas import History, Replica
 from tests.storage.old_format import turn_old
 from tests.storage.support import NODE, done, settle, use_small_limits
+from tests.waiting import until
 
 WEEK_MS = 7 * 24 * HOUR_MS
 
@@ -106,11 +107,6 @@ async def running(one: Scrubber) -> AsyncIterator[None]:
     task.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await task
-
-
-async def until(holds: Callable[[], object]) -> None:
-    while not holds():  # noqa: ASYNC110  the test's timeout is the bound
-        await asyncio.sleep(0.001)
 
 
 @pytest.mark.parametrize("clock_ahead_ms", [-WEEK_MS, 1000 * WEEK_MS])

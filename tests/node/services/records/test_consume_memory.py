@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import gc
 import tracemalloc
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from typing import Any, NamedTuple
 
 import grpc
@@ -29,6 +29,7 @@ from tests.nghttp2 import needs_nghttp2
 from tests.node.network.loop_grpc import ends
 from tests.node.network.loop_grpc.ends import frame, message, raw_client, reset
 from tests.node.partitions.replica import KEY, TIMEOUT_MS, Replica
+from tests.waiting import spin_until
 
 pytestmark = needs_nghttp2
 MIB = 1 << 20
@@ -105,14 +106,9 @@ def consume(streams: range, max_response_bytes: int = 0) -> bytes:
     return b"".join(ends.call(stream, "", None, path) + frame(ends.DATA, sent, 0, stream) for stream in streams)
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    while not condition():  # noqa: ASYNC110  nothing tells of a change in the pool
-        await asyncio.sleep(0)
-
-
 async def until_all_ask(node: Node) -> None:
     pool = node.memory.responses
-    await until(lambda: len(pool.waiting()) + len(pool.reservations) == len(STREAMS))
+    await spin_until(lambda: len(pool.waiting()) + len(pool.reservations) == len(STREAMS))
 
 
 async def test_streams_that_end_together_while_they_wait() -> None:
@@ -121,18 +117,18 @@ async def test_streams_that_end_together_while_they_wait() -> None:
             async with raw_client(node.address) as client:
                 client.writer.write(consume(STREAMS))
                 await until_all_ask(node)
-            await until(lambda: not node.server.handlers)
+            await spin_until(lambda: not node.server.handlers)
 
 
 async def test_streams_that_get_their_turn_together_and_find_more_than_they_have_reserved() -> None:
     async with serving(LARGE) as node, raw_client(node.address) as client:
         with within_the_sum():
             client.writer.write(consume(STREAMS[:3]))
-            await until(lambda: len(node.memory.responses.reservations) == 3)
+            await spin_until(lambda: len(node.memory.responses.reservations) == 3)
             client.writer.write(consume(STREAMS[3:], max_response_bytes=1))
             await until_all_ask(node)
             client.writer.write(b"".join(map(reset, STREAMS[:3])))
-            await until(lambda: len(node.server.handlers) < 10)
+            await spin_until(lambda: len(node.server.handlers) < 10)
 
 
 async def test_streams_that_wait_for_their_next_turn() -> None:

@@ -24,12 +24,7 @@ from penstock.node.process.counters import NodeCounters
 from penstock.node.settings.config import NodeLimits
 from penstock.raft.metadata.quotas import QuotaEntity
 from tests.certificates import Authority
-
-
-async def until(condition) -> None:
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110  nothing tells when it is so
-            await asyncio.sleep(0)
+from tests.waiting import spin_until
 
 
 class Server:
@@ -85,10 +80,10 @@ async def server(monkeypatch) -> AsyncIterator[Server]:
     listener.close()
     for open_one in list(found.shared.connections.values()):
         open_one.abort()
-    await until(lambda: not found.shared.connections)
+    await spin_until(lambda: not found.shared.connections)
     assert (found.shared.memory.used, found.shared.memory.arriving, found.shared.limits.responses.used) == (0, 0, 0)
     assert not found.shared.limits.polls.used
-    await until(lambda: found.shared.services.in_flight.used == 0)
+    await spin_until(lambda: found.shared.services.in_flight.used == 0)
 
 
 def request(key: int, name: str, number: int = 0, *, version: int = 0) -> bytes:
@@ -160,16 +155,18 @@ async def test_large_produce_requests_wait_for_their_turn_in_a_busy_node_and_lit
     services.in_flight.add(LEAST_BYTES + 1)  # of other clients
     reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
     writer.write(large("a", 1) + large("b", 2) + large("c", 3) + request(0, "d", 4))
-    await until(lambda: server.shared.connections and next(iter(server.shared.connections.values())).info.queued == 2)
+    await spin_until(
+        lambda: server.shared.connections and next(iter(server.shared.connections.values())).info.queued == 2
+    )
     small_reader, small_writer = await asyncio.open_connection("127.0.0.1", server.port)
     small_writer.write(request(0, "e", 5))
-    await until(lambda: "e" in server.gates)
+    await spin_until(lambda: "e" in server.gates)
     server.gates["e"].set_result(0)
     assert await answer(small_reader) == (5, 0)
     assert [name[0] for name in server.begun] == ["a", "b", "e"]
 
     services.in_flight.remove(LEAST_BYTES + 1)
-    await until(lambda: "d" in server.gates)
+    await spin_until(lambda: "d" in server.gates)
     assert [name[0] for name in server.begun] == ["a", "b", "e", "c", "d"]
     for gate in server.gates.values():
         if not gate.done():
@@ -187,15 +184,15 @@ async def test_a_client_that_leaves_while_it_waits_for_its_turn_keeps_no_room(se
     services.in_flight.add(LEAST_BYTES + 1)
     _, writer = await asyncio.open_connection("127.0.0.1", server.port)
     writer.write(large("a") + large("b") + large("c"))
-    await until(lambda: services.in_flight._large)
+    await spin_until(lambda: services.in_flight._large)
     held = next(iter(server.shared.connections.values()))
     held.abort()
     if has_turn:
         services.in_flight.remove(LEAST_BYTES + 1)
-    await until(lambda: not server.shared.connections and not services.in_flight._large)
+    await spin_until(lambda: not server.shared.connections and not services.in_flight._large)
     if not has_turn:
         services.in_flight.remove(LEAST_BYTES + 1)
-    await until(lambda: services.in_flight.used == 0)
+    await spin_until(lambda: services.in_flight.used == 0)
     assert len(server.begun) == 2
     writer.close()
 
@@ -206,7 +203,7 @@ async def test_an_error_of_a_handler_ends_this_connection_alone(server, outcome)
     other_reader, other_writer = await asyncio.open_connection("127.0.0.1", server.port)
     first[1].write(request(12, "a"))
     other_writer.write(request(12, "b"))
-    await until(lambda: len(server.gates) == 2)
+    await spin_until(lambda: len(server.gates) == 2)
     server.gates["a"].set_result(outcome)
     with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
         await answer(reader)
@@ -240,7 +237,7 @@ async def test_a_client_that_leaves_ends_its_handlers(server):
 
 async def test_connections_have_a_limit(server):
     held = [await asyncio.open_connection("127.0.0.1", server.port) for _ in range(3)]
-    await until(lambda: len(server.shared.connections) == 3)
+    await spin_until(lambda: len(server.shared.connections) == 3)
     reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
     with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
         await answer(reader)
@@ -251,7 +248,7 @@ async def test_connections_have_a_limit(server):
 async def test_a_grpc_connection_is_passed_on_with_what_it_sent(server):
     _, writer = await asyncio.open_connection("127.0.0.1", server.port)
     writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-    await until(lambda: server.passed_on)
+    await spin_until(lambda: server.passed_on)
     assert server.passed_on == [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"]
     writer.close()
 
@@ -288,13 +285,13 @@ async def test_a_client_above_its_limit_is_told_and_pauses(server, monkeypatch):
 async def test_an_address_has_no_more_connections_than_it_may(server):
     server.limits = {QuotaEntity(ip=""): {"connections": 1.0}}
     first = await asyncio.open_connection("127.0.0.1", server.port)
-    await until(lambda: server.shared.connections)
+    await spin_until(lambda: server.shared.connections)
     second, refused = await asyncio.open_connection("127.0.0.1", server.port)
     with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
         await answer(second)
     refused.close()
     first[1].close()
-    await until(lambda: not server.shared.connections)
+    await spin_until(lambda: not server.shared.connections)
     reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
     writer.write(request(12, "a", 1))
     await server.has_begun("a")
@@ -310,7 +307,7 @@ async def test_new_connections_above_the_rate_wait_for_their_first_request(serve
     opened.charge(rule, 20, 1000.0)
     _, writer = await asyncio.open_connection("127.0.0.1", server.port)
     writer.write(request(12, "a", 1))
-    await until(lambda: server.shared.connections)
+    await spin_until(lambda: server.shared.connections)
     connection = next(iter(server.shared.connections.values()))
     assert connection._pause is not None
     assert server.begun == []
@@ -332,11 +329,11 @@ async def test_a_client_with_tls_that_takes_no_responses_is_paused_as_soon(serve
     port = listener.sockets[0].getsockname()[1]
     _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=authority.context(), limit=1)
     writer.write(b"".join(request(12, "a", number) for number in range(10)))
-    await until(lambda: any(not one._may_write for one in server.shared.connections.values()))
+    await spin_until(lambda: any(not one._may_write for one in server.shared.connections.values()))
     assert server.begun == [""]
     listener.close()
     writer.transport.abort()
-    await until(lambda: not server.shared.connections)
+    await spin_until(lambda: not server.shared.connections)
 
 
 async def test_a_client_that_takes_no_responses_is_paused_and_dropped(server, monkeypatch):
@@ -348,14 +345,14 @@ async def test_a_client_that_takes_no_responses_is_paused_and_dropped(server, mo
     _, writer = await asyncio.open_connection("127.0.0.1", server.port, limit=1)
     writer.write(b"".join(request(12, "a", number) for number in range(50)))
     connections = server.shared.connections
-    await until(lambda: connections and not next(iter(connections.values()))._may_write)
+    await spin_until(lambda: connections and not next(iter(connections.values()))._may_write)
     assert len(server.begun) < 5  # most of it is in the buffers of the operating system
     listener.close_idle(server.shared)
     assert len(connections) == 1
     monkeypatch.setattr(listener, "IDLE_S", 0.0)
     monkeypatch.setattr(connection, "CLOSE_S", 0.0)
     listener.close_idle(server.shared)
-    await until(lambda: not connections)
+    await spin_until(lambda: not connections)
     writer.close()
 
 
@@ -386,14 +383,14 @@ class Crowd:
         _, self.writers[name] = await asyncio.open_connection("127.0.0.1", self.server.port)
         self.writers[name].write(large(name)[part])
         number = len(self.writers)
-        await until(lambda: number in shared.connections and shared.connections[number]._bytes)
+        await spin_until(lambda: number in shared.connections and shared.connections[number]._bytes)
         self.connections[name] = shared.connections[number]
 
     def reading(self) -> str:
         return "".join(name for name, connection in self.connections.items() if connection._may_read)
 
     async def has_begun(self, names: str) -> None:
-        await until(lambda: "".join(name[0] for name in self.server.begun) == names)
+        await spin_until(lambda: "".join(name[0] for name in self.server.begun) == names)
 
 
 HEAD, REST = slice(100), slice(100, None)
@@ -420,7 +417,7 @@ async def test_in_a_full_node_requests_arrive_one_after_the_other(crowd):
 async def test_all_read_on_when_the_node_has_room_again(crowd, monkeypatch):
     monkeypatch.setattr(crowd.server.shared.memory, "limit", 3 * FIRST_PIECE_BYTES)
     crowd.server.gates[crowd.server.begun[0]].set_result(0)
-    await until(lambda: crowd.reading() == "abcd")
+    await spin_until(lambda: crowd.reading() == "abcd")
 
 
 async def test_clients_that_leave_a_full_node_keep_nobody_waiting(crowd):
@@ -438,13 +435,13 @@ def passes(server: Server, time_s: float) -> None:
 async def test_only_a_client_that_others_wait_for_is_dropped_soon(crowd):
     shared = crowd.server.shared
     passes(crowd.server, STALLED_S + 1)
-    await until(lambda: len(shared.connections) == 3)
+    await spin_until(lambda: len(shared.connections) == 3)
     for name in "cd":
         await crowd.sends(name, REST)
     await crowd.has_begun("acd")
     for gate in crowd.server.gates.values():
         gate.set_result(0)
-    await until(lambda: all(connection.is_idle for connection in shared.connections.values()))
+    await spin_until(lambda: all(connection.is_idle for connection in shared.connections.values()))
     passes(crowd.server, STALLED_S + 1)
     assert not any(crowd.connections[name]._transport.is_closing() for name in "acd")
 
@@ -456,7 +453,7 @@ async def sends_on(crowd: Crowd, name: str, share: float, after_s: float) -> Non
     connection.used_s -= after_s
     connection._resumed_s -= after_s
     await crowd.sends(name, slice(HEAD.stop, end))
-    await until(lambda: connection._frames.missing_bytes == len(large(name)) - end)
+    await spin_until(lambda: connection._frames.missing_bytes == len(large(name)) - end)
     connection.used_s += 100 * STALLED_S
 
 
@@ -477,7 +474,7 @@ async def test_the_time_in_line_does_not_make_a_request_slow(crowd):
     waiting = crowd.connections["c"]
     waiting.used_s -= 100 * STALLED_S
     crowd.connections["b"].abort()
-    await until(lambda: crowd.reading().endswith("c"))
+    await spin_until(lambda: crowd.reading().endswith("c"))
     await sends_on(crowd, "c", 0.1, 0.0)
     passes(crowd.server, STALLED_S + 1)
     assert not waiting._transport.is_closing()
@@ -488,7 +485,7 @@ async def test_a_client_that_has_its_answer_waits_for_nothing(crowd, monkeypatch
     monkeypatch.setattr(memory, "limit", 1)
     assert answered in memory._line
     crowd.server.gates[crowd.server.begun[0]].set_result(0)
-    await until(lambda: answered.is_idle)
+    await spin_until(lambda: answered.is_idle)
     assert answered not in memory._line
 
 
@@ -496,7 +493,7 @@ async def test_a_request_that_needs_no_more_memory_waits_for_nobody(crowd):
     _, writer = await asyncio.open_connection("127.0.0.1", crowd.server.port)
     crowd.writers["e"], connections = writer, crowd.server.shared.connections
     writer.write(request(12, "e")[:10])
-    await until(lambda: 5 in connections and connections[5]._bytes)
+    await spin_until(lambda: 5 in connections and connections[5]._bytes)
     writer.write(request(12, "e")[10:])
     await crowd.has_begun("ae")
 
@@ -510,7 +507,7 @@ async def test_clients_that_went_silent_before_the_node_was_full_are_dropped_tog
     assert not any(one._transport.is_closing() for one in crowd.connections.values())
     await crowd.sends("c")
     passes(server, STALLED_S + 1)
-    await until(lambda: list(server.shared.connections.values()) == [crowd.connections["c"]])
+    await spin_until(lambda: list(server.shared.connections.values()) == [crowd.connections["c"]])
     for writer in crowd.writers.values():
         writer.close()
 
@@ -523,7 +520,7 @@ async def test_a_client_that_fills_the_node_and_takes_no_responses_is_dropped_so
     connections, server.shared.memory.limit = server.shared.connections, 100
     _, writer = await asyncio.open_connection("127.0.0.1", server.port, limit=1)
     writer.write(b"".join(request(12, "a", number) for number in range(50)))
-    await until(lambda: connections and not next(iter(connections.values()))._may_write)
+    await spin_until(lambda: connections and not next(iter(connections.values()))._may_write)
     passes(server, STALLED_S + 1)
-    await until(lambda: not connections)
+    await spin_until(lambda: not connections)
     writer.close()

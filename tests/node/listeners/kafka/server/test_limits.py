@@ -20,7 +20,8 @@ from penstock.node.network import budget
 from penstock.node.process.counters import UNKNOWN_RACK
 from tests.floods.test_kafka import login, produce
 from tests.floods.test_kafka import request as written
-from tests.node.listeners.kafka.server.test_connection import Server, answer, large, request, server, until
+from tests.node.listeners.kafka.server.test_connection import Server, answer, large, request, server
+from tests.waiting import spin_until
 
 __all__ = ["server"]
 
@@ -32,7 +33,7 @@ async def sent(server: Server, data: bytes) -> AsyncIterator[SimpleNamespace]:
     """Connect, and send once the node knows the connection."""
     number = server.shared.opened + 1
     reader, writer = await asyncio.open_connection("127.0.0.1", server.port, limit=1024)
-    await until(lambda: number in server.shared.connections)
+    await spin_until(lambda: number in server.shared.connections)
     writer.write(data)
     try:
         yield SimpleNamespace(reader=reader, writer=writer, served=server.shared.connections[number])
@@ -41,7 +42,7 @@ async def sent(server: Server, data: bytes) -> AsyncIterator[SimpleNamespace]:
 
 
 async def has_ended(client: SimpleNamespace) -> None:
-    await until(lambda: client.served._phase is connection._CLOSED)
+    await spin_until(lambda: client.served._phase is connection._CLOSED)
 
 
 @pytest.fixture
@@ -60,7 +61,7 @@ def guarded(server: Server, monkeypatch) -> Server:
 async def test_a_strangers_request_is_as_large_as_its_mechanism_needs(guarded, mechanism, most):
     handshake = written("SaslHandshake", 1, mechanism=mechanism)
     async with sent(guarded, handshake + written("ApiVersions", 0, most - 10)) as client:
-        await until(lambda: client.served._stranger_requests == 2)
+        await spin_until(lambda: client.served._stranger_requests == 2)
         assert guarded.shared.budget.unauthenticated_bytes > most
         client.writer.write(struct.pack(">i", most + 1))
         await has_ended(client)
@@ -99,7 +100,7 @@ async def test_a_login_lifts_the_limits_also_for_what_was_sent_behind_it(guarded
 
     guarded.shared.services.access.authenticator = SimpleNamespace(by_password=by_password)
     async with sent(guarded, login("PLAIN", b"\0ada\0secret") + large("a")):
-        await until(lambda: guarded.begun)
+        await spin_until(lambda: guarded.begun)
         assert guarded.shared.budget.unauthenticated_bytes == 0
         assert guarded.shared.memory.used > len(large("a"))
 
@@ -114,10 +115,10 @@ async def test_a_request_waits_unparsed_for_a_turn_with_room_and_outlasts_its_co
 
     monkeypatch.setitem(connection.APIS, 0, APIS[0]._replace(handle=handle))
     async with sent(server, written("Produce", 3, acks=0) * 3) as client:
-        await until(lambda: turn.line)
+        await spin_until(lambda: turn.line)
         assert (begun, client.served._may_read) == ([], False)
         client.served._transport.abort()
-        await until(lambda: client.served._phase is connection._DRAINING)
+        await spin_until(lambda: client.served._phase is connection._DRAINING)
         turn._renew()
         await has_ended(client)
     assert begun == [0, 0, 0]
@@ -132,11 +133,11 @@ async def test_light_requests_pass_heavy_ones_that_wait(server, monkeypatch):
     monkeypatch.setitem(connection.APIS, 0, APIS[0]._replace(handle=handle))
     heavy.left_us = 0
     async with sent(server, produce("t", [b""] * LIGHT_ITEMS)):
-        await until(lambda: heavy._line)
+        await spin_until(lambda: heavy._line)
         async with sent(server, produce("t", [b""])):
-            await until(lambda: begun == [1])
+            await spin_until(lambda: begun == [1])
         heavy.spend(0)
-        await until(lambda: begun == [1, LIGHT_ITEMS])
+        await spin_until(lambda: begun == [1, LIGHT_ITEMS])
 
 
 async def test_a_request_with_too_many_items_ends_the_connection(server):
@@ -151,7 +152,7 @@ async def test_a_request_with_too_many_items_ends_the_connection(server):
 async def test_a_request_must_arrive_at_some_pace(server, arriving_s, silent_s, ends):
     async with sent(server, produce("t", [bytes(1 << 20)])[:100]) as client:
         served = client.served
-        await until(lambda: served._held)
+        await spin_until(lambda: served._held)
         served._frames._filled, served._arriving_s = 300 << 10, arriving_s
         served.used_s -= silent_s
         served._resumed_s = served.used_s
@@ -174,18 +175,18 @@ async def test_unread_responses_have_a_sum(talkative, monkeypatch):
     monkeypatch.setattr(connection, "MAX_RESPONSES_BYTES", 48 << 20)
     responses = talkative.shared.limits.responses
     async with sent(talkative, request(12, "a")) as first:
-        await until(lambda: responses.used)
+        await spin_until(lambda: responses.used)
         async with sent(talkative, request(12, "b")) as second:
             await has_ended(first)
             await second.reader.readexactly(8 + (32 << 20))
-            await until(lambda: not responses.used)
+            await spin_until(lambda: not responses.used)
 
 
 async def test_when_memory_for_responses_is_short_only_who_takes_nothing_is_dropped(talkative, monkeypatch):
     monkeypatch.setattr(listener, "SHORT_RESPONSE_BYTES", 0)
     shared, now_s = talkative.shared, asyncio.get_running_loop().time()
     async with sent(talkative, request(12, "a")) as silent, sent(talkative, request(12, "b")) as slow:
-        await until(lambda: len(shared.blocked) == 2)
+        await spin_until(lambda: len(shared.blocked) == 2)
         await slow.reader.readexactly(12 << 20)
         silent.served._unread = 0  # what the sockets' buffers have taken meanwhile is no progress
         listener.close_unread(shared, now_s + 100 * STALLED_S)
@@ -215,11 +216,11 @@ def long_poll(partitions: int) -> bytes:
 async def test_a_fetch_that_waits_takes_no_memory_of_producers_and_keeps_its_connection(empty):
     empty.shared.memory.limit = 1000
     async with sent(empty, long_poll(1000)) as client:
-        await until(lambda: client.served.info.on_next)
+        await spin_until(lambda: client.served.info.on_next)
         assert empty.shared.memory.used == 0
         assert client.served.stalled_s(client.served.used_s + 2 * STALLED_S) == 0
         client.writer.write(VERSIONS)
-        await until(lambda: not empty.shared.limits.polls.used)
+        await spin_until(lambda: not empty.shared.limits.polls.used)
 
 
 async def test_a_fetch_without_room_to_wait_is_answered_and_its_connection_rests(empty, monkeypatch):
@@ -228,7 +229,7 @@ async def test_a_fetch_without_room_to_wait_is_answered_and_its_connection_rests
     monkeypatch.setattr(fetch, "MAX_REST_S", 600.0)
     async with sent(empty, long_poll(1000)) as wide, sent(empty, long_poll(1)) as narrow:
         await wide.reader.readexactly(int.from_bytes(await wide.reader.readexactly(4), "big"))
-        await until(lambda: narrow.served.info.on_next)
+        await spin_until(lambda: narrow.served.info.on_next)
         assert (wide.served._may_read, empty.shared.memory.used) == (False, 0)
         wide.writer.write(VERSIONS)
         wide.served._pause.cancel()
@@ -238,7 +239,7 @@ async def test_a_fetch_without_room_to_wait_is_answered_and_its_connection_rests
 
 async def test_a_connection_with_unread_responses_is_not_passed_on_and_stops_counting(talkative):
     async with sent(talkative, request(12, "a")) as client:
-        await until(lambda: talkative.shared.blocked)
+        await spin_until(lambda: talkative.shared.blocked)
         client.writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
         await has_ended(client)
     assert (talkative.shared.blocked, talkative.passed_on) == ({}, [])
