@@ -29,7 +29,6 @@ from penstock.storage.types import (
     LOWEST_PRODUCER_ID,
     NO_EPOCH,
     BatchSummary,
-    EpochEnd,
     EpochStart,
     LogBatch,
     LogState,
@@ -198,37 +197,11 @@ class Log:
         with self._snapshot() as snapshot:
             return self._size_from(snapshot, max(snapshot.state.cleaned_offset, snapshot.state.first_offset))
 
-    def end_of_epoch(self, leader_epoch: int) -> EpochEnd | None:
-        """Return the log's largest epoch that is not above `leader_epoch`, and where it ends (KIP-279).
-
-        Return None if there is no such epoch.
-        """
-        with self._snapshot() as snapshot:
-            end, epochs = snapshot.state.log_end_offset, self._epochs(snapshot)
-        for epoch in reversed(epochs):
-            if epoch.leader_epoch <= leader_epoch:
-                return EpochEnd(epoch.leader_epoch, end)
-            end = epoch.start_offset
-        return None
-
     def epochs(self) -> list[EpochStart]:
         """Return all epochs of which the log has records, and the epoch of the last record before its start, in
         order."""
         with self._snapshot() as snapshot:
             return self._epochs(snapshot)
-
-    def epoch_at(self, offset: int) -> int:
-        """Return the leader epoch of the record at `offset`, or NO_EPOCH if it is not known."""
-        found = NO_EPOCH
-        for epoch in self.epochs():
-            if epoch.start_offset > offset:
-                break
-            found = epoch.leader_epoch
-        return found
-
-    def epoch_start(self, leader_epoch: int) -> int | None:
-        """Return the first offset of the epoch."""
-        return next((epoch.start_offset for epoch in self.epochs() if epoch.leader_epoch == leader_epoch), None)
 
     def producer(self, producer_id: int) -> ProducerState | None:
         """Return what the log knows about an idempotent producer."""

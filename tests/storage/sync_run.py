@@ -14,7 +14,7 @@ from pathlib import Path
 
 from penstock.chaos.shims.faulty_disk import FOREVER, VARIABLE, FaultyDisk
 from penstock.storage import CommitFailedError, Committer, Store, Truncate
-from penstock.storage.integrity import check_integrity
+from tests.storage.integrity import check_integrity
 from tests.storage.support import append, batch, done, formatted, new_log, new_store, options, settle
 
 SENT = [batch(at, value=bytes([at]) * 100_000) for at in range(3)]

@@ -22,7 +22,7 @@ from penstock.storage import (
     Store,
     Truncate,
 )
-from penstock.storage.integrity import row_counts
+from tests.storage.integrity import row_counts
 from tests.storage.support import append, batch, commit, done, key, new_log, new_store, settle
 
 

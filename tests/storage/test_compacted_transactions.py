@@ -21,9 +21,9 @@ from penstock.storage import (
     Truncate,
 )
 from penstock.storage.compaction import CompactionParameters, CompactionRun, CompactionSummary
-from penstock.storage.integrity import check_integrity
 from penstock.storage.log import Log
 from penstock.v1 import record_pb2
+from tests.storage.integrity import check_integrity
 from tests.storage.support import append, batch, done, new_log, new_store
 from tests.storage.test_transactions import ended, rows, written
 

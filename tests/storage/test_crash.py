@@ -10,10 +10,10 @@ from pathlib import Path
 from penstock.protocol.batch import ProducerStamp
 from penstock.protocol.batch import read as read_records
 from penstock.storage import Committer, Store
-from penstock.storage.integrity import check_integrity
 from penstock.storage.producers import ProducerBatch
 from penstock.v1 import record_pb2
 from tests.storage.crash_run import LOGS
+from tests.storage.integrity import check_integrity
 from tests.storage.support import append, batch, formatted, key, options
 
 ROOT = Path(__file__).parents[2]

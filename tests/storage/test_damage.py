@@ -30,7 +30,6 @@ from penstock.storage import (
     Truncate,
 )
 from penstock.storage.directory import DATA_FILE, JOURNAL_FILE, LOCK_FILE, SEGMENTS
-from penstock.storage.integrity import check_integrity
 from penstock.storage.journal import ALIGN
 from penstock.storage.layout import (
     LOCAL,
@@ -41,6 +40,7 @@ from penstock.storage.layout import (
 )
 from penstock.storage.snapshots import LogSnapshotSource
 from tests.storage.damage_run import written
+from tests.storage.integrity import check_integrity
 from tests.storage.support import append, batch, commit, done, new_log, new_store, options, settle
 
 SEED = 7

@@ -6,7 +6,7 @@ import pytest
 
 from penstock.protocol.batch import ProducerStamp, request_stamp
 from penstock.storage import Committer, ExpireProducers, Log, Store, write_group
-from penstock.storage.integrity import check_integrity, row_counts
+from tests.storage.integrity import check_integrity, row_counts
 from tests.storage.support import append, batch, done, new_log, new_store, options, settle
 
 ROWS = 8

@@ -32,8 +32,8 @@ from penstock.storage import (
     blocks,
 )
 from penstock.storage.commit import RELEASE_MS
-from penstock.storage.integrity import check_integrity, row_counts
 from penstock.storage.types import BatchSummary
+from tests.storage.integrity import check_integrity, row_counts
 from tests.storage.support import (
     append,
     batch,

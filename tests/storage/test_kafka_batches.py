@@ -8,8 +8,8 @@ import pytest
 
 from penstock.protocol.batch import ProducerStamp
 from penstock.storage import Append, Store, Truncate
-from penstock.storage.integrity import check_integrity
 from penstock.v1 import common_pb2
+from tests.storage.integrity import check_integrity
 from tests.storage.support import as_kafka, batch, done, new_log, new_store, options, settle
 
 APPEND = common_pb2.TIMESTAMP_TYPE_APPEND

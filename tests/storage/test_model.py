@@ -42,7 +42,6 @@ from penstock.storage.compaction import (
     CompactionSummary,
 )
 from penstock.storage.errors import StaleCompactionError
-from penstock.storage.integrity import check_integrity
 from penstock.storage.layout import BATCH_ROW_BYTES, DATABASES
 from penstock.storage.log import Log
 from penstock.storage.producers import ProducerBatch, ProducerState
@@ -64,6 +63,8 @@ from penstock.storage.writes import (
     Write,
 )
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND, TIMESTAMP_TYPE_CREATE
+from tests.storage.epochs import end_of_epoch, epoch_at, epoch_start
+from tests.storage.integrity import check_integrity
 from tests.storage.model import ModelLog, ModelRecord
 from tests.storage.support import as_kafka, batch, crash_at_commit, formatted, key, options, use_small_limits
 from tests.storage.test_transactions import ended
@@ -727,17 +728,17 @@ def check_reads(log: Log, model: ModelLog) -> None:
 def check_epochs(log: Log, model: ModelLog) -> None:
     for asked in range(-1, model.last_epoch + 2):
         expected = model.end_of_epoch(asked)
-        found = log.end_of_epoch(asked)
+        found = end_of_epoch(log, asked)
         if expected is not None and expected.end_offset <= model.first and expected.leader_epoch < model.last_epoch:
             assert found in {None, expected}  # may be forgotten: none of its records is left
         else:
             assert found == expected
     for epoch in model.epochs():
         if epoch.start_offset >= model.first:
-            assert log.epoch_start(epoch.leader_epoch) == epoch.start_offset
+            assert epoch_start(log, epoch.leader_epoch) == epoch.start_offset
     for epoch, found in groupby(model.batches, lambda b: b.leader_epoch):
         first, *_, last = [offset for b in found for offset in (b.base_offset, b.last_offset)]
-        assert log.epoch_at(first) == log.epoch_at(last) == epoch
+        assert epoch_at(log, first) == epoch_at(log, last) == epoch
 
 
 @pytest.mark.parametrize("examples", [15, pytest.param(200, marks=pytest.mark.long)])

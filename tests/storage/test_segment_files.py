@@ -12,9 +12,9 @@ import pytest
 from penstock.storage import Committer, DamagedStoreError, StorageError, Store, Truncate
 from penstock.storage.blocks import INLINE, BlockIndexEntry, EncodedBlock
 from penstock.storage.errors import SegmentGoneError
-from penstock.storage.integrity import check_integrity
 from penstock.storage.lmdb_pages import LmdbPageReader
 from penstock.storage.segment_files import SegmentFiles
+from tests.storage.integrity import check_integrity
 from tests.storage.support import append, batch, done, error_of, formatted, new_log, new_store, options, settle
 from tests.systems.pages import PAGE
 

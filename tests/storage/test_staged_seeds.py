@@ -20,9 +20,9 @@ from penstock.storage import (
     Write,
 )
 from penstock.storage import log as log_module
-from penstock.storage.integrity import check_integrity, row_counts
 from penstock.storage.producers import ProducerBatch, ProducerState
 from penstock.storage.types import LOWEST_PRODUCER_ID
+from tests.storage.integrity import check_integrity, row_counts
 from tests.storage.support import append, batch, commit, crash_at_commit, done, new_log, new_store, options, settle
 
 SEED = ReplicaSeed(50, (), ())

@@ -37,7 +37,7 @@ from penstock.storage import (
 )
 from penstock.storage.compaction import CompactionParameters
 from penstock.storage.errors import OffsetAboveEndError, OffsetBelowStartError
-from penstock.storage.integrity import check_integrity
+from tests.storage.integrity import check_integrity
 from tests.storage.support import batch, key, new_log, new_store, use_small_limits
 
 ROUNDS = int(os.environ.get("THREAD_ROUNDS", "120"))

@@ -23,8 +23,8 @@ from penstock.storage import (
     layout,
 )
 from penstock.storage.commit import Committer
-from penstock.storage.integrity import check_integrity
 from penstock.storage.producers import ACCEPT, SequenceRefusal, check
+from tests.storage.integrity import check_integrity
 from tests.storage.support import append, batch, done, new_log, new_store, options, settle
 
 

@@ -11,7 +11,6 @@ from penstock.node.partitions.repair.repairer import Repairer
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from penstock.storage import Committer, DamagedStoreError, DropLog, Repair, ResetLog
-from penstock.storage.integrity import check_integrity
 from tests.simulation.cluster import kept
 from tests.simulation.cluster.world import World
 from tests.simulation.damage import fairness
@@ -19,6 +18,7 @@ from tests.simulation.damage.disks import DamagedMachine, WrittenBlocks
 from tests.simulation.damage.faults import DamageFaults
 from tests.simulation.damage.operators import HealthWatcher
 from tests.simulation.damage.plan import scene_of
+from tests.storage.integrity import check_integrity
 from tests.violation import Violation
 
 CHECK_INTERVAL_MS = 3_000

@@ -18,13 +18,14 @@ from penstock.node.coordinators.group.membership.shell import GroupMembershipMan
 from penstock.node.listeners.kafka.api import ConnectionState, DisconnectError, HandlerState, RequestContext
 from penstock.node.listeners.kafka.authorization import open_permissions
 from penstock.node.listeners.kafka.groups import classic_apis, consumer_apis
-from penstock.node.listeners.kafka.groups.consumer_protocol import read_assignment, read_subscription
+from penstock.node.listeners.kafka.groups.consumer_protocol import read_subscription
 from penstock.node.process.clock import monotonic_ms
 from penstock.node.settings.config import NodeLimits
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 from tests.node.coordinators.group.membership.metadata import alter, group_of, leadership, metadata, move_leadership
 from tests.node.coordinators.group.membership.stand import Offsets
+from tests.node.listeners.kafka.groups.assignments import read_assignment
 from tests.simulation.kernel.loop import SimLoop
 
 APIS = {f"{api.name}Request": api for api in (*classic_apis.APIS, *consumer_apis.APIS)}

@@ -9,7 +9,6 @@ import uuid
 from dataclasses import dataclass
 
 from penstock.node.listeners.kafka.errors import ErrorCode
-from penstock.node.listeners.kafka.groups.consumer_protocol import read_assignment
 from penstock.node.listeners.kafka.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     TopicPartitions,
@@ -26,6 +25,7 @@ from penstock.node.listeners.kafka.messages.sync_group import SyncGroupRequest
 from penstock.node.listeners.kafka.wire import WriteBuffer
 from penstock.node.process.clock import wait_with_timeout
 from tests.node.coordinators.group.membership.metadata import GROUP
+from tests.node.listeners.kafka.groups.assignments import read_assignment
 from tests.simulation.kernel.loop import SimLoop
 from tests.simulation.members.nodes import DisconnectedError, Socket, spawn
 from tests.violation import Violation

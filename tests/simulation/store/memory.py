@@ -16,7 +16,6 @@ from typing import NamedTuple, TypeVar
 from penstock.storage import (
     BatchSummary,
     DamagedStoreError,
-    EpochEnd,
     EpochStart,
     Log,
     LogBatch,
@@ -104,7 +103,7 @@ class Image(NamedTuple):
 
 
 class MemoryLog(Log):
-    """A partition's log. A Log, because writes and outcomes name those; `epoch_at` and `epoch_start` are that one's."""
+    """A partition's log. It is a Log, because writes and outcomes name those."""
 
     __slots__ = ("_store", "row")
 
@@ -152,16 +151,6 @@ class MemoryLog(Log):
         found = self.read(start, end, max_bytes)
         places = [(batch.header.producer_id, batch.base_offset) for batch in found if batch.header.transactional]
         return found, self.aborted(places)
-
-    def end_of_epoch(self, leader_epoch: int) -> EpochEnd | None:
-        """See Log."""
-        row = self._present()
-        end = row.state.log_end_offset
-        for epoch in reversed(row.epochs):
-            if epoch.leader_epoch <= leader_epoch:
-                return EpochEnd(epoch.leader_epoch, end)
-            end = epoch.start_offset
-        return None
 
     def epochs(self) -> list[EpochStart]:
         """See Log."""

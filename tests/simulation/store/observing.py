@@ -10,6 +10,7 @@ from penstock.storage import (
 )
 from penstock.storage.compaction import CompactionParameters, CompactionRun, CompactionStep, CompactionSummary
 from penstock.storage.layout import offset_key, unpack_whole
+from tests.storage.epochs import end_of_epoch, epoch_at, epoch_start
 
 PRODUCERS = [0, 1, 2**62, -2, -(2**63)]
 Planned = list[CompactionStep | CompactionSummary]
@@ -36,9 +37,9 @@ def observe_log(log: Log, rng: random.Random) -> list[object]:
         lambda: log.summaries(places[0], places[2], 1_000),
         lambda: stored_rows(log, places[0], places[2], 2**40),
         lambda: [log.producer(producer_id) for producer_id in PRODUCERS],
-        lambda: [log.end_of_epoch(epoch) for epoch in range(-1, state.acted_epoch + 2)],
-        lambda: [log.epoch_start(epoch) for epoch in range(-1, state.acted_epoch + 2)],
-        lambda: [log.epoch_at(offset) for offset in offsets],
+        lambda: [end_of_epoch(log, epoch) for epoch in range(-1, state.acted_epoch + 2)],
+        lambda: [epoch_start(log, epoch) for epoch in range(-1, state.acted_epoch + 2)],
+        lambda: [epoch_at(log, offset) for offset in offsets],
         lambda: sorted(log.open_transactions()),
         log.stable_offset,
         log.tombstones_since_ms,

@@ -56,6 +56,7 @@ from tests.simulation.store.disk import Disk, PowerLoss
 from tests.simulation.store.lmdb_disk import LmdbDisk
 from tests.simulation.store.lockstep import CLUSTER, NODE, Lockstep
 from tests.simulation.store.memory_disk import MAX_UNSYNCED, MemoryDisk
+from tests.storage.epochs import end_of_epoch
 from tests.storage.support import batch, key, use_small_limits
 
 SHARED_MEMORY = Path("/dev/shm")
@@ -378,8 +379,8 @@ def test_rule_14_a_seed_says_what_came_before_the_start(node: Node) -> None:
     copy = node.log(2)
     assert copy.replica_seed() == seed
     assert (copy.state.log_start_offset, copy.state.log_end_offset, copy.state.last_epoch) == (4, 4, 2)
-    assert copy.end_of_epoch(2) == EpochEnd(2, 4)
-    assert copy.end_of_epoch(1) is None
+    assert end_of_epoch(copy, 2) == EpochEnd(2, 4)
+    assert end_of_epoch(copy, 1) is None
 
 
 def written(offset: int, epoch: int, sequence: int, producer_id: int = 7) -> LogBatch:

@@ -53,7 +53,6 @@ from penstock.storage.block_index import AT_LATEST_MS, SOON_MS
 from penstock.storage.directory import DATA_FILE, SEGMENTS
 from penstock.storage.disk_space import DiskSpaceState
 from penstock.storage.env import DURABILITIES, StoreEnvironment
-from penstock.storage.integrity import check_integrity, row_counts
 from penstock.storage.journal import ALIGN
 from penstock.storage.legacy import LEGACY_FILE
 from penstock.storage.lmdb_pages import LmdbPageReader
@@ -66,6 +65,7 @@ from tests.simulation.store.lmdb_disk import TMPFS, copy_of, format_store, open_
 from tests.simulation.store.observing import answer, observe
 from tests.simulation.store.plan import Action, in_small, plan_of, writes_of
 from tests.simulation.store.volume import ENDS, STEPS, Ended, Volume
+from tests.storage.integrity import check_integrity, row_counts
 from tests.storage.old_format import turn_old
 from tests.violation import Violation
 

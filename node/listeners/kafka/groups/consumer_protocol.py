@@ -66,12 +66,6 @@ def read_subscription(data: bytes) -> ConsumerProtocolSubscription:
     return CONSUMER_PROTOCOL_SUBSCRIPTION.read_within(MAX_ITEMS, 0, memoryview(data), _VERSION.size)[0]
 
 
-def read_assignment(data: bytes) -> dict[str, list[int]]:
-    """Return the partitions of an assignment. Raises KafkaDecodeError."""
-    message = CONSUMER_PROTOCOL_ASSIGNMENT.read(_version(data), memoryview(data), _VERSION.size)
-    return {topic: list(partitions) for topic, partitions in message.assigned_partitions}
-
-
 def write_subscription(topics: Iterable[str], owned: Partitions) -> bytes:
     """Return a subscription's bytes."""
     message = ConsumerProtocolSubscription(list(topics), owned_partitions=[Owned(*one) for one in owned.items()])

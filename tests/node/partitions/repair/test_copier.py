@@ -31,7 +31,6 @@ from penstock.storage import (
 )
 from penstock.storage.blocks import INLINE
 from penstock.storage.directory import DATA_FILE
-from penstock.storage.integrity import check_integrity
 from penstock.storage.layout import damaged
 from penstock.storage.legacy import LEGACY_FILE
 from penstock.storage.lmdb_pages import LmdbPageReader
@@ -39,6 +38,7 @@ from penstock.storage.repair import ranges_in, read_range
 from penstock.storage.segment_files import DENIED
 from tests.mutation import Edit
 from tests.node.partitions.repair.replicas import History, Replica, table
+from tests.storage.integrity import check_integrity
 from tests.storage.old_format import turn_old
 from tests.storage.support import append, batch, commit, done, error_of, new_log, settle, use_small_limits
 

@@ -13,8 +13,8 @@ from penstock.node.partitions.replication.shell import RetentionPause
 from penstock.node.partitions.replication.wire import SEED_CREDIT
 from penstock.protocol.batch import request_stamp
 from penstock.storage import Log, ResetLog, SeedPortion, StageSeed, StorageError, Write
-from penstock.storage.integrity import row_counts
 from tests.node.partitions.replication.cluster import KEY, NODES, TestCluster, request_of, send
+from tests.storage.integrity import row_counts
 from tests.waiting import until
 
 IDS = 12

@@ -20,11 +20,7 @@ from penstock.node.listeners.kafka.groups.classic_apis import (
     sync_group,
 )
 from penstock.node.listeners.kafka.groups.consumer_apis import consumer_group_heartbeat
-from penstock.node.listeners.kafka.groups.consumer_protocol import (
-    MAX_METADATA_BYTES,
-    read_assignment,
-    write_subscription,
-)
+from penstock.node.listeners.kafka.groups.consumer_protocol import MAX_METADATA_BYTES, write_subscription
 from penstock.node.listeners.kafka.groups.members import KafkaGroupMembers
 from penstock.node.listeners.kafka.groups.offset_apis import offset_commit, offset_delete, offset_fetch
 from penstock.node.listeners.kafka.messages.consumer_group_heartbeat import (
@@ -62,6 +58,7 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import GroupPartition
 from tests.node.coordinators.group.membership.metadata import GROUP, leadership, metadata, move_leadership, parts
 from tests.node.coordinators.group.membership.stand import Stand, turns
+from tests.node.listeners.kafka.groups.assignments import read_assignment
 
 RANGE = JoinGroupRequestProtocol("range", write_subscription(["t"], {}))
 JOIN = JoinGroupRequest(GROUP, 10_000, 60_000, "", None, "consumer", [RANGE])

@@ -3,12 +3,12 @@
 import pytest
 
 from penstock.node.listeners.kafka.groups.consumer_protocol import (
-    read_assignment,
     read_subscription,
     write_assignment,
     write_subscription,
 )
 from penstock.node.listeners.kafka.wire import KafkaDecodeError
+from tests.node.listeners.kafka.groups.assignments import read_assignment
 
 TOPICS = b"\0\0\0\x02\0\x01t\0\x01u\0\0\0\x01x"
 OWNED = b"\0\0\0\x01\0\x01t\0\0\0\x02\0\0\0\0\0\0\0\x02"
