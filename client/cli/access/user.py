@@ -18,7 +18,7 @@ from penstock.client import (
     UserDescription,
 )
 from penstock.client.checks import invalid
-from penstock.client.cli.common.arguments import confirm, each, finish, with_errors
+from penstock.client.cli.common.arguments import confirm, delete_each, each, finish, with_errors
 from penstock.client.cli.common.output import EXIT_OK, OutputTable, ask, say, show
 from penstock.client.cli.common.times import time_text
 from penstock.client.cli.settings import Format, Settings, command
@@ -336,21 +336,13 @@ def delete(
         confirm(settings, f"Delete {', '.join(wanted)}? Programs that use their tokens lose their access at once.")
 
     async def once(admin: Admin) -> int:
-        deleted: list[str] = []
-
-        async def remove(name: str) -> None:
-            try:
-                await _delete(admin, name, dry_run=settings.dry_run)
-            except UnknownUserError:
-                if not if_exists:
-                    raise
-            else:
-                deleted.append(name)
-
-        errors = await each(wanted, remove)
-        verb = "could be deleted" if settings.dry_run else "deleted"
-        document = {"deleted": [] if settings.dry_run else deleted, "dry_run": settings.dry_run}
-        show(settings, with_errors(document, errors), *(f"user {name} {verb}" for name in deleted))
+        deleted, errors = await delete_each(
+            settings,
+            wanted,
+            lambda name: _delete(admin, name, dry_run=settings.dry_run),
+            ignored=(UnknownUserError,) if if_exists else (),
+            label=lambda name: f"user {name}",
+        )
         for name in [name for name in deleted if await admin.list_acls(AclFilter(principal=f"User:{name}"))]:
             say(f"the ACLs of {name} stay; `{command_line('penstock acl remove', name)}` removes them")
         return finish(settings, errors)

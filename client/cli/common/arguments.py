@@ -6,12 +6,13 @@ Each name of a list is processed separately and has its own error.
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Annotated, Any
 
 import typer
 
 from penstock.client import PenstockError
-from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, error_document, say
+from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, error_document, say, show
 from penstock.client.cli.settings import Settings
 
 ACKS = {"none": "none", "0": "none", "leader": "leader", "1": "leader", "all": "all", "-1": "all"}
@@ -65,6 +66,32 @@ async def each(
     if errors and len(names) == 1:
         raise next(iter(errors.values()))
     return errors
+
+
+async def delete_each(
+    settings: Settings,
+    names: Sequence[str],
+    delete: Callable[[str], Awaitable[object]],
+    *,
+    ignored: tuple[type[PenstockError], ...],
+    label: Callable[[str], str],
+) -> tuple[list[str], dict[str, PenstockError]]:
+    """Call `delete` for each name, and show what was deleted. Returns those names, and the errors for `finish`.
+
+    A name that fails with one of the `ignored` errors is left out. `label` gives the words for a name, as "topic a".
+    """
+    deleted: list[str] = []
+
+    async def one(name: str) -> None:
+        with suppress(*ignored):
+            await delete(name)
+            deleted.append(name)
+
+    errors = await each(names, one)
+    verb = "could be deleted" if settings.dry_run else "deleted"
+    document = {"deleted": [] if settings.dry_run else deleted, "dry_run": settings.dry_run}
+    show(settings, with_errors(document, errors), *(f"{label(name)} {verb}" for name in deleted))
+    return deleted, errors
 
 
 def with_errors(document: dict[str, Any], errors: Mapping[str, PenstockError]) -> dict[str, Any]:

@@ -24,7 +24,7 @@ from penstock.client import (
     UnknownGroupError,
 )
 from penstock.client.admin.groups import GroupState
-from penstock.client.cli.common.arguments import confirm, each, finish, with_errors
+from penstock.client.cli.common.arguments import confirm, delete_each, each, finish, with_errors
 from penstock.client.cli.common.output import EXIT_FAILED, EXIT_OK, Cell, OutputTable, ask, say, show
 from penstock.client.cli.common.times import parse_time, place_option, time_text
 from penstock.client.cli.groups.group_text import (
@@ -186,21 +186,13 @@ def delete(
         confirm(settings, f"Delete {', '.join(wanted)} with all committed offsets?")
 
     async def once(admin: Admin) -> int:
-        deleted: list[str] = []
-
-        async def remove(name: str) -> None:
-            try:
-                await admin.delete_group(name, validate_only=settings.dry_run)
-            except UnknownGroupError:
-                if not if_exists:
-                    raise
-            else:
-                deleted.append(name)
-
-        errors = await each(wanted, remove)
-        verb = "could be deleted" if settings.dry_run else "deleted"
-        document = {"deleted": [] if settings.dry_run else deleted, "dry_run": settings.dry_run}
-        show(settings, with_errors(document, errors), *(f"group {name} {verb}" for name in deleted))
+        _, errors = await delete_each(
+            settings,
+            wanted,
+            lambda name: admin.delete_group(name, validate_only=settings.dry_run),
+            ignored=(UnknownGroupError,) if if_exists else (),
+            label=lambda name: f"group {name}",
+        )
         return finish(settings, errors)
 
     return ask(settings, once)

@@ -14,7 +14,7 @@ from penstock.client import (
     QueueSettings,
     UnknownQueueError,
 )
-from penstock.client.cli.common.arguments import confirm, confirm_on_terminal, each, finish, with_errors
+from penstock.client.cli.common.arguments import confirm, confirm_on_terminal, delete_each, each, finish, with_errors
 from penstock.client.cli.common.output import EXIT_OK, OutputTable, ask, say, show
 from penstock.client.cli.common.times import parse_duration
 from penstock.client.cli.queues.queue_text import (
@@ -342,21 +342,13 @@ def delete(
         confirm(settings, f"{RECORDS_MAY_GO} Delete {named}, and forget which jobs are done?")
 
     async def once(admin: Admin) -> int:
-        deleted: list[str] = []
-
-        async def remove(name: str) -> None:
-            try:
-                await admin.delete_queue(name, force=force, validate_only=settings.dry_run)
-            except UnknownQueueError:
-                if not if_exists:
-                    raise
-            else:
-                deleted.append(name)
-
-        errors = await each(wanted, remove)
-        verb = "could be deleted" if settings.dry_run else "deleted"
-        document = {"deleted": [] if settings.dry_run else deleted, "dry_run": settings.dry_run}
-        show(settings, with_errors(document, errors), *(f"queue {printable(name)} {verb}" for name in deleted))
+        _, errors = await delete_each(
+            settings,
+            wanted,
+            lambda name: admin.delete_queue(name, force=force, validate_only=settings.dry_run),
+            ignored=(UnknownQueueError,) if if_exists else (),
+            label=lambda name: f"queue {printable(name)}",
+        )
         return finish(settings, errors)
 
     return ask_about_queues(settings, once)

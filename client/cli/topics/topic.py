@@ -25,6 +25,7 @@ from penstock.client.cli.common.arguments import (
     TopicsOption,
     confirm,
     confirm_on_terminal,
+    delete_each,
     each,
     finish,
     one_topic,
@@ -375,21 +376,13 @@ def delete(
         confirm(settings, f"Delete {', '.join(wanted)} with all records?")
 
     async def once(admin: Admin) -> int:
-        deleted: list[str] = []
-
-        async def remove(name: str) -> None:
-            try:
-                await admin.delete_topic(name, validate_only=settings.dry_run)
-            except UnknownTopicError:
-                if not if_exists:
-                    raise
-            else:
-                deleted.append(name)
-
-        errors = await each(wanted, remove)
-        verb = "could be deleted" if settings.dry_run else "deleted"
-        document = {"deleted": [] if settings.dry_run else deleted, "dry_run": settings.dry_run}
-        show(settings, with_errors(document, errors), *(f"topic {name} {verb}" for name in deleted))
+        _, errors = await delete_each(
+            settings,
+            wanted,
+            lambda name: admin.delete_topic(name, validate_only=settings.dry_run),
+            ignored=(UnknownTopicError,) if if_exists else (),
+            label=lambda name: f"topic {name}",
+        )
         return finish(settings, errors)
 
     return ask(settings, once)
