@@ -141,7 +141,7 @@ def test_the_quick_form_is_planned_within_its_time_for_the_systems_of_the_aims()
     assert Estimate(planned, short=True).left_s < 9.5 * 60
     names = {turn.system: {w.name for w in turn.workloads} for turn in planned}
     assert [system for system in names if "commits-500" in names[system]] == ["penstock-kafka", "kafka-synced"]
-    assert [system for system in names if not {"senders-128", "producers-50"} <= names[system]] == ["limit"]
+    assert [system for system in names if not {"senders-128-keys", "producers-50"} <= names[system]] == ["limit"]
     assert [system for system in names if "parallel-1000" in names[system]] == ["penstock", "limit"]
 
 
