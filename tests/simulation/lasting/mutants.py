@@ -22,6 +22,7 @@ from tests.simulation.lasting.world import LastingWorld
 WORLDS = "tests.simulation.lasting"
 TRIES = 5
 """So many worlds with the kind of fault are tried."""
+ANY_DEMAND = "any demand"
 
 
 @dataclass(frozen=True)
@@ -43,7 +44,9 @@ def _mutant(name: str, demand: str, what: str, first_seed: int, *patches: Patch)
         return run(seed).failure if KINDS[seed % len(KINDS)] == KINDS[first_seed % len(KINDS)] else None
 
     budget = TRIES * len(KINDS)
-    return Mutant(name, demand, what, patches, worlds=worlds, budget=budget, first_seed=first_seed, shows=(demand,))
+    return Mutant(
+        name, demand or ANY_DEMAND, what, patches, worlds=worlds, budget=budget, first_seed=first_seed, shows=(demand,)
+    )
 
 
 _report = ClusterHealthReporter.report
@@ -62,7 +65,9 @@ async def _never_healthy(_):
 
 
 def _scripted(name, demand, what, plan, patch, watch_s=SHORT_S):
-    return Mutant(name, demand, what, (patch,), worlds=ScriptedWorlds(plan, watch_s), budget=TRIES, shows=(demand,))
+    return Mutant(
+        name, demand or ANY_DEMAND, what, (patch,), worlds=ScriptedWorlds(plan, watch_s), budget=TRIES, shows=(demand,)
+    )
 
 
 def _into(kind, role, peers=(0, 1)):
