@@ -427,7 +427,7 @@ _ALL: tuple[Scenario, ...] = (
     Scenario("control", "no faults: everything must be acknowledged", Profile({}), 60.0, _PATIENT, tail_s=0.0),
     Scenario(
         "combined",
-        "every fault that this machine can do, also two at once, under every workload",
+        "faults of processes, membership, links, disks, clocks and groups, also two at once, under a mixed load",
         Profile(dict.fromkeys(_EVERYTHING, 1.0), (3.0, 9.0), quiet_s=(7.0, 11.0), warm_up_s=10.0, overlap=0.4),
         900.0,
         replace(dropping(MIXED), members=GROUPS),
