@@ -3,7 +3,10 @@
 # The image, built with deploy/docker/Dockerfile.
 image:
   repository: penstock
-  tag: "" # the chart's appVersion
+  # Default: the chart's appVersion. An older image must be at least 0.10.0 for `ipv6`, 0.12.0 for `mirror`, 0.16.0 for
+  # `outside`, and 0.17.0 for `tier` and `backup`. Before 0.16.0 it ignores the secret of `administrator`, and logs
+  # another token.
+  tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
@@ -19,7 +22,6 @@ clusterId: ""
 # after `helm install`. Set it if something else than helm applies the chart: 2026-01-31T12:00:00Z
 newClusterUntil: ""
 # With access control: the first user, who may do everything. Its token is in a secret, with the key `token`.
-# An image before version 0.16.0 ignores the secret, and logs another token.
 administrator: ""
 # Default: `helm install` makes NAME-administrator. Bring your own if something else than helm applies the chart.
 administratorSecret: ""
@@ -44,7 +46,7 @@ tls:
     secret: ""
     issuer: {}
 
-# Access from outside Kubernetes. Needs an image of version 0.16.0 or later.
+# Access from outside Kubernetes.
 outside:
   # One address for gRPC: Publish, Subscribe, queues and administration.
   enabled: false
@@ -149,7 +151,7 @@ serviceMonitor:
   tlsConfig: {} # with TLS, `ca` and `serverName` are there already
   relabelings: []
 
-# A mirror that copies another cluster into this one: docs/cli/mirror.md. Needs an image of version 0.12.0 or later.
+# A mirror that copies another cluster into this one: docs/cli/mirror.md.
 mirror:
   enabled: false
   # The source, as HOST:PORT,...: Kafka, or Penstock.
@@ -167,7 +169,7 @@ mirror:
     requests: {cpu: 500m, memory: 512Mi}
     limits: {memory: 1Gi}
 
-# Tiered storage: docs/operations/tiered-storage.md. This and `backup` need an image of version 0.17.0 or later.
+# Tiered storage: docs/operations/tiered-storage.md.
 tier:
   location: "" # s3://BUCKET/PREFIX, or a folder that extraVolumes and backup.extraVolumes share
   # A secret with the variables of docs/backup.md, such as AWS_ACCESS_KEY_ID. The nodes need only the right to read.
@@ -191,6 +193,6 @@ backup:
     requests: {cpu: 500m, memory: 512Mi}
     limits: {memory: 1Gi}
 
-# Listen on the pods' IPv6 addresses too. Needs an image of version 0.10.0 or later.
+# Listen on the pods' IPv6 addresses too.
 ipv6: false
 clusterDomain: cluster.local
