@@ -38,7 +38,7 @@ TOPIC_SETTINGS = {
     "confluent.key.schema.validation": True,
     "confluent.value.schema.validation": True,
 }
-"""Every setting of a topic, none with its default: those of the empty topic `settings`."""
+"""Every setting that a compacted topic can have, none with its default: those of the empty topic `settings`."""
 SCHEMA = '{"type":"record","name":"Order","fields":[{"name":"id","type":"long"}]}'
 
 
@@ -49,6 +49,8 @@ def fill(bootstrap: str, kafka: str) -> None:
             admin.create_topic(topic, partitions, 3)
         admin.create_topic("latest", 1, 3, {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0})
         admin.create_topic("settings", 1, 3, TOPIC_SETTINGS)
+        admin.create_topic("finished", 1, 3, {"finished_retention_ms": 60_000})
+        admin.set_copy_throttle(10_000_000)
         _write(bootstrap)
         _write_with_kafka(kafka)
         with blocking.Producer(bootstrap, compression="none") as producer:
@@ -150,6 +152,7 @@ def _metadata(admin: blocking.Admin) -> Iterator[tuple[str, Any]]:
         yield f"subject {subject.subject}", [subject.compatibility, schema.version, schema.id, schema.text]
     for user in admin.list_users():
         yield f"user {user.name}", [user.administrator, user.roles, user.passwords]
+    yield "copy throttle live", admin.describe_cluster().copy_bytes_per_second
     yield "acls", [[each.principal, each.operation, each.resource_name, each.prefixed] for each in admin.list_acls()]
     yield "quotas", [[each.user, each.client_id, dict(each.limits)] for each in admin.list_quotas()]
 

@@ -1,7 +1,7 @@
 """Data that the nodes of a release left when they were killed, and nodes of today that start on it.
 
 In a release's record, data.tar.xz holds the folder of a cluster of three nodes, with the holes in its files, and
-backup.tar.xz a backup of that cluster. data.json says what a reader must find (contents.py).
+backup.tar.xz a backup of that cluster, with its tiers. data.json says what a reader must find (contents.py).
 """
 
 import io
@@ -11,6 +11,7 @@ import sys
 import tarfile
 import tempfile
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,8 +20,8 @@ import cramjam
 from penstock.client.local.cluster import PENSTOCKD, DevCluster
 from penstock.client.local.plan import make_plan
 from penstock.client.local.ports import free_ports
-from tests.released import contents
-from tests.released.releases import FIRST, RECORDED
+from tests.released import contents, tier_contents
+from tests.released.releases import FIRST, RECORDED, SINCE_TIERS
 from tests.waiting import wait_until
 
 FOR_EVER_MS = 100 * 365 * 24 * 3600 * 1000
@@ -43,22 +44,27 @@ def leave(checkout: Path, record: Path) -> dict[str, Any]:
     nodes = [replace(node, kafka_port=port) for node, port in zip(plan.nodes, free_ports(3), strict=True)]
     released = ("env", f"PYTHONPATH={checkout}")
     with tempfile.TemporaryDirectory() as scratch:
-        cluster = DevCluster.create(Path(scratch, "dev"), replace(plan, nodes=tuple(nodes)), (*released, *PENSTOCKD))
+        location = str(Path(scratch, "backup"))
+        plan = replace(plan, nodes=tuple(nodes), tier_location=location)
+        cluster = DevCluster.create(Path(scratch, "dev"), plan, (*released, *PENSTOCKD))
+        backup = [*released, sys.executable, "-P", "-m", "penstock", "backup", "create", location, "--keep", "1"]
+        back_up = partial(subprocess.run, [*backup, "-b", cluster.bootstrap], check=True)
         try:
             cluster.start()
             cluster.wait_serving()
+            tier_contents.fill(cluster.bootstrap, back_up)
             contents.fill(cluster.bootstrap, cluster.bootstrap)
             wait_until(
                 lambda: all(segments(cluster, node_id) for node_id in cluster.node_ids), what="each store has a segment"
             )
             found = contents.describe(cluster.bootstrap)
-            backup = ["backup", "create", str(Path(scratch, "backup")), "-b", cluster.bootstrap]
-            subprocess.run([*released, sys.executable, "-P", "-m", "penstock", *backup], check=True)
+            back_up()
         finally:
             for node_id in cluster.node_ids:  # all at once: none sees another one end
                 cluster.signal(node_id, signal.SIGKILL)
             for node_id in cluster.node_ids:
                 cluster.kill(node_id)
+        cluster.save_plan(replace(cluster.plan, tier_location=""))  # it is a path of the machine that records
         _pack(Path(scratch, "dev"), record / "data.tar.xz")
         _pack(Path(scratch, "backup"), record / "backup.tar.xz")
     return found
@@ -92,7 +98,9 @@ def unpack(home: Path, release: str = FIRST) -> DevCluster:
     # The nodes know each other by the addresses that they had, and the offsets of the groups are older each day.
     moved = {node.node_id: node.peer for node in nodes}
     planned = tuple(replace(node, peer_override=moved) for node in nodes)
-    cluster.save_plan(replace(cluster.plan, nodes=planned, limits={"offsets_retention_ms": FOR_EVER_MS}))
+    location = str(unpack_backup(home, release)) if release in SINCE_TIERS else ""
+    limits = {"offsets_retention_ms": FOR_EVER_MS}
+    cluster.save_plan(replace(cluster.plan, nodes=planned, limits=limits, tier_location=location))
     return cluster
 
 

@@ -47,6 +47,15 @@ console = "127.0.0.1:8080"
 2 = "127.0.0.1:9095"
 [kafka]
 auto_create_topics = true
+read_from_followers = true
+[listeners.outside.listen]
+client = "127.0.0.1:19092"
+kafka = "127.0.0.1:19094"
+[listeners.outside.advertise]
+client = "127.0.0.1:19092"
+kafka = "127.0.0.1:19094"
+[tier]
+location = "s3://backups/main"
 [security]
 allow_insecure_listen = false
 access_control = "on"
@@ -115,7 +124,7 @@ def record(checkout: Path, folder: Path) -> None:
 def unrecorded_settings(manual: str) -> list[str]:
     """Name the settings that the manual's first table has, and NODE_SETTINGS lacks."""
     cells = re.findall(r"^\| (`.*?) \|", manual.partition("`[limits]`")[0], re.MULTILINE)
-    documented = {name for cell in cells for name in re.findall(r"`(\w[\w.]*)`", cell)}
+    documented = {name.replace("NAME", "outside") for cell in cells for name in re.findall(r"`(\w[\w.]*)`", cell)}
     return sorted(documented - set(_keys(tomllib.loads(NODE_SETTINGS))))
 
 

@@ -19,6 +19,8 @@ FIRST = RELEASES[0]
 LATER = RELEASES[1:]
 SINCE_MIRRORS = RELEASES[2:]
 """These have store format 6, queues and mirrors."""
+SINCE_TIERS = RELEASES[3:]
+"""These have a tiered topic, and feature level 18 or more."""
 
 
 def read(release: str, name: str) -> Any:

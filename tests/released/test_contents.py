@@ -12,9 +12,9 @@ from penstock.client import blocking
 from penstock.client.cli import run
 from penstock.storage import Store
 from tests.nodes import fresh_cluster, running
-from tests.released import contents, mirror_contents, queue_contents
+from tests.released import contents, mirror_contents, queue_contents, tier_contents
 from tests.released.left_data import CALM, FOR_EVER_MS, segments, unpack, unpack_backup
-from tests.released.releases import LATER, SINCE_MIRRORS, read
+from tests.released.releases import LATER, SINCE_MIRRORS, SINCE_TIERS, read
 
 
 @pytest.fixture(scope="module", params=LATER)
@@ -64,6 +64,9 @@ def test_everything_is_there_and_writing_goes_on(release: str, boot: str) -> Non
     if release in SINCE_MIRRORS:
         queue_contents.work_off(boot, is_restored=False)
         mirror_contents.copy_more(boot)
+    if release in SINCE_TIERS:  # so `check` has read the tier
+        with blocking.Admin(boot) as admin:
+            assert min(tier_contents.local_starts(admin)) > recorded["topic tiered earliest"][0]
 
 
 @pytest.mark.long

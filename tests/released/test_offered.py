@@ -13,6 +13,7 @@ import pytest
 from penstock.client.moved import MODULES, NAMES, PACKAGES
 from penstock.node.settings.config import NodeLimits, load
 from tests.released import command_lines, messages, python_api, record
+from tests.released.record import unrecorded_settings
 from tests.released.releases import FIRST, RECORDED, RELEASES, read, read_messages
 
 
@@ -54,6 +55,10 @@ def test_a_folder_without_a_commit_is_not_recorded(tmp_path: Path) -> None:
     done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
     assert done.returncode == 1
     assert done.stderr.startswith("not recorded: ")
+
+
+def test_the_next_record_will_have_every_setting_of_a_node() -> None:
+    assert unrecorded_settings((Path(__file__).parents[2] / "docs/operations/configuration.md").read_text()) == []
 
 
 def test_every_record_is_of_a_listed_release() -> None:

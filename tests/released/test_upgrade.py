@@ -11,6 +11,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple
+from uuid import uuid4
 
 import grpc
 import pytest
@@ -31,7 +32,7 @@ from tests.cluster.reading import healthy, read_all
 from tests.cluster.writing import check
 from tests.nodes import running
 from tests.released.released_code import unpack_code
-from tests.released.releases import RELEASES, SINCE_MIRRORS
+from tests.released.releases import RELEASES, SINCE_MIRRORS, SINCE_TIERS
 from tests.waiting import poll_until
 
 APPLICATION = str(Path(__file__).with_name("application.py"))
@@ -134,7 +135,7 @@ async def check_refusals(cluster: DevCluster) -> None:
 
 async def check_level_15(cluster: DevCluster, *, is_reached: bool) -> None:
     """Node 1 has today's version. A controller of the former one would make a topic without the setting."""
-    request = CreateTopicRequest(name="finished", config={"finished_retention_time": {}})
+    request = CreateTopicRequest(name=f"finished-{uuid4().hex}", config={"finished_retention_time": {}})
     async with grpc.aio.insecure_channel(cluster.bootstrap.split(",")[0]) as channel:
         with contextlib.nullcontext() if is_reached else pytest.raises(PenstockError, match="needs feature level 15"):
             created = await answer_of(TopicServiceStub(channel).CreateTopic(request, timeout=STOP_S))
@@ -180,7 +181,7 @@ async def test_no_application_notices_an_upgrade_and_every_record_stays_in_its_p
             for node_id in (1, 2):
                 await upgrade(cluster, admin, node_id)
                 await work()
-            await check_level_15(cluster, is_reached=False)
+            await check_level_15(cluster, is_reached=release in SINCE_TIERS)
             if release in SINCE_MIRRORS:  # The former version reads the disk that today's has written.
                 await do_a_job(cluster)
                 await stop(cluster, admin, 2)
