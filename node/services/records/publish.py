@@ -7,7 +7,7 @@ import asyncio
 import math
 from collections.abc import Awaitable, Iterable, Sequence
 from functools import lru_cache, partial
-from typing import Any, Literal, cast
+from typing import Any, Literal
 
 import grpc
 
@@ -308,8 +308,9 @@ class PublishHandler:
     async def _send_unary(self, batch: PublishBatch, channel: grpc.aio.Channel, _: float) -> pb.PublishedRecord:
         """Like `_send_multiplexed`, by a call of its own."""
         timeout_s, request = _time_left_s(batch.deadline), _forward_request(batch)
-        response = await self._stub_of(channel).ForwardPublish(request, timeout=timeout_s)
-        return cast("pb.PublishedRecord", response.publish.records[0])
+        stub: Any = self._stub_of(channel)  # its published types are those of a blocking channel
+        response: forward_pb2.ForwardPublishResponse = await stub.ForwardPublish(request, timeout=timeout_s)
+        return response.publish.records[0]
 
     async def append_multiplexed(self, data: bytes, timeout_s: float) -> bytes:
         """Answer `_send_multiplexed` of another node."""
