@@ -22,11 +22,11 @@ class Part:
     text: str
     figure: Figure
     under: tuple[Figure, ...]
-    """The figures to divide by: the largest of them counts. Empty: the value is not divided."""
+    """The figures to divide by; the largest of them is used. If there are none, the value is not divided."""
     bound: float
     at_least: bool
     strict: bool = False
-    """Reaching the bound exactly is not enough."""
+    """Whether the value must exceed the bound, instead of just reaching it."""
 
     def holds(self, value: float) -> bool:
         """Whether this value is good enough."""
@@ -58,7 +58,7 @@ class Judgement:
 
 
 def _ratio(workload: str, figure: str, system: str, bound: float, *, at_least: bool) -> Part:
-    """Penstock's figure over another system's."""
+    """Return a goal for the ratio of Penstock's figure to another system's."""
     against = {CEILING: "of the ceiling", KAFKA: "of Kafka synced", JETSTREAM: "of JetStream synced"}[system]
     names = {"mb_s": "bytes/s", "records_s": "records/s", "p50_ms": "p50", "p99_ms": "p99"}
     own = (PRODUCT, workload, figure)
@@ -76,7 +76,7 @@ def _above(workload: str, system: str) -> Part:
 
 
 def _senders(workload: str, system: str = KAFKA) -> list[Part]:
-    """Above the other system, by both of Penstock's protocols."""
+    """Penstock must beat the other system with both of its protocols."""
     part = _above(workload, system)
     text = f"{part.text}, by Kafka's protocol"
     return [part, replace(part, text=text, figure=("penstock-kafka", workload, "records_s"))]
@@ -113,13 +113,13 @@ def _transactions(per_round: int, bound: float) -> Part:
 
 
 def _with_kafkas_client(workload: str, figure: str, bound: float, *, at_least: bool = True) -> Part:
-    """The same client of Kafka's, pointed at Penstock and at Kafka synced."""
+    """Compare Penstock with `kafka-synced`, using the same Kafka client for both."""
     part = _ratio(workload, figure, KAFKA, bound, at_least=at_least)
     return replace(part, figure=("penstock-kafka", workload, figure))
 
 
 def _queue(system: str) -> list[Part]:
-    """At least as many jobs as the other system, by both of Penstock's protocols."""
+    """Penstock must settle at least as many jobs as the other system, with both of its protocols."""
     return [replace(part, strict=False) for part in _senders("queue-20", system)]
 
 
@@ -218,7 +218,7 @@ SOAK_HOUR_S = 3_500.0
 
 
 def judge(summary: Summary, soak: dict[str, Any] | None = None) -> list[Judgement]:
-    """Judge every part; `soak`: the file of benchmarks.soak."""
+    """Judge every part of every goal. `soak` is the result file of benchmarks.soak."""
     judged = [_judge(summary, work, part) for work, parts in AIMS.items() for part in parts]
     return judged + _judge_soak(soak)
 
@@ -272,7 +272,7 @@ def _judge_soak(soak: dict[str, Any] | None) -> list[Judgement]:
 
 
 def number(value: float) -> str:
-    """Write a value with about three digits that count."""
+    """Format a value with about three significant digits."""
     if abs(value) >= 1_000:
         return f"{value:,.0f}"
     return f"{value:.{1 if abs(value) >= 100 else 2 if abs(value) >= 0.1 else 3}f}"

@@ -42,7 +42,7 @@ class Run:
     repeat: int
     """Counted from 1. Runs of one repeat follow each other and are compared with each other."""
     load: Load | None
-    """None where it failed."""
+    """The measurement, or None if the run failed."""
     error: str = ""
     """Why it failed."""
     at: str = ""
@@ -172,7 +172,7 @@ def merge(parts: Sequence[Results]) -> Results:
 
 
 def _skipped_workloads(parts: Sequence[Results]) -> dict[str, dict[str, str]]:
-    """Return those that no part has run."""
+    """Return the skipped workloads that none of the merged files has a result for."""
     ran = {(run.system, run.workload) for part in parts for run in part.runs}
     skipped: dict[str, dict[str, str]] = {}
     for part in parts:

@@ -14,7 +14,7 @@ from penstock.client.bench.histogram import LatencyHistogram
 
 
 class Lanes:
-    """See the module. `send` sends a record to a partition; then `settle` is called with that partition, or `fail`."""
+    """The state of one run. `send` sends a record to a partition, and must lead to a call of `settle` or `fail`."""
 
     def __init__(self, workload: Workload, send: Callable[[int], None]) -> None:
         self._workload = workload

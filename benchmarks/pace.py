@@ -58,7 +58,9 @@ class Stopwatch:
 
 
 class Pace:
-    """See the module. Asyncio: `async for numbers in pace.turns()`, `settle` from callbacks, then `await finished()`.
+    """The schedule of one open loop.
+
+    With asyncio, use `async for numbers in pace.turns()`, call `settle` from callbacks, then `await finished()`.
 
     Blocking clients: `begin`, then `take` and `wait_s` in turn until `all_taken`, then wait for `is_finished`.
     """

@@ -14,7 +14,7 @@ from benchmarks.workloads import ROUNDS, Workload
 
 MANY_PARTITIONS = 100
 COMPARED = (PRODUCT, CEILING, "penstock-kafka", "kafka-synced", "jetstream-synced")
-"""The systems that the aims are about. They run first, so that a lack of time hits the others."""
+"""The systems that the aims are about. They run first, so that only the others are dropped if time runs out."""
 QUICK_LEFT_OUT = {
     "small-rf1-leader": "a weaker promise",
     "small-rf3-leader": "a weaker promise",

@@ -152,16 +152,16 @@ def _bars(
     """Draw a group of bars for each workload, one bar for each system. Whiskers show minimum and maximum."""
     width = 0.84 / len(systems)
     for index, system in enumerate(systems):
-        places, heights, below, above = [], [], [], []
-        for place, name in enumerate(names):
+        positions, heights, below, above = [], [], [], []
+        for position, name in enumerate(names):
             found = get(system, name)
             if found is not None:
-                places.append(place - 0.42 + width * (index + 0.5))
+                positions.append(position - 0.42 + width * (index + 0.5))
                 heights.append(found.median / unit - base)
                 below.append((found.median - found.least) / unit)
                 above.append((found.most - found.median) / unit)
         axes.bar(
-            places,
+            positions,
             heights,
             width * 0.92,
             base,

@@ -38,7 +38,7 @@ def driver(name: str) -> Driver:
 
 
 def prepare_client(name: str, workload: Workload) -> None:
-    """Build the client in Go, if this workload needs one that the system's others do not. Raises UnavailableError."""
+    """Build the Go client if this workload needs one beyond the system's usual client. Raises UnavailableError."""
     if name == "penstock" and workload.kind == "senders":
         PUBLISH_CLIENT.build()
     elif name == "penstock" and workload.kind == "queue":

@@ -18,7 +18,7 @@ class Load:
     client_cpu_s: float = 0.0
     """User and system time of the client process in the measured time."""
     server_cpu_s: float | None = None
-    """The same of all servers together. None in files from before it was measured."""
+    """The same for all servers together. It is None in older result files."""
 
     def to_json(self) -> dict[str, Any]:
         """As a JSON object."""

@@ -13,7 +13,7 @@ from penstock.client.bench.histogram import LatencyHistogram
 LEAST_S = 45.0
 """A JVM with less load is not warm, however steady its latency looks."""
 MOST_S = 120.0
-"""Limit. No round begins later, and the report says that the latency was not steady."""
+"""The longest warm-up. No round begins later, and the report then says that the latency was not steady."""
 COMPARED_ROUNDS = 2
 """The last rounds are compared with as many before them."""
 TOLERANCES = {50.0: 0.15, 99.0: 0.3}
@@ -27,7 +27,7 @@ class WarmUp:
 
     seconds: float
     is_steady: bool
-    """False: the latency still changed at MOST_S."""
+    """False if the latency was still changing at MOST_S."""
 
 
 def ended(seconds: float, rounds: Sequence[LatencyHistogram]) -> WarmUp | None:

@@ -61,7 +61,7 @@ KIB = 1024
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """See the module. Sizes are in bytes; a record consists of its value only."""
+    """The parameters of one workload. Sizes are in bytes; a record consists of its value only."""
 
     name: str
     kind: Kind

@@ -1,4 +1,4 @@
-"""The process of a run that needs namespaces of its own: `Run` starts it, and sends the options to its input.
+"""The process for a run that needs its own namespaces. `Run` starts it, and sends the options to its standard input.
 
 It prints its progress, and leaves the verdict in the run's folder. If the run cannot start, its last line says why.
 """

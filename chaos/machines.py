@@ -1,8 +1,8 @@
 """A machine for each node: a network namespace with its own address and host name, on a bridge.
 
-A proxy that is cut still has a kernel that answers. Such a machine can lose power: its link goes first, so nobody hears
-of its connections again. All this happens in namespaces of the run's own, which have no way out and end with it.
-Outside of them (see `isolated`) nothing is ever changed. All calls block.
+Behind a proxy that is cut, a kernel still answers. A namespace can simulate a real power loss: its link goes down
+first, so its connections are never closed. All this happens in the run's own namespaces, which have no route to the
+outside and end with the run. Outside of them (see `isolated`) nothing is ever changed. All calls block.
 """
 
 import functools

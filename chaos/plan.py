@@ -1,4 +1,4 @@
-"""Draws from a seed which fault comes when. Pure: the same seed, profile, shape and faults give the same plan.
+"""Plans from a seed which fault is injected when. Pure: the same seed, profile, shape and faults give the same plan.
 
 A plan is a sequence of waves. A wave has one fault, or two that overlap. After it there is quiet time, in which the
 cluster recovers and can be measured. Each fault of the profile comes once before any comes again. The order depends on

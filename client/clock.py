@@ -1,6 +1,7 @@
-"""The client's clock. Its cores get `now_ms` as an argument, its shells ask a Clock, and the simulator has its own.
+"""The client's clock. Pure cores get `now_ms` as an argument; the code around them asks a Clock.
 
-An application's tests may set the clock. Then records get that time, and time limits still run in real time.
+The simulator has its own Clock. An application's tests may set the time: then records get that timestamp, but timeouts
+still run in real time.
 """
 
 import asyncio

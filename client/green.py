@@ -1,8 +1,8 @@
 """Lets the clients run where gevent or eventlet has replaced threads by greenlets.
 
 There the blocking clients' event loop is a greenlet like any other thread: its waits and its callbacks take turns with
-the application's. Only what waits inside gRPC's C code gets a thread of the operating system, or it would stop them
-all. Neither library is imported unless the application has done so.
+the application's. Only calls that block inside gRPC's C code get a real thread, because they would otherwise stop all
+greenlets. Neither library is imported unless the application has done so.
 """
 
 import _thread

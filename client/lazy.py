@@ -1,8 +1,8 @@
 """Imports the module of a package's name when a program first uses that name (PEP 562).
 
 So a program that only produces does not load the admin client and the consumer. The client's own modules import each
-other by their full paths. None of them may use these names: its import could wait for `_loading`, whose holder waits
-for that import.
+other by their full paths. They must not use the lazy names, or they could deadlock: an import would wait for the lock
+`_loading`, whose holder waits for that import.
 """
 
 # The first cannot be imported once the interpreter exits. The fork handler of the second takes a lock that imports

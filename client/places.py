@@ -1,4 +1,4 @@
-"""Parses the text with which people name a position in a log, or a moment. Pure.
+"""Parses the user's text for a position in a log, or for a point in time. Pure.
 
 The command line and the Python client take the same texts. A position is looked up in each partition on its own.
 """

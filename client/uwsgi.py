@@ -2,7 +2,8 @@
 
 uWSGI's own handler of SIGINT and SIGTERM exits on the spot, and skips Python's exit if a request is under way. So the
 signal is held back until the producers have flushed. A handler in Python cannot do that: an idle worker never runs it.
-That of `faulthandler` is written in C. It writes into a pipe, for which a thread waits, and puts the former one back.
+So this module uses the handler of `faulthandler`, which is written in C. That writes into a pipe, on which a thread
+waits, and restores the former handler.
 """
 
 import faulthandler

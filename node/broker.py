@@ -1,8 +1,9 @@
 """One node, composed of store, writer, consensus, session, controller, replicas, and the two servers.
 
-Owns only the order in which they start and stop. Start: what is durable first, then consensus, then the services on the
-listeners. Nothing is served before the session allows it. Stop: leaderships move away, then the listeners close, then
-the writer finishes its queue. If the disk fails, the process ends at once, because nobody knows then what is durable.
+Owns only the order in which they start and stop. At the start, the durable state is opened first, then consensus, then
+the services on the listeners. Nothing is served before the session allows it. At the stop, leaderships move away, then
+the listeners close, then the writer finishes its queue. If the disk fails, the process ends at once, because nobody
+knows then what is durable.
 """
 
 import asyncio

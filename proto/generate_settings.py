@@ -1,6 +1,7 @@
-"""Generate what cannot read the table of topic settings at run time, or with --check compare with what is committed.
+"""Generate code from the table of topic settings, or with --check compare it with the committed files.
 
-These are the typed fields, which mypy and editors must see, and the rows of the console's script.
+It generates what cannot be read from the table at run time: the typed fields, which mypy and editors must see, and the
+rows of the console's script.
 """
 
 import json

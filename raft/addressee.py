@@ -1,7 +1,7 @@
 """The target of a call between nodes: how the caller names it, and when the called node refuses (ADR 40).
 
-An address may belong to another node by now, also to one of another cluster. So every call on the peer listener names
-cluster and node in its metadata. Versions before 0.8 send no names, and obey whatever arrives. Once a cluster has its
+An address may have been reused by another node, even one of another cluster. So every call on the peer listener names
+cluster and node in its metadata. Versions before 0.8 send no names, and serve whatever arrives. Once a cluster has its
 UUID, none of its nodes runs such a version: from then on it refuses calls without names, and makes its own at paths
 that those versions do not serve.
 """

@@ -1,13 +1,13 @@
-"""The random identity of a cluster, which tells it from others of the same name (ADR 40). Pure.
+"""The random identity of a cluster, which distinguishes it from others with the same name (ADR 40). Pure.
 
-What a node knows of it only grows, from left to right:
+A node's knowledge of it is a string that is only ever extended:
 
 - `UNKNOWN`: the node has applied no metadata yet.
 - `UPGRADED`: the cluster was founded by a version that drew none, and has not got one since.
 - complete: one of these two, and behind it a UUID that a controller has drawn.
 
-So a node that is behind knows a prefix of what the others know. But all older clusters begin with `UPGRADED`. A node
-that knows only that shows the ids of its cluster's journals instead, which are random in every version.
+So a node that is behind knows a prefix of what the others know. But all older clusters begin with `UPGRADED`. So a node
+that knows no more than that identifies its cluster by the ids of the Raft journals, which are random in every version.
 """
 
 import re

@@ -18,11 +18,12 @@ Invariants:
 - **Applying.** Each committed entry is applied once, in order. If anything unexpected happens while applying (the state
   machine raises, or a command has an unknown kind), `round` raises, and the caller must stop the node for good.
 
-A node whose journal was formatted to join (rule 27) votes, and is a candidate, only if a configuration names this very
-journal. That configuration may be committed (then it holds until another journal is named), in the node's own log, or
-in the candidate's. A log with such a configuration also has the removal of the former journal. So no leader is missed
-that was elected with that journal's votes. The candidate's configuration must count: otherwise a voter that is added to
-a single one could never vote, if the power failed before it received the entry.
+A node whose journal was formatted to join (rule 27) may vote or be a candidate only if a configuration names this very
+journal. Three configurations count: a committed one (until it names another journal), one in the node's own log, and
+one in the candidate's log. A log with such a configuration also has the removal of the node's former journal. So no
+leader that was elected with the former journal's votes is missed. The candidate's configuration must count for this
+reason: a second voter that is added to a cluster of one could otherwise never vote, if the power failed before it
+received the entry.
 """
 
 import itertools

@@ -10,9 +10,10 @@ reading.
 
 An observer's address is in no configuration, so no other node connects to it. Messages to it are sent as responses on
 the stream that it opened itself. The same holds for a voter that has moved, as long as nobody knows its new address.
-But an observer hears of voters and their addresses only from the leader. So the leader connects to one that is lost.
+But an observer learns the voters and their addresses only from the leader. So the leader itself connects to an observer
+that has lost contact.
 
-Addresses are only hints. A voter is looked for at each one that is known, and the greeting says who is there.
+Addresses are only hints. Each known address is tried for a voter, and the greeting shows which node is there.
 """
 
 import asyncio

@@ -1,10 +1,11 @@
-"""Which process counts as a peer when several have its node id (ADR 63). Pure.
+"""Decides which process is the real peer when several claim the same node id (ADR 63). Pure.
 
-Invariant: all streams whose messages count for a node id are of one process. It keeps the id until its last stream has
-ended, so a node that has started again waits at most until the streams of its former process are given up.
+Invariant: only the messages of one process count for a node id. That process keeps the id until its last stream has
+ended. So a restarted node waits at most until the streams of its former process have timed out.
 
-An open stream does not prove that a process lives: its messages may be late. So each other process that greets causes a
-new question, which the present one repeats on its streams. A process that greets again after that is its twin.
+An open stream does not prove that a process lives, because its messages may be delayed. So whenever another process
+greets with the same id, the present one gets a new challenge, which it echoes on its streams. If the other process
+greets again after that echo, both are running: they are twins.
 """
 
 from collections.abc import Callable

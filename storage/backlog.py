@@ -2,9 +2,9 @@
 
 Invariant: the writes of a log leave in the order in which they came. Between logs there is no order.
 
-While everything fits into a short commit, it leaves as it came. If there is more, logs with little to write go first,
-in a commit of their own, and the others take turns. This is because every write in a commit waits for its end, and a
-larger commit takes longer.
+If all writes fit into a short commit, they are committed in the order of arrival. Otherwise, logs with little to write
+go first, in a commit of their own, and the others take turns. The reason is that every write waits for its whole
+commit, and a larger commit takes longer.
 """
 
 from collections import deque

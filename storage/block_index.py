@@ -1,11 +1,11 @@
-"""The index of blocks in the state store, the blocks that are inline, and what each segment still holds.
+"""The block index in the state store, the inline blocks (stored there, not in a segment), and each segment's usage.
 
 Invariants: the blocks of a log do not overlap, and cover its stored offsets from its first batch on. A segment has a
 row as long as a block is in it; the file may be removed when that row's deletion is committed. The inline blocks of a
 log and its part of the legacy file have such a row too, under INLINE and LEGACY.
 
-An inline block is cut into rows of at most a page. LMDB needs adjacent pages for a larger one, and the search for them
-takes the square of the free pages.
+An inline block is split into rows of at most a page. A larger row would need adjacent pages, and LMDB's search for
+those takes time that is quadratic in the number of free pages.
 """
 
 import struct

@@ -1,8 +1,9 @@
-"""Checkpoints: moving batches from the journal, and from wherever they should not stay, to segments.
+"""Checkpoints: they move batches to segments, from the journal and from the other temporary places listed below.
 
-A checkpoint takes some logs. Other threads write their segments while commits go on. Then one commit of the
-state store names the new blocks, and only then are the journal's groups freed and files removed. What a write has
-changed meanwhile is found out there, and the log's move is dropped. One checkpoint is under way at a time.
+A checkpoint covers some of the logs. Other threads write their segments while commits go on. Then one commit of the
+state store names the new blocks, and only then are the journal's groups freed and files removed. That commit detects if
+a write has changed the moved batches meanwhile, and then drops the move of that log. One checkpoint is under way at a
+time.
 
     what is moved                        when
     the oldest memtables                 the journal is half full, or memtables have very many batches; see `pacing`

@@ -9,9 +9,9 @@ that lost all records are merged into their neighbours.
 Memory: the map's keys are limited by `max_bytes`. If there are more, the log is compacted only as far as the keys
 reach, and the next compaction continues there. A few batches are in memory as well.
 
-A tombstone that is the latest record of its key is removed when a compaction found it so at least `delete_retention_ms`
-ago, and every replica has passed it (rule 19). A replica may have been filled from elsewhere meanwhile and not have
-passed it. `CompactionStep.tombstones_below` provides for that; see docs/adr/0015.
+A tombstone that is the latest record of its key is removed when a compaction first saw it as the latest at least
+`delete_retention_ms` ago, and every replica has passed it (rule 19). A replica may have been filled from elsewhere
+meanwhile and not have passed it. `CompactionStep.tombstones_below` handles that case; see docs/adr/0015.
 
 Transactions: only what lies below the last stable offset is read, so each of them has ended. Records of aborted ones
 count for no key and are removed at once. Committed batches are rewritten once and are not transactional afterwards, so

@@ -22,7 +22,7 @@ enum { ROW_TYPE, STATE_TYPE, KNOWN_TYPE, REMEMBERED_TYPE, EXTEND, TOOLS };
 
 enum { NO_PRODUCER = -1, NO_TIME = -1, REMEMBERED_BATCHES = 5, UNDO_TIME = 1, UNDO_DROPPED = 2 };
 enum { KEY_BYTES = 12, CRC_BYTES = 4, HEAD_BYTES = 89, MOST_UNDO_BYTES = 33 };
-#define FAR ((int64_t)1 << 62) /* below it, no sum here overflows */
+#define FAR ((int64_t)1 << 62) /* no sum in this file overflows for values below this */
 
 typedef struct {
     PyObject *tools, *changed, *cache, *data_id;
@@ -38,7 +38,7 @@ typedef struct {
     int undo_bytes;
 } Batch;
 
-/* All functions that return 0 or NULL without an exception have declined. */
+/* A function that returns 0 or NULL without an exception has declined: Python must do the work. */
 
 static int number_at(PyObject *tuple, int slot, int64_t lowest, int64_t highest, int64_t *number)
 {
@@ -132,7 +132,8 @@ static int advance_producer(Append *append, Batch *batch)
     return is_set;
 }
 
-/* As layout.seal. `keyed`: the key, then the content that the CRC covers. With the payload, that makes a layout.BatchRow. */
+/* As layout.seal. `keyed` holds the key, then the content that the CRC covers. With the payload, that makes a
+   layout.BatchRow. */
 static int add_row(const Append *append, PyObject *rows, Span keyed, int key_bytes, PyObject *payload)
 {
     uint32_t crc = 0;
@@ -209,7 +210,7 @@ static PyObject *new_row(const Append *append, PyObject *former, int64_t size_by
     return new_tuple(PyTuple_GetItem(append->tools, ROW_TYPE), row, ROW_FIELDS);
 }
 
-/* Read the log's row. Its last epoch must be that of the write, and the one in which it has acted. */
+/* Read the log's row. The write's epoch must equal both the log's last epoch and its acted epoch. */
 static int take_row(Append *append, PyObject *row, PyObject *leader_epoch, int64_t *size_bytes)
 {
     if (!is_tuple(row, ROW_FIELDS) || !number_of(leader_epoch, &append->epoch) || append->epoch < 0 || append->epoch > INT32_MAX)

@@ -1,6 +1,6 @@
 """Counts how long things take, in buckets, for the metrics of a node. Pure, and cheap enough for each batch.
 
-One thread counts; another may read at any time, and then sees a moment's difference between the parts at most.
+One thread counts. Another may read at any time, and may then see counters that are slightly out of step.
 """
 
 from bisect import bisect_left

@@ -1,6 +1,6 @@
 """The open files of a store: the LMDB environment of the state store, the journal, the segments and the legacy file.
 
-All that the store does with its disk goes through an `StoreEnvironment`.
+All disk access of the store goes through a `StoreEnvironment`.
 
 Invariants: only one process uses the store at a time. Commits of the state store are synchronous at every durability
 level. Its map is never writable, because a full disk would then cause a SIGBUS. A file that is unformatted, foreign,

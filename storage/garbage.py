@@ -1,6 +1,7 @@
 """Deletes what was dropped, reset or trimmed from the state store, in chunks between other commits.
 
-Nothing reads it any more. No segment is read for this: a file goes when its last block has gone from the index.
+No reader uses these rows any more. No segment is read for this: a file is removed when its last block has left the
+index.
 """
 
 from itertools import chain, filterfalse, islice, takewhile

@@ -1,4 +1,4 @@
-"""The journal: a ring of groups in one file, each made durable by one write and one sync. Pure but for its file.
+"""The journal: a ring buffer of write groups in one file. One write and one sync make a group durable.
 
 A group begins at a multiple of ALIGN, so that a torn write touches no other. It follows the one before it, or begins at
 position 0. The file grows until it has its capacity. A group is:
@@ -6,8 +6,9 @@ position 0. The file grows until it has its capacity. A group is:
     salt (16 bytes), CRC-32C of all that follows (u32), its number, the number of the group before it, the number of the
     last group that was synced when this one was written (u64 each), length of the body (u32), body
 
-The salt is the store's secret, so that neither another store's group nor bytes of a record pass for a group. The state
-store says where the groups begin that are still needed (`JournalCursor`). Recovery follows the chain from there.
+The salt is the store's secret, so that neither another store's group nor bytes of a record can be mistaken for a group.
+The state store says where the groups begin that are still needed (`JournalCursor`). Recovery follows the chain from
+there. Apart from its file, this module does no IO.
 
 Where the chain ends, a group is torn or was never written. That is damage if anything says that it had been synced: a
 later group, the state store, or the note in the lock file. Otherwise it was never acknowledged as durable.

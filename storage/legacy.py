@@ -4,9 +4,9 @@ Of its key spaces, these are still used:
     batches   p, base_offset -> the batch's row, as in `layout`
     times     p, running maximum timestamp, base_offset -> nothing    sparse: one in 64 KiB
 
-Batches that the state store has stopped naming become holes (`LegacySpaceReclaimer`), also while a reader with an older
-snapshot is at them. So a batch that cannot be read is an UnreadableBatchError, and `check_gone` (snapshots) finds out
-whether that is damage.
+Batches that the state store no longer refers to are turned into holes in the file (`LegacySpaceReclaimer`), even while
+a reader with an older snapshot is reading them. So a batch that cannot be read raises UnreadableBatchError, and
+`check_gone` (in `snapshots`) finds out whether that is damage.
 """
 
 import errno

@@ -2,7 +2,7 @@
 
 Unlike LMDB, it needs no address space, says where pages and values are, and survives any content: what does not fit
 LMDB 0.9's format for 64 bits (mdb.c: MDB_meta, MDB_db, MDB_page, MDB_node) is a DamagedStoreError. It reads only key
-spaces without duplicates and with keys in byte order. Whether a row is intact, its own CRC must tell.
+spaces without duplicates and with keys in byte order. The caller must check each row's CRC.
 """
 
 import errno

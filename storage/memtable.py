@@ -1,4 +1,4 @@
-"""What a log has in the journal alone, kept in memory until its next checkpoint. Pure.
+"""The batches of a log that are only in the journal so far, kept in memory until its next checkpoint. Pure.
 
 The thread that commits only adds to a memtable, and only what is durable. So other threads read it without a lock, and
 ignore what lies beyond the log end that they know. A checkpoint puts another memtable in its place.

@@ -1,9 +1,10 @@
-"""How the work between commits makes way for appends, as long as the journal and the disk have room. Pure.
+"""Paces background work so that it does not slow down appends, as long as the journal and the disk have room. Pure.
 
-Logs that are written evenly become due at the same moment. Moved at once, they would take the processor and the disk
-from appends for some hundred ms. So they are moved as appends come in, only faster (`CheckpointThrottle`).
+Logs that are written at the same rate become due for a checkpoint at the same moment. Moving them all at once would
+take the processor and the disk from appends for some hundred ms. So they are moved at a rate somewhat above that of the
+appends (`CheckpointThrottle`).
 
-Deleting at full speed makes a sync take several times as long. So it rests between its steps (`DutyCycle`).
+Deleting at full speed makes a sync take several times as long. So deletion pauses between its steps (`DutyCycle`).
 """
 
 SPEED = 3

@@ -1,4 +1,4 @@
-"""The producers that logs know: reading them, and what a group's writes change in them.
+"""The rows of idempotent producers: how they are read, and how a group's writes change them.
 
 Invariant: `producers` and `known` have the same keys. A producer counts as unknown only if both lack it. Otherwise a
 damaged page that hides a producer would make it look unknown, and a retry would be appended a second time.

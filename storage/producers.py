@@ -1,4 +1,4 @@
-"""What a log knows about idempotent producers, and what follows for a new batch. Pure.
+"""A log's state for each idempotent producer, and the check of a new batch's sequence against it. Pure.
 
 The leader checks a batch before it appends it. Every replica's writer then advances the state in the append's
 transaction (rule 13). This is Kafka's idempotent producer (KIP-98), which remembers the last five batches.

@@ -1,4 +1,4 @@
-"""Why the store refuses a write or a read, as far as the log's state shows it. Pure.
+"""The errors with which the store refuses a write or a read because of the log's state. Pure.
 
 Simulated stores refuse with the same errors.
 """

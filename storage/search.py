@@ -1,7 +1,7 @@
 """The steps of a search for a record by time or offset. A step reads at most one block, so it pins no pages for long.
 
-The index leaves out the blocks that are too early. But its times include those of markers, and of aborted and trimmed
-records. So the heads of a block are read first, and its payloads only if a batch may have the record.
+The index lets a search skip the blocks that are too early. But its times include those of markers, and of aborted and
+trimmed records. So the heads of a block are read first, and its payloads only if a batch may have the record.
 """
 
 from bisect import bisect_left

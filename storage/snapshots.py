@@ -1,9 +1,9 @@
-"""What readers see of a log: its row and memtable, with a transaction of the state store that belongs to them.
+"""A reader's consistent view of a log: its row, its memtable, and the matching read transaction of the state store.
 
 A group that goes to the journal only adds: to the memtable first, then the row is replaced. Readers take the row first.
 
-A commit of the state store becomes visible in LMDB a moment before rows and memtables follow it. A reader that has met
-that moment waits for its end and begins again. It never waits for the disk there, because the commit is over.
+A commit of the state store becomes visible in LMDB a moment before rows and memtables follow it. A reader that hits
+this gap waits until it is over, and begins again. It never waits for the disk then, because the commit is over.
 """
 
 import threading

@@ -1,6 +1,7 @@
 """One write transaction of the state store, with what it changes in the store's memory when it is committed.
 
-Every commit records where the journal's groups begin that memtables still need. Only then are the others freed.
+Every commit records the position of the oldest journal group that a memtable still needs. Only after that are the
+earlier groups freed.
 """
 
 import errno

@@ -4,8 +4,9 @@ Works on copies of the rows and producers that it touches, and hands them to the
 write changes its log is defined in `changes`.
 
 Appends, and writes that change only a log's row, become records for the journal. Every other write is performed in the
-state store, and takes its log along: memtable, row, and all that the group does to it. The row names the journal's last
-group, so that a recovery skips what it includes. So a replay neither brings back nor overwrites anything.
+state store, and its whole log is stored with it: the memtable, the row, and the group's other writes to that log. The
+row names the journal's last group, so that a recovery skips what it includes. So a replay neither brings back nor
+overwrites anything.
 """
 
 from collections.abc import Callable, Iterator, Sequence

@@ -1,6 +1,6 @@
 """Starts one real node for tests, and removes it with its data.
 
-The node is a process of its own (see `node`). It ends when this one closes it, or ends itself, however that happens.
+The node runs in its own process (see `node`). It ends when this process closes the broker, or exits for any reason.
 """
 
 import contextlib
@@ -50,9 +50,9 @@ class LocalBroker:
     def __init__(
         self, start_timeout: float = START_TIMEOUT_S, *, secure: bool = False, auto_create_topics: bool = False
     ) -> None:
-        """`secure`: clients need TLS, and a certificate. `credentials` and `environment` have one.
+        """With `secure`, clients need TLS and a certificate, which `credentials` and `environment` provide.
 
-        `auto_create_topics`: a topic is created when a client of Kafka first names it.
+        With `auto_create_topics`, a topic is created when a Kafka client first names it.
         """
         self._auto_create_topics = auto_create_topics
         self._start_timeout = start_timeout
@@ -71,14 +71,17 @@ class LocalBroker:
 
     @property
     def environment(self) -> dict[str, str]:
-        """The environment variables with which clients connect to a secure broker. Empty: it is not secure."""
+        """The environment variables with which clients connect to a secure broker.
+
+        They are empty if it is not secure.
+        """
         from penstock.client.local import security  # noqa: PLC0415  see the package
 
         return security.client_environment(self._running_in()) if self._is_secure else {}
 
     @property
     def credentials(self) -> "grpc.ChannelCredentials | None":
-        """The credentials for clients in this process. None: the broker is not secure."""
+        """The credentials for clients in this process, or None if the broker is not secure."""
         from penstock.client.local import security  # noqa: PLC0415  see the package
 
         return security.credentials(self._running_in()) if self._is_secure else None
@@ -113,7 +116,7 @@ class LocalBroker:
         return self
 
     def _configure(self, process: "subprocess.Popen[bytes]", folder: Path) -> str:
-        """Write the settings, and tell the process so, which has begun to load its code. Return the address."""
+        """Write the settings, and notify the node's process, which is already loading its code. Return the address."""
         from penstock.client.local import security  # noqa: PLC0415  see the package
         from penstock.client.local.plan import HOST, NodePlan, make_plan, node_config  # noqa: PLC0415
         from penstock.client.local.ports import free_ports  # noqa: PLC0415
@@ -133,7 +136,7 @@ class LocalBroker:
         return node.bootstrap
 
     def _await_serving(self, process: "subprocess.Popen[bytes]", log: Path) -> None:
-        """Wait for the word of the process that it serves."""
+        """Wait until the node's process reports that it serves."""
         deadline, said = time.monotonic() + self._start_timeout, b""
         out = process.stdout
         if out is None:

@@ -1,8 +1,8 @@
 """The process of a LocalBroker: formats a data directory and runs its node, in one interpreter, which saves time.
 
-`python -m penstock.testing.node FOLDER`. Its first line of standard input is the cluster's id, once FOLDER/node.toml is
-there: this process loads its code meanwhile. Writes a line to standard output when the node serves. When standard input
-ends, the process that started it is gone: then this one removes the folder and ends.
+`python -m penstock.testing.node FOLDER`. The parent sends the cluster's id as the first line of standard input, once it
+has written FOLDER/node.toml. Meanwhile this process loads its code. It writes a line to standard output when the node
+serves. When standard input ends, the parent is gone, and this process removes the folder and ends.
 """
 
 import os
@@ -27,7 +27,7 @@ POLL_S = 0.01
 
 
 def _cluster_id(folder: Path) -> str:
-    """Wait for the settings."""
+    """Wait until the parent has written the settings, and return the cluster id that it sends."""
     said = b""
     while not said.endswith(b"\n"):
         new = os.read(0, 100)
@@ -55,7 +55,7 @@ def _report(address: str, credentials: grpc.ChannelCredentials | None) -> None:
 
 
 def main(folder: Path) -> None:
-    """See the module."""
+    """Format the data directory, and run the node until standard input ends."""
     cluster_id = _cluster_id(folder)
     threading.Thread(target=_end_with_parent, args=(folder,), daemon=True).start()
     config = load(folder / "node.toml")

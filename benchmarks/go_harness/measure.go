@@ -19,7 +19,7 @@ const (
 	ticksPerSecond = 100
 )
 
-// Load is that of benchmarks/result.py, but Latency has exact microseconds instead of buckets.
+// Load mirrors the class in benchmarks/result.py, but Latency has exact microseconds instead of buckets.
 type Load struct {
 	Records    int        `json:"records"`
 	Bytes      int        `json:"bytes"`

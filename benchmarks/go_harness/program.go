@@ -18,7 +18,7 @@ import (
 // Collect garbage as rarely as the Python clients do: benchmarks/drive.py.
 const gcPercent = 400
 
-// Workload is benchmarks/workloads.py's.
+// Workload mirrors the class in benchmarks/workloads.py.
 type Workload struct {
 	Name        string  `json:"name"`
 	Kind        string  `json:"kind"`

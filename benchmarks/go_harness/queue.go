@@ -57,7 +57,7 @@ func Fill(workload *Workload, producers []Operation) error {
 	})
 }
 
-// WorkOff has the workers settle all jobs of a filled topic, and fails unless each was delivered and settled once.
+// WorkOff makes the workers settle all jobs of a filled topic. It fails unless each was delivered and settled once.
 //
 // First each worker settles one take, and so has joined. The measured time runs from when WarmRecords jobs are settled
 // until all are. A job counts when its settlement is confirmed. The latency is that of the calls that settle.
@@ -81,7 +81,7 @@ type tally struct {
 	workload *Workload
 
 	mu sync.Mutex
-	// Jobs that no worker has or asks for. Nobody asks when there are none, so no worker waits at the empty queue.
+	// The number of jobs that no worker holds or has asked for. At 0 no worker asks, so none waits at the empty queue.
 	unclaimed int
 	isSettled []bool
 	settled   int
@@ -91,7 +91,7 @@ type tally struct {
 	histogram Latencies
 }
 
-// work takes and settles jobs until it has had some so many times, or none are left.
+// work takes and settles jobs until `takes` calls have returned some, or none are left.
 func (t *tally) work(worker Worker, takes int) error {
 	var held []Job
 	idleSince := time.Now()
@@ -135,7 +135,7 @@ func (t *tally) claim() bool {
 	return true
 }
 
-// note counts the jobs that a call has settled. `missing`: how many fewer than claimed it has taken.
+// note counts the jobs that a call has settled. `missing` is how many fewer jobs it got than it had claimed.
 func (t *tally) note(settled []Job, missing int, began time.Time) error {
 	took := time.Since(began)
 	t.mu.Lock()

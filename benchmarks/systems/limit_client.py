@@ -91,7 +91,7 @@ class Link:
 
 
 class Client:
-    """See the module. Async context manager."""
+    """The ceiling's producer. Use it as an async context manager."""
 
     def __init__(self, bootstrap: str, workload: Workload, on_batch: OnBatch | None = None) -> None:
         self._addresses = bootstrap.split(",")
@@ -248,8 +248,8 @@ class Client:
             partition = lane.partition
             if on_batch is not None:
                 on_batch(partition, offset, batch.count)
-            for place, waiter in enumerate(batch.waiters, offset):
-                waiter(partition, place)
+            for record_offset, waiter in enumerate(batch.waiters, offset):
+                waiter(partition, record_offset)
         if self._room is not None and self._used <= self._room_at:
             if not self._room.done():
                 self._room.set_result(None)

@@ -60,7 +60,7 @@ class Sink:
 
 
 class Server:
-    """See the module."""
+    """One of the ceiling's servers, with its streams and its store."""
 
     def __init__(self, index: int, addresses: list[str], folder: Path) -> None:
         self._peers = [address for other, address in enumerate(addresses) if other != index]

@@ -41,7 +41,7 @@ class Taken:
 
 
 class Store:
-    """See the module. `committed` is called on the loop."""
+    """The LMDB file and its writer thread. `committed` is called on the event loop."""
 
     def __init__(self, folder: Path, loop: asyncio.AbstractEventLoop, committed: Callable[[Taken], None]) -> None:
         self.positions: dict[Outbox, int] = {}

@@ -68,7 +68,7 @@ func fill(connection *grpc.ClientConn, asked *workload) error {
 type worker struct {
 	connection *grpc.ClientConn
 	asked      *workload
-	// Those of the jobs that it holds.
+	// The receipts of the jobs that it holds.
 	receipts [][]byte
 }
 
@@ -93,7 +93,7 @@ func (w *worker) Settle(ctx context.Context) error {
 	return w.confirm(response, settleResults)
 }
 
-// confirm lets go of the jobs if the response says OK for each.
+// confirm forgets the held jobs if the response says OK for each.
 func (w *worker) confirm(response []byte, results number) error {
 	confirmed, err := countOK(response, results)
 	if err == nil && confirmed != len(w.receipts) {

@@ -39,7 +39,7 @@ func (codec) Unmarshal(data []byte, message any) error {
 	return nil
 }
 
-// merged returns the message with its repeated fields so many times: protobuf merges messages that follow each other.
+// merged repeats a message, which multiplies its repeated fields: protobuf merges consecutive messages.
 func merged(message []byte, times int) []byte { return bytes.Repeat(message, times) }
 
 // withDone returns the request with a settlement for each receipt.

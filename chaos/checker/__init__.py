@@ -1,9 +1,9 @@
 """Finds anomalies in the history of a run: things that must never happen in a correct cluster.
 
 `check(path)` reads a history (penstock.chaos.history) once into Facts, which are columns of numbers, runs each check of
-the registry, and returns a Verdict. It uses only the history. Each anomaly is proven by the history's fields, given its
-contract: a process is one client, which does one thing after the other, or invokes writes in the order in which it
-passes them to the client library.
+the registry, and returns a Verdict. It uses only the history. Each anomaly is proven from the history's fields alone.
+That relies on the history's contract: a process is one client, which either runs its operations one at a time, or
+records its writes in the order in which it passes them to the client library.
 
 - Data: `data`, `missing`, `torn`. Deleted records: `starts`, `keys`. Order: `polling`, `sending`. Watermarks:
   `watermarks`. Leader epochs: `epochs`. Metadata: `elections`, `changes`. Groups: `groups`, `group_offsets`.

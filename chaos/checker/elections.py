@@ -1,4 +1,4 @@
-"""Anomalies of the metadata that nodes have."""
+"""Checks the nodes' views of the metadata: one leader per epoch, no divergence, and no version that goes back."""
 
 from collections.abc import Iterable, Iterator
 from typing import ClassVar

@@ -1,6 +1,6 @@
 """The contents of a history, in the form that the checks use. Only `ingest` writes it.
 
-Processes and partitions ("spots", a topic and the number of a partition) are numbers here.
+Processes and partitions are represented by numbers. A "spot" is the number of one partition of one topic.
 """
 
 from collections import Counter, defaultdict

@@ -1,8 +1,8 @@
 """Checks to whom and when a queue gives its jobs.
 
-A worker holds a job from the answer on, until its lease ends by its own clock or it sends a settlement. The answer OK
-shows that the lease had lasted until then. Kafka's clients are not told when a lease began, so the earliest possible
-time counts. A worker that is frozen or killed holds its jobs until their leases end.
+A worker holds a job from when it receives it until its lease ends by the worker's clock, or it sends a settlement. If
+that is answered OK, the lease lasted until then. Kafka's clients are not told when a lease began, so the earliest
+possible time is assumed. A worker that is frozen or killed holds its jobs until their leases end.
 """
 
 import math

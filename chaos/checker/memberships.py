@@ -1,8 +1,8 @@
 """The facts about consumer groups: who owned which partition when, who got which records, and what was committed.
 
-A Holding is the time for which one member owned a partition. The member certainly believed to own it from `began`, when
-it was assigned, to `proved`, the start of the last action that it did as the owner. If it was frozen or killed
-afterwards, nothing is known about the time after `proved`.
+A Holding is the time for which one member owned a partition. The member certainly believed that it owned the partition
+from `began`, when it was assigned, to `proved`, the start of the last action that it did as the owner. If it was frozen
+or killed afterwards, nothing is known about the time after `proved`.
 """
 
 from collections import defaultdict

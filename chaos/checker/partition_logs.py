@@ -1,7 +1,7 @@
 """What was read of each partition: the first read of each offset.
 
-Offsets more than FARTHEST above all others are not stored, so that a wrong one does not use up the memory. They only
-count for the value's offset and the poll's positions.
+Offsets more than FARTHEST above all others are not stored, so that a wrong one does not use up the memory. They are
+still used in the checks of a value's offset and of a poll's positions.
 """
 
 from array import array

@@ -1,4 +1,4 @@
-"""Anomalies of transactions: torn, aborted or undecided ones are visible; or records were not copied exactly once.
+"""Finds torn, aborted or undecided transactions that are visible, and records not copied exactly once.
 
 Readers at read_uncommitted may get values of any transaction. Everything here is about readers at read_committed.
 """

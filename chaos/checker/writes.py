@@ -1,6 +1,6 @@
 """The writes of all clients, in columns with a row for each value, since a history has millions of them.
 
-Rows are in the order of invocation. A value has one row. The values of an append follow each other.
+Rows are in the order of invocation. The values of one append are in consecutive rows.
 """
 
 import math

@@ -1,6 +1,6 @@
 """Faults of addresses: nodes are killed, and come back where the others do not expect them.
 
-Nodes that run on keep the addresses that they read at their start. Clients reach the nodes as before.
+Nodes that keep running keep the addresses that they read at their start. Clients reach the nodes as before.
 """
 
 from abc import ABC

@@ -1,7 +1,7 @@
-"""What operators change in a running cluster, with the controller killed in the middle of each change.
+"""Faults that make an operator's changes to a running cluster, and kill the controller in the middle of each.
 
 Clients should notice none of it: they may wait for a new leader, but get no error. Each change is complete, and the
-cluster whole, before the next one begins. Afterwards the same nodes vote, and all nodes may have partitions.
+cluster healthy, before the next one begins. Afterwards the same nodes vote, and all nodes may have partitions.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
-"""Faults of machines: one goes silent and closes no connection, or leaves its address as a pod does.
+"""Faults of machines: one goes silent without closing its connections, or changes its address as a pod does.
 
-Nodes and clients know it by its name, which has the new address from when the machine is back.
+Nodes and clients use the machine's host name, which resolves to the new address once the machine is back.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
-"""The aims that a run should reach besides being valid, and whether it did. Pure.
+"""The aims for availability that a run should reach besides being valid, and whether it reached them. Pure.
 
-They make sure that a cluster is available: one that acknowledges nothing would always be valid.
+Validity alone is not enough: a cluster that acknowledges nothing would always be valid.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""What all workers of queues share: what they make of a job, the runner's orders, and their messages to it.
+"""Code common to all workers of queues: how they treat a job, the runner's orders, and their messages to the runner.
 
 Messages are lines of JSON, as those of `voice`, with `worker`: the worker's number in its process.
 

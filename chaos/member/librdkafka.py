@@ -1,7 +1,7 @@
-"""A member with confluent-kafka, as programs for Kafka have it. It reports the same as `program`, and obeys the same.
+"""A group member that uses confluent-kafka in the usual way. It has the same reports and orders as `program`.
 
-It commits by calls, or copies its records in transactions. The client does not say in which generation it got a
-partition. The member's clock stands in for it: a later owner has a later time.
+It commits offsets explicitly, or copies its records in transactions. The client does not reveal in which generation it
+got a partition. The member's clock is used instead: a later owner has a later time.
 """
 
 import faulthandler

@@ -1,7 +1,8 @@
 """Workers with confluent-kafka's ShareConsumer, each in a thread.
 
-The client does not say when a lease began. It fetches only when it has no records left, so none began before the poll
-that returned the records before. It can neither extend a lease nor put back with a delay or untouched.
+The client does not reveal when a lease began. But it fetches only when it has no records left, so no lease began before
+the previous poll that returned records. It cannot extend a lease, and it cannot put a job back with a delay or without
+counting the delivery.
 """
 
 import socket

@@ -1,7 +1,7 @@
-"""A member or a sender with aiokafka, as programs for Kafka have it. It reports and obeys the same as `program`.
+"""A group member or a sender that uses aiokafka. It has the same reports and orders as `program`.
 
-Its members commit by calls only: aiokafka does not tell a transaction which member of the group it belongs to, so a
-member that was replaced could commit, with Kafka too.
+Its members commit offsets only explicitly, never in transactions. aiokafka does not tell a transaction which group
+member it belongs to, so a member that was replaced could still commit. That happens with Kafka too.
 """
 
 import asyncio

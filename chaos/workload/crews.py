@@ -1,7 +1,7 @@
-"""Crews: the members of one consumer group. They join, leave, are killed, are frozen, and take too long.
+"""Crews: a crew is the members of one consumer group. They join, leave, are killed, are frozen, and stall.
 
 One of these happens at a time, drawn from the seed, about every `every_s`. A frozen static member may get a twin, as if
-an operator had taken it for dead: another process with the same instance_id. When the frozen one is resumed, both exist
+an operator had believed it dead: another process with the same instance_id. When the frozen one is resumed, both exist
 for a while, and then it leaves. When the workload stops and nobody writes any more, all slots are filled, and the group
 must read and commit everything. The history records whether it did, or made no progress for DRAIN_BOUND_S. Then all
 members leave, and the coordinator is asked for the committed offsets.

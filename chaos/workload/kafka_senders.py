@@ -1,7 +1,7 @@
-"""Senders with confluent-kafka: idempotent producers as programs for Kafka have them, at a fixed rate.
+"""Senders that use confluent-kafka's idempotent producer in the usual way, at a fixed rate.
 
-Order: as for `senders`. No program may end by an error of its producer: librdkafka raises it from `poll`, and the
-workload fails.
+They guarantee the same order as `senders`. A fatal error of a producer, which librdkafka raises from `poll`, fails the
+workload.
 """
 
 import asyncio

@@ -1,8 +1,9 @@
-"""Pools: the workers of one queue. Several share a process, and such processes are killed, frozen, or leave.
+"""Runs the workers of one queue in processes, and disturbs them: a process is killed, frozen, or told to leave.
 
-One of these happens at a time, drawn from the seed, about every `every_s`. A process that has ended is replaced at the
-next turn. When the workload stops and nobody writes any more, the workers must settle everything. The history records
-whether they did, or the queue made no progress for DRAIN_BOUND_S. Then they leave, and the dead letters are read.
+Each process has several workers. About every `every_s`, one disturbance is drawn from the seed. A process that has
+ended is replaced at the next turn. When the workload stops and nobody writes any more, the workers must settle
+everything. The history records whether they did, or the queue made no progress for DRAIN_BOUND_S. Then they leave, and
+the dead letters are read.
 """
 
 import asyncio
@@ -22,7 +23,7 @@ LETTERS_PATIENCE_S = 30.0
 
 
 class WorkerProcesses(Process):
-    """One process with workers after the other. Records their messages in the history."""
+    """A slot for a worker process, which is restarted when it has ended. Records its messages in the history."""
 
     def __init__(self, common: Common, hosts: Mapping[str, Access], options: Workers, index: int) -> None:
         self._client = options.clients[index % len(options.clients)]
@@ -79,7 +80,7 @@ class WorkerProcesses(Process):
 
 
 class Pool(Process):
-    """The worker processes of one queue, and the upsets that happen to them."""
+    """The worker processes of one queue, and the disturbances that are applied to them."""
 
     def __init__(self, common: Common, hosts: Mapping[str, Access], options: Workers) -> None:
         host, access = next(iter(hosts.items()))

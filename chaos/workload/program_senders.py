@@ -1,6 +1,6 @@
 """Senders with Kafka's clients in other languages: each is a process of its own, which is killed now and then.
 
-Order: as for `senders`. No program may end by an error of its producer.
+They guarantee the same order as `senders`. No program may end with an error of its producer.
 """
 
 import asyncio

@@ -1,11 +1,12 @@
-"""Remakers: a topic is deleted and made again at once, while programs with Kafka's clients write and read it.
+"""Remakers: they delete a topic and create it again at once, while programs with Kafka's clients write and read it.
 
 In each round the writers send some records, more or fewer than before, and each reader must get all that were
-acknowledged. Then the topic is made again. Each reader is alone in its group, and keeps its process from round to
-round: what it remembers of the former topic is what is tested. A round lasts until all is read, whatever faults
-happen. One that is not over DRAIN_BOUND_S after the cluster is healthy again is recorded with what is unread.
+acknowledged. Then the topic is created again. Each reader is alone in its group, and keeps its process from round to
+round: the test is about the state that it keeps from the former topic. A round lasts until all is read, whatever faults
+happen. If it has not ended DRAIN_BOUND_S after the cluster is healthy again, the unread records are noted in the
+history.
 
-No program may end by an error of its client, unless the client does the same with Kafka.
+No program may end with an error of its client, unless the client has the same error with Kafka.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""A slot in a crew: it has one member after the other, and records their messages in the history.
+"""A slot in a crew: it runs one member process at a time, and records their messages in the history.
 
 The next member starts when the former has ended. Static members can also get a twin earlier (see `crews`).
 """

@@ -1,6 +1,6 @@
 """Deletes the oldest records of partitions. Asks their leaders, and follows leaders that move.
 
-Each point becomes an offset before the first request. So a retry deletes no more than the first attempt.
+Each trim point is resolved to an offset before the first request. So a retry deletes no more than the first attempt.
 """
 
 import asyncio

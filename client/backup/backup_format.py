@@ -97,7 +97,7 @@ class BackupSegmentBuilder:
         return cut
 
     def finish(self) -> SegmentWithContent | None:
-        """Return the rest."""
+        """Return the last segment, or None if no batch is left."""
         last, self._last = self._last, None
         if last is None:
             return None
@@ -137,7 +137,7 @@ SUFFIX = ".json"
 SEGMENTS = "segments/"
 METADATA = "metadata/"
 TIER = "tier/"
-"""Versions without tiers do not look into this folder, so they never prune it."""
+"""The folder of tiers. Versions without tiers do not look into it, so they never prune it."""
 
 
 @dataclass(frozen=True, slots=True)

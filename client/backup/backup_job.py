@@ -1,10 +1,10 @@
 """Makes a backup: reads the cluster, writes what the repository does not have yet, and the manifest last.
 
-The order gives the backup its meaning. Committed offsets of groups and the states of queues are read first, then the
-ends of all partitions at about the same time, then the schemas, and the records at last. So each record up to its
-partition's end is in the backup, unless it is deleted meanwhile, and so is its schema. A job that was given up is open
-in its queue, or has its dead letter, or both. A transaction that is open at that moment ends its partition before its
-first record.
+The order of the reads makes the backup consistent. Committed offsets of groups and the states of queues are read first,
+then the ends of all partitions at about the same time, then the schemas, and finally the records. So each record up to
+its partition's end is in the backup, unless it is deleted meanwhile, and so is its schema. A job that was given up is
+open in its queue, or has its dead letter, or both. If a transaction is open at that moment, the backup of its partition
+ends before the transaction's first record.
 """
 
 import asyncio
@@ -59,12 +59,13 @@ from penstock.protocol.topic_settings import TIER_SETTINGS
 from penstock.v1 import backup_service_pb2
 
 PARTITIONS_AT_ONCE = 4
-"""Each has one segment in memory."""
+"""How many partitions are saved concurrently. Each holds one segment in memory."""
 GROUPS_AT_ONCE = 16
 QUEUES_AT_ONCE = 4
-"""Each has its open jobs in memory."""
+"""How many queues are saved concurrently. Each holds its open jobs in memory."""
 ATTEMPTS = 10
-"""To read a log that changes behind the reader. A start that overtakes it does not count: it reaches the end."""
+"""How often a log that changes while it is read is tried. An attempt that fails because the log start has overtaken the
+reader does not count: that can only repeat until the start reaches the end."""
 
 
 @dataclass(slots=True)
@@ -72,16 +73,16 @@ class BackupProgress:
     """The records and bytes that a backup has read and written so far."""
 
     read_records: int = 0
-    """Offsets that were read."""
+    """The number of offsets that were read."""
     read_bytes: int = 0
     written_bytes: int = 0
     written_objects: int = 0
     total_records: int = 0
-    """Offsets to be read, as far as is known."""
+    """The number of offsets to read, as far as it is known."""
     notes: list[str] = field(default_factory=list)
-    """What the operator should know."""
+    """Messages for the operator."""
     is_overtaken: bool = False
-    """Records were deleted before they were read. An older backup may still have them."""
+    """Whether records were deleted before they were read. An older backup may still have them."""
     lost: list[LostOffsets] = field(default_factory=list)
     """Records that have left the disks, and that their tier lacks."""
 
@@ -102,7 +103,7 @@ class BackupJob:
     def __init__(
         self, cluster: BackupAdmin, place: BackupRepository, pace: ByteRateLimiter, now_ms: Callable[[], float]
     ) -> None:
-        """`now_ms`: monotonic time."""
+        """`now_ms` is a monotonic clock."""
         self.progress = BackupProgress()
         self.cluster = cluster
         self.repository = place
@@ -113,15 +114,15 @@ class BackupJob:
         self.skips_missing = False
         self._former_manifest: BackupManifest | None = None
         self._tiered: set[bytes] = set()
-        """The ids of the topics whose tier this repository is."""
+        """The ids of the topics that use this repository as their tier."""
 
     async def run(
         self, patterns: Sequence[str], *, takes_over: bool = False, skips_missing: bool = False
     ) -> BackupManifest:
-        """Make the backup. `patterns`: which topics. Raises BackupError and PenstockError.
+        """Back up the topics that match `patterns`. Raises BackupError and PenstockError.
 
-        `takes_over`: the repository may have the tiers of another cluster, which is gone. `skips_missing`: readers are
-        to skip the records of segments that a tier has lost.
+        With `takes_over`, the repository may hold the tiers of another cluster, which is gone. With `skips_missing`,
+        readers will skip the records of segments that a tier has lost.
         """
         self.skips_missing = skips_missing
         await self.cluster.check_administrator()
@@ -173,12 +174,12 @@ class BackupJob:
                 text = f"{address} has backups of cluster {former.cluster_id!r}, and this is {cluster_id!r}"
                 raise BackupError(f"{text}: use another folder or prefix")
             return former
-        if names and await self.repository.owner() is None:  # tiers must be saved all the same
+        if names and await self.repository.owner() is None:  # a location with tiers must go on receiving them
             raise BackupError(f"{self.progress.notes[0]}. No other can be read: use another folder or prefix")
         return None
 
     async def _readable(self, former: BackupManifest | None) -> dict[str, int]:
-        """Return the sizes of the objects that the new backup can take over."""
+        """Return the sizes of the objects that the new backup can reuse."""
         present = await self.repository.objects()
         archived = set(await self.repository.archived(present if former is None else former.objects, present))
         if archived:
@@ -216,7 +217,7 @@ class BackupJob:
         return [one for found in await asyncio.gather(*(of(group.group_id) for group in groups)) for one in found]
 
     async def _save_queues(self, topics: Sequence[TopicDescription], *, every: bool) -> tuple[QueueBackup, ...]:
-        """Write the states of the queues of these topics. `every`: also of queues that have begun in none of them."""
+        """Save the queues that have read these topics. With `every`, also save those that have read none of them."""
         try:
             listed = await self.cluster.list_queues()
         except UnknownCallError:  # the cluster's version has no queues
@@ -240,19 +241,19 @@ class BackupJob:
         return tuple(sorted(saved, key=lambda queue: queue.name))
 
     async def _extents(self, topics: Sequence[TopicDescription]) -> list[_PartitionRange]:
-        """Return what each partition has now. What comes later is for the next backup."""
+        """Return each partition's current range of offsets. Later records are left to the next backup."""
         partitions = {topic.name: len(topic.partitions) for topic in topics}
         marks = await self.cluster.offsets(partitions, "latest", "read_uncommitted")
         ends = await self.cluster.offsets(partitions, "latest", "read_committed")
         starts = await self.cluster.offsets(partitions, "earliest", "read_committed")
-        open_in = {place.topic for place, mark in marks.items() if mark > ends[place]}
+        open_in = {partition.topic for partition, mark in marks.items() if mark > ends[partition]}
         text = "a transaction is open: the next backup has what follows its beginning"
         self.progress.notes += [f"topic {name}: {text}" for name in sorted(open_in)]
         return [
-            _PartitionRange(topic, at, starts[place], max(starts[place], ends[place]))
+            _PartitionRange(topic, at, starts[partition], max(starts[partition], ends[partition]))
             for topic in topics
             for at in range(len(topic.partitions))
-            for place in [TopicPartition(topic.name, at)]
+            for partition in [TopicPartition(topic.name, at)]
         ]
 
     # ---- records
@@ -264,7 +265,7 @@ class BackupJob:
         whole = {
             segment.name
             for segment in (former.segments if former is not None else ())
-            if self.present.get(SEGMENTS + segment.name) == segment.size  # those of a tier are not among them
+            if self.present.get(SEGMENTS + segment.name) == segment.size  # this excludes a tier's segments
         }
         plans = [(extent, _takeover(extent, former, whole)) for extent in extents]
         self.progress.total_records = sum(extent.end - plan.position.offset for extent, plan in plans)
@@ -272,14 +273,14 @@ class BackupJob:
 
         async def save(planned: tuple[_PartitionRange, IncrementalBackupPlan]) -> None:
             extent, plan = planned
-            place = TopicPartition(extent.topic.name, extent.partition)
+            partition = TopicPartition(extent.topic.name, extent.partition)
             if extent.topic.topic_id in self._tiered:
-                saved[place] = await self._save_tier(place, extent.topic.topic_id, extent.end)
-                previous = self._previous(place, extent.topic.topic_id)
+                saved[partition] = await self._save_tier(partition, extent.topic.topic_id, extent.end)
+                previous = self._previous(partition, extent.topic.topic_id)
                 if (unsaved := max(extent.log_start, 0 if previous is None else previous.end)) < extent.end:
-                    self._note_overtaken(extent, unsaved, saved[place].log_start)
+                    self._note_overtaken(extent, unsaved, saved[partition].log_start)
             else:
-                saved[place] = await self._save_partition(extent, plan)
+                saved[partition] = await self._save_partition(extent, plan)
 
         await for_each(plans, save, PARTITIONS_AT_ONCE)
         return tuple(
@@ -301,14 +302,14 @@ class BackupJob:
             self.progress.notes.append(f"topic {gone}: deleted while the backup ran, so it does not have them")
 
     async def _save_partition(self, extent: _PartitionRange, plan: IncrementalBackupPlan) -> PartitionBackup:
-        """Save a log. If it changes meanwhile, begin again where it starts then."""
+        """Save a log. If it changes meanwhile, begin again at its new log start."""
         log_start, attempts = extent.log_start, 0
         while attempts < ATTEMPTS:
             try:
                 segments = [*plan.segments, *await self._read(extent, plan.position)]
             except LogChangedError as error:
-                place = {extent.topic.name: len(extent.topic.partitions)}
-                starts = await self.cluster.offsets(place, "earliest", "read_committed")
+                counts = {extent.topic.name: len(extent.topic.partitions)}
+                starts = await self.cluster.offsets(counts, "earliest", "read_committed")
                 former_start, log_start = log_start, starts[TopicPartition(extent.topic.name, extent.partition)]
                 if not isinstance(error, LogStartMovedError) or log_start <= former_start:
                     attempts += 1
@@ -323,8 +324,8 @@ class BackupJob:
     async def _read(self, extent: _PartitionRange, position: ResumePosition) -> list[BackupSegment]:
         """Read a log up to its end, and write the segments."""
         segments: list[BackupSegment] = []
-        place, builder = TopicPartition(extent.topic.name, extent.partition), BackupSegmentBuilder()
-        async with aclosing(self.read_log(place, extent.topic.topic_id, position, extent.end)) as batches:
+        partition, builder = TopicPartition(extent.topic.name, extent.partition), BackupSegmentBuilder()
+        async with aclosing(self.read_log(partition, extent.topic.topic_id, position, extent.end)) as batches:
             async for batch in batches:
                 await self._write_segment(builder.add(batch), segments)
         await self._write_segment(builder.finish(), segments)
@@ -359,7 +360,7 @@ class BackupJob:
         self.progress.written_objects += 1
 
     async def _check_complete(self, manifest: BackupManifest) -> None:
-        """Somebody may have pruned the repository meanwhile."""
+        """Raise BackupError if objects of the manifest are gone: somebody may have pruned the repository meanwhile."""
         present = await self.repository.objects()
         missing = [name for name in manifest.objects if name not in present and name in self.present]
         if missing:
@@ -368,7 +369,7 @@ class BackupJob:
     # ---- tiers
 
     async def _find_tiers(self, topics: Sequence[TopicDescription], *, takes_over: bool) -> None:
-        """Decide which topics are saved as tiers. To a second location they are copied as all others are."""
+        """Decide which topics are saved as tiers. At any other location, a tiered topic gets an ordinary backup."""
         tiers, address = await self.cluster.list_tiers(), self.repository.address
         having = {tier.topic_id for tier in tiers.tiers}
         wanted = {one.topic_id for one in topics if one.config.remote_storage and not one.config.mirror}
@@ -383,34 +384,34 @@ class BackupJob:
         if self._tiered or await self.repository.owner() is not None:
             self.progress.notes += await self.repository.claim(tiers.cluster_uuid, takes_over=takes_over)
 
-    async def _save_tier(self, place: TopicPartition, topic_id: bytes, end: int | None) -> PartitionBackup:
-        """Continue a tier up to an offset. None: up to all that is committed."""
-        previous, attempts, start = self._previous(place, topic_id), 0, 0
+    async def _save_tier(self, partition: TopicPartition, topic_id: bytes, end: int | None) -> PartitionBackup:
+        """Extend a tier up to `end`, or up to the last stable offset if `end` is None."""
+        previous, attempts, start = self._previous(partition, topic_id), 0, 0
         while attempts < ATTEMPTS:
-            log = await self.cluster.describe_tier(place, topic_id)
+            log = await self.cluster.describe_tier(partition, topic_id)
             if end is None or log.start_offset <= start:
                 attempts += 1
             start = log.start_offset
             if not is_same_location(self.repository.address, log.location):
-                text = f"the leader of partition {place.partition} of {place.topic!r} has another tier.location"
+                text = f"the leader of partition {partition.partition} of {partition.topic!r} has another tier.location"
                 raise BackupError(f"{text} ({log.location or 'none'}): give all nodes the same")
             if log.tier.index and log.tier.index not in self.present:  # another run may have written it meanwhile
                 self.present |= {name: one.size for name, one in (await self.repository.store.list(TIER)).items()}
             with suppress(LogChangedError):
-                writer = TierWriter(self, place, topic_id, log, previous)
+                writer = TierWriter(self, partition, topic_id, log, previous)
                 return await writer.save(log.last_stable_offset if end is None else min(end, log.last_stable_offset))
-        text = f"the tier of partition {place.partition} of {place.topic!r} changes all the time"
+        text = f"the tier of partition {partition.partition} of {partition.topic!r} changes all the time"
         raise BackupError(f"{text}: does another backup write to this location?")
 
-    def _previous(self, place: TopicPartition, topic_id: bytes) -> PartitionBackup | None:
+    def _previous(self, partition: TopicPartition, topic_id: bytes) -> PartitionBackup | None:
         known = former_partitions(self._former_manifest, topic_id.hex(), compacts=False)
-        return known[place.partition] if place.partition < len(known) else None
+        return known[partition.partition] if partition.partition < len(known) else None
 
     async def _save_tiers_alone(self, topics: Sequence[TopicDescription]) -> None:
-        """Save what can be saved although the backup has failed: one bad partition must not fill the disks."""
+        """Save as many tiers as possible after the backup has failed: one bad partition must not fill the disks."""
 
         async def save(found: tuple[TopicDescription, int]) -> None:
-            with suppress(BackupError, PenstockError):  # the health of the cluster names it
+            with suppress(BackupError, PenstockError):  # the cluster's health report shows the failure
                 await self._save_tier(TopicPartition(found[0].name, found[1]), found[0].topic_id, None)
 
         tiered = [topic for topic in topics if topic.topic_id in self._tiered]
@@ -420,7 +421,7 @@ class BackupJob:
         await for_each(led, save, PARTITIONS_AT_ONCE)
 
     async def _report_outcome(self, topics: Sequence[TopicDescription], *, has_failed: bool) -> None:
-        """Tell the leaders of tiers when backups begin or cease to fail. Their health cannot see it otherwise."""
+        """Tell the leaders of tiers when backups start or stop failing, so that they can report it as a problem."""
         names = {topic.topic_id: topic.name for topic in topics if topic.topic_id in self._tiered}
 
         async def report(tier: backup_service_pb2.TierPointer) -> None:
@@ -433,7 +434,7 @@ class BackupJob:
                 missing_end_offset=tier.missing_end_offset,
                 is_backup_failing=has_failed,
             )
-            with suppress(BackupError, PenstockError, LogChangedError):  # the next backup tells it
+            with suppress(BackupError, PenstockError, LogChangedError):  # the next backup reports it again
                 await self.cluster.attach_tier(TopicPartition(names[tier.topic_id], tier.partition), request)
 
         led = {
@@ -461,7 +462,7 @@ class BackupJob:
 
 
 def _saved_config(topic: TopicDescription) -> dict[str, Any]:
-    """Leave out what older versions do not know, unless it is set."""
+    """Return a topic's settings for the manifest. Those that older versions do not know are left out if unset."""
     config = asdict(topic.config)
     unset = {"mirror", *(setting.name for setting in TIER_SETTINGS if not config[setting.name])}
     return {name: value for name, value in config.items() if name not in unset}
@@ -477,7 +478,7 @@ def _takeover(
 
 
 def _clamped(committed: GroupOffsetBackup, end: int) -> GroupOffsetBackup:
-    """Return an offset for which the backup has all records below."""
+    """Return the committed offset, lowered to the partition's end in the backup if it is beyond that."""
     if committed.offset <= end:
         return committed
     return GroupOffsetBackup(committed.group, committed.topic, committed.partition, end, committed.metadata)

@@ -1,6 +1,7 @@
 """Deletes old backups, and the objects that neither a backup nor the cluster needs.
 
-The order makes it safe (rule 100): it lists the objects, deletes the manifests, asks the cluster, and deletes objects.
+The order makes it safe (rule 100): it lists the objects, deletes the old manifests, asks the cluster which objects its
+tiers need, and only then deletes objects.
 """
 
 from typing import NamedTuple

@@ -1,8 +1,8 @@
 """Restores the queues of the topics that a restore brings back.
 
-A queue that exists keeps its settings, and its state in all other topics. With its dead-letter topic it gets back how
-far that was retried. A queue that cannot get its state ends the restore, before any change if that can be seen: its
-workers would otherwise do all jobs of the topics again.
+A queue that exists keeps its settings, and its state in all other topics. If its dead-letter topic is restored, so is
+the offset up to which dead letters were retried. If a queue's state cannot be restored, the restore fails, if possible
+before any change: the workers would otherwise do all jobs of the topics again.
 """
 
 import contextlib

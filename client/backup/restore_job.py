@@ -1,8 +1,8 @@
 """Restores a backup. It never changes what the cluster has already, and may be repeated after an interruption.
 
-Schemas and users come first, then the records, then the committed offsets of groups and the queues. A topic takes
-records of producers, and gives jobs to queues, only when all of that is done. So the topic's setting `restoring` marks
-an unfinished restore.
+Schemas and users come first, then the records, then the committed offsets of groups and the queues. Until all of that
+is done, a topic refuses producers and delivers no jobs to queues. So the topic's setting `restoring` marks an
+unfinished restore.
 """
 
 import asyncio

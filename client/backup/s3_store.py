@@ -1,7 +1,7 @@
-"""A bucket of an S3-compatible store, by the library obstore. The usual environment variables configure it.
+"""An object store in an S3-compatible bucket, using obstore. The usual environment variables configure it.
 
-Requests are repeated here, not by the library: it knows only statuses, and S3 says `400 RequestTimeout`. Each request
-can be repeated safely. Checksums and deleting in bulk are used until a store refuses them.
+This module retries requests itself, because the library looks only at HTTP statuses, and S3 reports a timeout as `400
+RequestTimeout`. Each request can be repeated safely. Checksums and bulk deletes are used until a store refuses them.
 """
 
 import asyncio

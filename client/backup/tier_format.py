@@ -1,7 +1,8 @@
-"""What lets a node read parts of a backup: a table of blocks in each segment, and an index for each partition. Pure.
+"""The format of tiered storage: a table of blocks in each segment, and an index of segments for each partition. Pure.
 
-Backups write both, and nodes read both. All numbers are big-endian. An object of a tier is named
-`TOPIC_ID.PARTITION.SEQUENCE.SHA256`, with the sequence of the index that is to name it first (rule 97).
+Backups write both. Nodes use them to read parts of a backup. All numbers are big-endian. An object of a tier is named
+`TOPIC_ID.PARTITION.SEQUENCE.SHA256`, where SEQUENCE is the sequence number of the first index that will list it (rule
+97).
 """
 
 import re
@@ -23,23 +24,23 @@ from penstock.protocol.record_set import varint
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_APPEND
 
 BLOCK_BYTES, BLOCK_BATCHES = 1024 * 1024, 1_000
-"""A block has at most so much, unless it is a single batch. A node reads and checks one block at a time."""
+"""The maximum size of a block, unless it is a single batch. A node reads and checks one block at a time."""
 MAX_INDEX_BYTES = 64 * 1024 * 1024
-"""It is enough for about 6 TB in one partition."""
+"""The maximum size of an index. It is enough for about 6 TB in one partition."""
 INDEX_SUFFIX = ".index"
 _INDEX_HEAD = b"Penstock tier index 1\n"
 _TABLE_TAG = bytes([15 << 3 | 2])
-"""RestoreBatchesRequest has no such field, so a restore passes over the table."""
+"""The protobuf tag of the table of blocks. RestoreBatchesRequest has no such field, so a restore skips the table."""
 _NONCE_TAG = bytes([14 << 3 | 1])
 NO_NONCE = bytes(8)
-"""Each object has the nonce of its writer, so that two writers never share a name (rule 97)."""
+"""The default nonce. Each object contains its writer's nonce, so that two writers never share a name (rule 97)."""
 _BLOCK = struct.Struct(">qqIII")
 _ENTRY = struct.Struct(">qqqqiIII16s32s")
 _NAME = re.compile(rf"{TIER}([0-9a-f]{{32}})\.(\d{{1,9}})\.(\d{{1,9}})(\{INDEX_SUFFIX})?\.[0-9a-f]{{64}}")
 
 
 class TierObjectName(NamedTuple):
-    """What the name of a segment or an index tells."""
+    """The parts of the name of a segment or an index."""
 
     topic_id: bytes
     partition: int
@@ -47,12 +48,12 @@ class TierObjectName(NamedTuple):
     is_index: bool = False
 
     def path(self, sha256: str) -> str:
-        """Return the name of the object with this checksum, in its location."""
+        """Return the path, within the location, of the object with this checksum."""
         return f"{TIER}{self.topic_id.hex()}.{self.partition}.{self.sequence}{INDEX_SUFFIX * self.is_index}.{sha256}"
 
 
 def parse_name(path: str) -> TierObjectName | None:
-    """Return the parts of a name. None: it is not that of a tier's object."""
+    """Return the parts of a name, or None if it is not the name of a tier's object."""
     found = _NAME.fullmatch(path)
     return found and TierObjectName(bytes.fromhex(found[1]), int(found[2]), int(found[3]), bool(found[4]))
 
@@ -77,7 +78,7 @@ class Block(NamedTuple):
 
 
 class IndexEntry(NamedTuple):
-    """A segment in an index. All its batches have the entry's leader epoch, whichever one they were stored with."""
+    """A segment in an index. Its batches are served with the entry's leader epoch, not with their stored one."""
 
     start: int
     end: int
@@ -86,10 +87,10 @@ class IndexEntry(NamedTuple):
     leader_epoch: int
     size_bytes: int
     table_bytes: int
-    """The table is at the end of the segment."""
+    """The size of the table of blocks, which is at the end of the segment."""
     sequence: int
     topic_id: bytes
-    """The topic for which the segment was written. After a restore it is not that of the index."""
+    """The topic for which the segment was written. After a restore it differs from the index's topic."""
     sha256: bytes
 
     @property
@@ -124,7 +125,7 @@ def with_table(
 
 
 def entry_of(segment: BackupSegment, content: bytes | None) -> IndexEntry:
-    """Return the entry of a tier's segment again. Without its content, the entry fits no object."""
+    """Rebuild the index entry of a segment. If `content` is None, the entry has size 0 and so matches no object."""
     name = parse_name(segment.path) or TierObjectName(b"", 0, 0)
     if content is None:
         sha256 = bytes.fromhex(segment.name[-64:])
@@ -185,9 +186,9 @@ def batches_of(path: str, block: Block, data: bytes) -> Sequence[StoredBatch]:
 # ---- The index
 
 EpochEnd = Callable[[int], int | None]
-"""Returns the offset after the last record that a log has of a leader epoch. None: it has none.
+"""A function that returns a log's end offset for a leader epoch, or None if the log has no record of that epoch.
 
-A log forgets the epochs that end below its start. For those, this is where the first one that it remembers begins."""
+A log forgets the epochs that end below its start. For those, it returns the start of the oldest epoch it knows."""
 
 
 def encode_index(entries: Iterable[IndexEntry], nonce: bytes) -> bytes:
@@ -196,10 +197,10 @@ def encode_index(entries: Iterable[IndexEntry], nonce: bytes) -> bytes:
 
 
 class TierIndex:
-    """The segments of a partition, without a gap. They stay bytes, which take a quarter of the memory of tuples."""
+    """The gapless list of a partition's segments. Entries stay packed, in a quarter of the memory of tuples."""
 
     def __init__(self, path: str = "", data: bytes = _INDEX_HEAD + NO_NONCE) -> None:
-        """Raises DamagedObjectError. It takes 0.2 s for each terabyte of segments. Without arguments it is empty."""
+        """Parse an index, in 0.2 s per terabyte of segments. The default is empty. Raises DamagedObjectError."""
         if path and name_of(data) != path[-64:]:
             raise DamagedObjectError(path, f"its content is damaged ({len(data)} bytes)")
         first_row = len(_INDEX_HEAD) + len(NO_NONCE)
@@ -219,7 +220,7 @@ class TierIndex:
         self.max_time_ms = max((entry.max_time_ms for entry in self.entries()), default=NO_TIMESTAMP)
 
     def entries(self, offset: int | None = None) -> Iterator[IndexEntry]:
-        """Yield all entries, or those from the one that has an offset on."""
+        """Yield all entries, or start with the one that contains `offset`."""
         first = 0 if offset is None else bisect_right(self._ends, offset)
         return map(IndexEntry._make, _ENTRY.iter_unpack(self._rows[first * _ENTRY.size :]))
 
@@ -228,7 +229,7 @@ class TierIndex:
         return max(0, self._sizes[bisect_left(self._ends, end + 1)] - self._sizes[bisect_right(self._ends, start)])
 
     def common_end(self, epoch_end: EpochEnd) -> int:
-        """Return the offset up to which a log has the history of this index (rule 102).
+        """Return the offset up to which a log and this index have the same records (rule 102).
 
         Only one leader writes in an epoch. So two logs are equal up to a record that has the same epoch in both.
         """

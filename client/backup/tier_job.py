@@ -1,4 +1,4 @@
-"""Saves a partition as its tier: continues the index that the cluster names, and has the leader attach the new one.
+"""Saves a partition to its tier: extends the tier's current index, and asks the leader to attach the new one.
 
 Invariants: an index is attached only after its new segments were read back (rule 95). Of a former index, only what
 the log has in common with it is kept (rule 102). No record leaves the tier in any other way unless the operator asks.
@@ -43,9 +43,10 @@ from penstock.internal.v1.data_pb2 import StoredBatch
 from penstock.v1.backup_service_pb2 import AttachTierRequest, DescribeTierResponse
 
 ATTACH_BYTES = 128 * 1024 * 1024
-"""A long run attaches an index whenever it has written so much, so that the disks get room early."""
+"""A long run attaches an index each time it has written this many bytes, so that the nodes can free disk space
+early."""
 ATTACH_INDEXES = 16
-"""It also writes at least so many times the size of the index between two of them."""
+"""Between two indexes, a run also writes at least this many times the size of the index."""
 
 
 class TierRun(Protocol):
@@ -119,7 +120,7 @@ class TierWriter:
         log: DescribeTierResponse,
         previous: PartitionBackup | None = None,
     ) -> None:
-        """`previous`: the partition in the last manifest."""
+        """`previous` is the partition's entry in the last manifest."""
         self._previous = previous
         self._run = run
         self._partition = partition
@@ -127,16 +128,16 @@ class TierWriter:
         self._log = log
         self._epochs = LogEpochs(log)
         self._index, self._attached = log.tier.index, log.tier.sequence
-        """What the pointer names."""
+        """The path and the sequence number of the index that is attached now."""
         self._sequence = log.tier.sequence + 1
-        """The sequence of the objects that are written now."""
+        """The sequence number of the objects that are being written."""
         self._entries: list[IndexEntry] = []
         self._unattached_bytes = 0
         self._missing_end = 0
         """The end of the last segment that the location has lost."""
 
     async def save(self, end: int) -> PartitionBackup:
-        """Extend the tier up to `end`. Return the partition for a manifest."""
+        """Extend the tier up to `end`. Return the partition's entry for a manifest."""
         start, former = self._log.start_offset, await self._former_index()
         common = former.common_end(self._epochs.end_of)
         if max(common, start) < former.end:
@@ -144,7 +145,7 @@ class TierWriter:
             way_back = "`backup restore --backup NAME --attach --rename OLD=NEW` brings the held backup's records back"
             lost = LostOffsets(*self._partition, max(common, start), former.end - 1)
             self._run.note_lost(lost, f"the log has lost them, as by an unclean election. {way_back}")
-        if former.path != self._index:  # rule 103: a cluster on snapshots has given the same epochs to other records
+        if former.path != self._index:  # rule 103: a cluster restored from disk snapshots has reused these epochs
             common = min(common, self._log.local_start_offset)
         reopened = await self._take_over(former, common, end)
         offset = self._entries[-1].end if self._entries else start
@@ -163,12 +164,12 @@ class TierWriter:
         return f"partition {self._partition.partition} of {self._partition.topic!r}"
 
     async def _without_records(self, former: TierIndex, end: int) -> PartitionBackup:
-        if former.end or (self._index and not former.path):  # the pointer must let go of the segments
+        if former.end or (self._index and not former.path):  # the pointer must stop naming the old segments
             await self._attach()
         return PartitionBackup(self._log.start_offset, max(end, self._log.start_offset), ())
 
     async def _former_index(self) -> TierIndex:
-        """Return the index to continue: the pointer's, or a substitute if that is lost or ends too early (rule 103)."""
+        """Return the index to extend: the attached one, or a substitute if that is lost or too short (rule 103)."""
         log, index = self._log, TierIndex()
         if self._previous is not None and sequence_of(self._previous.index) > self._attached:
             await self._run.hold_former(f"the cluster has gone back in time, and with it the tier of {self._name}")
@@ -195,7 +196,7 @@ class TierWriter:
         ]
 
     async def _rebuilt(self, saved: PartitionBackup, earlier: TierIndex) -> TierIndex:
-        """Return the lost index of a manifest. Only the segments that an earlier index lacks are read."""
+        """Rebuild the lost index of a manifest. Only the segments that the `earlier` index lacks are read."""
         known, entries = {entry.segment(self._partition.partition): entry for entry in earlier.entries()}, []
         for segment in saved.segments:
             try:
@@ -208,7 +209,7 @@ class TierWriter:
         return TierIndex("", encode_index(entries, NO_NONCE))
 
     async def _take_over(self, former: TierIndex, common: int, end: int) -> Sequence[StoredBatch]:
-        """Keep the segments that stay. Return the batches of the next one, if only the location has them."""
+        """Keep the segments that remain valid. Return the batches of one to rewrite, if only the location has them."""
         log = self._log
         found = [*takewhile(lambda entry: entry.start < common, former.entries(log.start_offset))]
         if found and found[0].start > log.local_start_offset:
@@ -223,7 +224,7 @@ class TierWriter:
                 await self._take_missing(entry._replace(end=min(entry.end, common)))
             elif entry.end > common:
                 return () if is_local else [one for one in await self._read(entry) if one.last_offset < common]
-            elif entry is found[-1] and self._may_grow(entry, end):  # so a slow partition leaves no small objects
+            elif entry is found[-1] and self._may_grow(entry, end):  # avoids many small objects for a slow partition
                 with suppress(DamagedObjectError):
                     return () if is_local else await self._read(entry)
                 self._entries.append(entry)
@@ -232,7 +233,7 @@ class TierWriter:
         return ()
 
     def _may_grow(self, entry: IndexEntry, end: int) -> bool:
-        """Retention deletes whole segments, so one takes no more records after a day."""
+        """Return whether to extend a small segment. That stops after a day, as retention deletes whole segments."""
         is_young = self._run.cluster.now_ms() - entry.first_append_ms < DAY_MS
         is_continued = entry.end < end and entry.leader_epoch == self._epochs.before(entry.end + 1)
         return entry.size_bytes < MIN_SEGMENT_BYTES and is_young and is_continued
@@ -265,7 +266,7 @@ class TierWriter:
         await self._write(builder.finish())
 
     def _empty(self, gap: OffsetGap, leader_epoch: int) -> list[StoredBatch]:
-        """Return batches without records for offsets that are lost, so that readers get to the records behind them."""
+        """Return empty batches that cover lost offsets, so that readers can reach the records after them."""
         batches = [*empty_batches(gap)]
         if batches and gap.end > self._log.start_offset and not self._run.skips_missing:  # rule 101
             offsets = f"offsets {max(gap.start, self._log.start_offset)} to {gap.end - 1} of {self._name}"
@@ -295,7 +296,7 @@ class TierWriter:
                 yield batch
 
     async def _write_segments(self, batches: AsyncGenerator[StoredBatch]) -> None:
-        """A segment ends with its leader epoch, so that the index has the history of the log."""
+        """Write batches as segments. Each has one leader epoch, so that the index shows the log's epoch history."""
         builder, leader_epoch = BackupSegmentBuilder(), -1
         async for batch in batches:
             if batch.leader_epoch != leader_epoch:
@@ -319,7 +320,7 @@ class TierWriter:
             self._unattached_bytes += entry.size_bytes
 
     async def _write_checked(self, path: str, content: bytes) -> None:
-        """Write an object, and read it back (rule 95). A bad one gets another name next time, and is pruned."""
+        """Write an object, and read it back (rule 95). A damaged one gets a new name next time, and is pruned."""
         await self._run.write(path, content)
         try:
             await self._run.repository.read(path)
@@ -350,16 +351,16 @@ class TierWriter:
 async def attach_restored(
     cluster: BackupAdmin,
     repository: BackupRepository,
-    place: tuple[TopicPartition, bytes],
+    target: tuple[TopicPartition, bytes],
     saved: PartitionBackup,
     missing_end: int,
 ) -> None:
     """Give a restored partition the tier of a backup. Its log must have empty batches up to the backup's end.
 
-    `place`: the partition and its topic's id. The segments get the leader epochs of those batches (rule 104).
-    `missing_end`: the offset after the last one that the backup has lost, or 0.
+    `target` is the partition and its topic's id. The segments get the leader epochs of those batches (rule 104).
+    `missing_end` is the offset after the last one that the backup has lost, or 0.
     """
-    partition, topic_id = place
+    partition, topic_id = target
     log = await cluster.describe_tier(partition, topic_id)
     epochs, index = LogEpochs(log), await read_index(repository, saved.index)
     entries = (entry._replace(leader_epoch=epochs.before(entry.end)) for entry in index.entries())

@@ -1,7 +1,7 @@
 """Finds the records that a lost cluster has put into its tiers after its last complete backup.
 
-They may have left its disks, so the location has their only copy. No manifest names them, and the next cluster's
-pruning would delete them (rule 105).
+They may have been deleted from its disks, so the location has their only copy. No manifest names them, and the next
+cluster's pruning would delete them (rule 105).
 """
 
 from collections import defaultdict
@@ -31,9 +31,9 @@ _UNKNOWN_CONFIG = {"cleanup_policy": "delete", "min_insync_replicas": 2, "remote
 
 
 async def save_later_records(repository: BackupRepository, cluster_uuid: str, now_ms: int) -> list[str]:
-    """Before a cluster takes a location over, write a backup that also has those records, if there are any.
+    """Before a new cluster takes over a location, write a backup that includes those records, if there are any.
 
-    All else in it is that of the last backup. Return what the operator must know.
+    The rest of it is copied from the last backup. Return messages for the operator.
     """
     if await repository.owner() in {None, cluster_uuid}:
         return []
@@ -55,7 +55,7 @@ async def save_later_records(repository: BackupRepository, cluster_uuid: str, no
 
 
 def _has_own_records(topic: TopicBackup) -> bool:
-    """Return whether a topic has more than the segments of another one, which a restore has attached."""
+    """Return whether a topic has segments of its own, beyond those that a restore attached from another topic."""
     return any(segment.name.startswith(topic.topic_id) for one in topic.partitions for segment in one.segments)
 
 

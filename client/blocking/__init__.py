@@ -1,8 +1,8 @@
 """The blocking clients: `Producer`, `Consumer`, `Admin` of `penstock.client` with the same names and no async.
 
-Same core, on a background event loop (loop_thread). A Producer or Admin may be shared between threads, a Consumer not.
-Callbacks run on the background thread: keep them short, and never wait for a client inside one. Ctrl-C interrupts every
-wait, and loses no record that was read.
+They run the same code on a background event loop (loop_thread). Threads may share a Producer or an Admin, but not a
+Consumer. Callbacks run on the background thread: keep them short, and never wait for a client inside one. Ctrl-C
+interrupts every wait, and loses no record that was read.
 """
 
 from typing import TYPE_CHECKING

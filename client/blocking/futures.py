@@ -1,7 +1,7 @@
-"""Completes futures whose lock an application's thread may keep, without holding up the background thread.
+"""Completes futures without blocking the background thread, even if an application's thread holds their locks.
 
-`concurrent.futures.wait` and `as_completed` lock all their futures, in Python code. A signal handler that waits there
-keeps the locks until it returns, and one that raises (sys.exit, Ctrl-C) leaves them locked.
+`concurrent.futures.wait` and `as_completed` lock all their futures, in Python code. A signal handler that interrupts
+them and then waits keeps the locks until it returns, and one that raises (sys.exit, Ctrl-C) leaves them locked.
 """
 
 # ruff: noqa: SLF001 - no public method of a future has a timeout for its lock

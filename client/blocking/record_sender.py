@@ -1,4 +1,4 @@
-"""The methods of the blocking clients that take records: of a Producer, and of its transactions.
+"""The methods that accept records, for the blocking Producer and its transactions.
 
 A bounded queue passes the records to the background thread, many at a time.
 """

@@ -1,7 +1,7 @@
 """Makes and signs certificates. Takes the time from its caller, and touches no files.
 
-Keys are ECDSA P-256. A certificate says what it is for: a node's cannot be used as a user's, nor the reverse. No
-certificate outlives the authority that signed it.
+Keys are ECDSA P-256. Each certificate is limited to one purpose: a node's cannot be used as a user's, nor the reverse.
+No certificate outlives the authority that signed it.
 """
 
 from collections.abc import Sequence

@@ -1,8 +1,8 @@
 """Gives the clients of a command their settings for TLS, through the environment.
 
-Clients take them from there if a program gives none, and so do those in other processes that a command starts. So no
-command can forget them. The options of the command line come first, then the variables that are set, then what a secure
-dev cluster needs.
+Clients read the environment unless they are given settings, also in the processes that a command starts. So no command
+can forget to pass the settings on. Options on the command line take precedence, then variables that are already set,
+then the settings of a secure dev cluster.
 """
 
 import os

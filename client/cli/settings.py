@@ -1,6 +1,6 @@
 """The global options. They are accepted before the noun and after the verb, and combined into one Settings.
 
-Owns which command takes which of them. An option that a command cannot use is refused, never ignored.
+This module defines which command accepts which option. An option that a command cannot use is refused, never ignored.
 """
 
 import functools

@@ -1,4 +1,4 @@
-"""A cursor that gives out objects instead of bytes. Pure, but for `RecordDeserializer`, which fetches schemas.
+"""A cursor that returns deserialized objects. Pure, except for `RecordDeserializer`, which fetches schemas.
 
 The records of the open batch are decoded piece by piece. A piece ends before a record whose schema is missing, and
 before one that cannot be decoded and must be reported. The position is then the offset of that record.

@@ -1,7 +1,7 @@
 """A fetched batch. Its records are parsed when the application asks for them. Pure.
 
-A consumer spends most of its time on making the records. Compiled code makes them, where it was built. Else nearly all
-batches are read as columns: a list of all values and a list of all keys. The others are read record by record.
+A consumer spends most of its time creating record objects, so a C module does that if it was built. Without it, nearly
+all batches are read as columns: a list of all values and a list of all keys. The others are read record by record.
 """
 
 from collections.abc import Callable, Iterable, Sequence

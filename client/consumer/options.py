@@ -1,6 +1,6 @@
 """What an application passes to a consumer, checked: settings, partitions and start positions. Pure.
 
-Units are in the names.
+The name of a setting ends in its unit.
 """
 
 import warnings

@@ -1,7 +1,8 @@
 """Gives out the records of a consumer.
 
 Partitions take turns. An error of a partition is raised before more records are given out. In a group the application
-first hears of all changes of its partitions. Cancelling a wait loses nothing: a record is given out or stays.
+first hears of all changes of its partitions. Cancelling a wait loses nothing: a record is either returned or stays
+buffered.
 """
 
 import asyncio

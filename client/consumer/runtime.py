@@ -1,4 +1,4 @@
-"""What a consumer reads with, from `open` to `close`: its connections, its partitions and its membership of a group.
+"""The running state of a consumer, from `open` to `close`: its connections, partitions and group membership.
 
 Both consumers (asyncio and blocking) and `process()` work on this. Owns the session, the fetcher, the polling and the
 group reader, and through them all tasks of the consumer. `close` ends these tasks.
@@ -33,7 +33,7 @@ _LOG = logging.getLogger("penstock.client")
 
 
 class NewPartitionWatcher:
-    """A watcher that has a consumer without a group read, from their beginning, partitions that are added to topics.
+    """Assigns new partitions of its topics to a consumer without a group, which reads them from their beginning.
 
     Owns one task each time that partitions were added. The task tries until their leaders answer. Used from one event
     loop.
@@ -122,7 +122,7 @@ class ConsumerRuntime:
     def __init__(
         self, settings: ConsumerRuntimeSettings, dependencies: ClientDependencies, check_reader: Callable[[], None]
     ) -> None:
-        """`check_reader` raises where the caller may not poll now."""
+        """`check_reader` raises an error if the caller may not poll now."""
         bootstrap, config, group, _, waits, schemas, queue = settings
         self.settings = settings
         self.dependencies = dependencies

@@ -1,7 +1,8 @@
 """Reads committed batches from one leader as they are stored, for backups and mirrors. Owns the stream's task.
 
-Invariants: the batches of a cursor came by one call, and their CRCs are correct. The leader's credit and the batches
-that wait here are together at most the window and one batch. It never follows a partition to another leader.
+Invariants: all batches of a cursor arrived on the same call, and their CRCs are correct. The leader's unused credit
+plus the buffered batches never exceed the window by more than one batch. The stream never follows a partition to
+another leader.
 """
 
 import asyncio
@@ -102,7 +103,7 @@ class StoredBatchStream:
         return batches, taken
 
     async def wait(self, most_ms: float | None = None) -> None:
-        """Return when a cursor gets batches or an error, or after a time."""
+        """Wait until a cursor gets batches or an error, but at most `most_ms`."""
         self._changed.clear()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(None if most_ms is None else most_ms / 1000):

@@ -1,7 +1,7 @@
 """Copies records in transactions. Each one also commits the offsets that it has reached.
 
-So after any interruption the next run goes on where the last committed transaction ended: nothing is lost, or there
-twice for readers of committed records.
+So after any interruption the next run goes on where the last committed transaction ended: for `read_committed`
+consumers, no record is lost or duplicated.
 """
 
 import asyncio

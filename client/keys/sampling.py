@@ -1,7 +1,7 @@
-"""Decides which parts of a topic are read, so that each record has the same chance wherever it is. Pure.
+"""Chooses which parts of a topic to sample, so that every record is equally likely to be read. Pure.
 
-A partition is read in several windows of offsets, spread over its whole length. Windows are lengths of offsets and not
-numbers of records: so records beside the gaps of a compacted log do not count more than others.
+A partition is read in several windows of offsets, spread over its whole length. A window is a range of offsets, not a
+number of records, so records beside the gaps of a compacted log do not count more than others.
 """
 
 from collections.abc import Iterable, Iterator

@@ -1,6 +1,6 @@
 """What makes a cluster on this machine secure: its certificates, the settings of its nodes, and how clients connect.
 
-All of it is here. The certificates are in a folder beside those of the nodes, which are not concerned otherwise.
+The certificates are in a folder beside the nodes' folders. No other module of the local cluster deals with security.
 """
 
 from collections.abc import Iterable

@@ -1,8 +1,8 @@
-"""Copies the ACLs of a mirror's source, once. Nobody may do more with the mirrored topics here than at the source.
+"""Copies the ACLs of a mirror's source, once. No user gets more rights to the mirrored topics than at the source.
 
-ACLs of topics follow the mirror's names, and those of topics that are not mirrored are left out. An ACL that denies is
-never left out while one that it limits is copied. Nothing is removed here, nobody becomes an administrator, and
-nobody gets a right to another topic that is here.
+ACLs of topics are renamed like the topics, and those of topics that are not mirrored are left out. A deny ACL is never
+left out if an allow ACL that it restricts is copied. In the target, no ACL is removed, nobody becomes an administrator,
+and nobody gets a right to a topic that is not mirrored.
 """
 
 import ipaddress

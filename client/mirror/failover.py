@@ -1,6 +1,6 @@
 """Forced promotion: makes mirrored topics writable without their source, and says what may be missing.
 
-Each partition is then a prefix of the source's. Groups may repeat records, but skip none that are here.
+Each partition is then a prefix of the source's. Groups may repeat records, but skip none that the target has.
 """
 
 import asyncio

@@ -1,8 +1,9 @@
 """Copies the committed offsets of consumer groups, for the running mirror, a move and a promotion.
 
-An offset is copied only if its partition still has one history with the source after the offset was read (rule 61), and
-at most as the copy's end (rule 65). The target keeps what was committed there (rule 66). An offset falls or goes at
-once, and rises only after the outputs of its program (rule 78).
+An offset is copied only if the partition has not diverged from the source, which is checked after the offset was read
+(rule 61). It is capped at the end of the copy (rule 65). An offset that was committed at the target is never
+overwritten (rule 66). An offset is lowered or deleted at once, but raised only after the output that its consumer had
+written is copied too (rule 78).
 """
 
 from collections import Counter

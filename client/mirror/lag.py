@@ -1,7 +1,7 @@
 """How far a partition's copy is behind its source, in time. Pure.
 
-The timestamps of records cannot tell that: producers set them. So the source's end is sampled, and the copy is as far
-behind as the latest sample that it has reached is old.
+Record timestamps are no use for this, because producers set them. So the source's end offset is sampled, and the lag is
+the age of the latest sample that the copy has reached.
 """
 
 from collections import deque

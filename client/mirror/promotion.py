@@ -1,7 +1,8 @@
 """Promotion: makes mirrored topics writable, once they have all that the source has.
 
-It takes the topics from the running mirror with a token of its own, copies the rest and the groups' offsets, looks at
-the source a last time, and removes the setting. If it refuses, it gives the topics back. It may be repeated.
+A promotion takes the topics from the running mirror by replacing their token. It copies the remaining records and the
+groups' offsets, checks the source a last time, and removes the topics' mirror setting. If it refuses to promote, it
+gives the topics back. It may be repeated.
 """
 
 import contextlib

@@ -1,6 +1,7 @@
 """Finds the records that retention deletes as soon as a topic is promoted, and the groups that have not read them.
 
-Kafka deletes whole segments, and so keeps records for longer than its settings say. Here they go batch by batch.
+Kafka deletes whole segments, and so keeps records for longer than its settings say. Penstock deletes them batch by
+batch.
 """
 
 from collections import Counter

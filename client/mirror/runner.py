@@ -1,7 +1,8 @@
 """A running mirror: takes the wanted topics, and keeps their settings, partitions, schemas and offsets up to date.
 
-It takes a topic by replacing its token (rule 63). The topics that it finds at its start it takes once from whoever has
-them; after that, only from nobody or from itself. So of two mirrors the later one wins, and the earlier one ends.
+A mirror takes a topic by replacing the topic's token with its own (rule 63). At its start, it takes each existing topic
+once, even from another mirror. Later it takes only topics that have no owner or are already its own. So of two mirrors
+the later one wins, and the earlier one ends.
 """
 
 from collections import Counter

@@ -1,6 +1,6 @@
 """What a mirror needs of the cluster that it copies from, whether that is Kafka or Penstock.
 
-A source only reads. Its names of topics are its own: the mirror renames.
+A source is only read. It uses the source cluster's topic names; the mirror does any renaming.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence

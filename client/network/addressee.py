@@ -1,10 +1,11 @@
-"""Binds the client's calls to its cluster. An address may lead to another node by now, even of another cluster.
+"""Keeps a client's calls from reaching the wrong node or cluster, as can happen when addresses are reused.
 
-A client stays with its cluster until that is gone. Then it starts afresh: producer ids, offsets and versions mean
-nothing in another one, nor in one that went back in time. A client that cannot drop all of them stays for good.
+A client stays with its cluster until that is gone. Then it "starts afresh": it drops its producer ids, offsets and
+metadata versions, which mean nothing in another cluster, or in one that was rolled back. A client that cannot drop all
+of them never switches.
 
-Every call names the cluster. Only calls that no other node could answer name a node too. So the metadata can be read at
-any address, however outdated the client's idea of who has it.
+Every call carries the cluster's identity. It also carries a node id only if no other node could answer it. So the
+metadata can be read at any address, even if the client is wrong about which node has that address.
 """
 
 import asyncio
@@ -40,10 +41,11 @@ from penstock.protocol.reasons import Reason
 from penstock.v1.cluster_service_pb2 import ClusterMetadata, GetMetadataResponse
 
 GONE_AFTER_S = 15.0
-"""The cluster counts as gone when another one has had most bootstrap addresses for this long, and it has not answered.
-Half of an admin call's default timeout, so that the call can still be served."""
+"""The client's cluster counts as gone when it has not answered, and another cluster has answered at most bootstrap
+addresses, for this long. This is half of an admin call's default timeout, so that the call can still be served."""
 LONGEST_GAP_S = 10.0
-"""A gap longer than this between two refusals does not count. A call needs less to try some dead addresses."""
+"""The time between two refusals counts towards GONE_AFTER_S only if it is at most this long. A call needs less than
+this to try some dead addresses."""
 FOR_ONE_NODE = frozenset(
     f"/penstock.v1.{method}"
     for method in (
@@ -85,7 +87,7 @@ def forwarded(rpc: Callable[[Any], Any]) -> Callable[[Any], Any]:
 
 
 class ClusterIdentityGuard:
-    """The identity of a client's cluster. What it knows of id and UUID only grows (ADR 40), until it starts afresh."""
+    """The id and UUID of a client's cluster. Once known, they change only if the client starts afresh (ADR 40)."""
 
     def __init__(self, bootstrap: Sequence[str] = (), address_of: NodeAddressOf = as_advertised) -> None:
         self.address_of = address_of
@@ -101,7 +103,7 @@ class ClusterIdentityGuard:
         self.may_start_afresh = True
         self._bootstrap = tuple(bootstrap)
         self.fresh_starts = 0
-        self._went_back = False  # that was the cause of the last fresh start
+        self._went_back = False  # whether a rollback caused the last fresh start
         self._successors: set[str] = set()
         self._strangers: dict[str, tuple[float, float]] = {}
         """How long and until when each address led to another cluster, since this one last answered anywhere."""
@@ -112,10 +114,10 @@ class ClusterIdentityGuard:
         return bool(self._strangers)
 
     def learn(self, cluster_id: str, cluster_uuid: str) -> bool:
-        """Take what metadata says of its cluster. Return False if that is another one, or may be.
+        """Learn the cluster's identity from metadata. Return False if it is, or may be, another cluster.
 
-        Metadata without a UUID is of a cluster that was founded before 0.8. That gets one only when all its nodes can
-        tell it, so from then on a node that does not is a stranger, or behind.
+        Metadata without a UUID comes from a cluster that was founded before 0.8. Such a cluster gets a UUID only when
+        all its nodes can report it. From then on, a node that reports none belongs to another cluster, or lags behind.
         """
         said, known = cluster_uuid or UPGRADED, self.cluster_uuid
         is_same = said.startswith(known) if known in {"", UPGRADED} else said == known
@@ -149,7 +151,7 @@ class ClusterIdentityGuard:
     def was_sought_at(self, tried: Iterable[str]) -> None:
         """Note that a call has tried these addresses in vain. If the cluster is gone, start afresh.
 
-        The next cluster that answers at a bootstrap address is the client's then.
+        The client then adopts the next cluster that answers at a bootstrap address.
         """
         if not self.is_gone(tried):
             return
@@ -223,9 +225,9 @@ class ClusterBoundChannel:
     ) -> None:
         """`node` returns the id of the node that has the address, if that is known."""
         self.is_misled = False
-        """The channel has reached the wrong node. gRPC stays there until it cannot connect and resolves the name."""
+        """Whether the channel has reached the wrong node. gRPC resolves the name again only if it cannot connect."""
         self.wrong_node = ""
-        """What another node of the cluster has said, if it was reached instead."""
+        """The error message of another node of the cluster, if that node was reached instead."""
         self._channel = channel
         self._address = address
         self._cluster = cluster
@@ -256,9 +258,9 @@ class ClusterBoundChannel:
             await self._idle.wait()
 
     def check_cluster(self, metadata: ClusterMetadata) -> None:
-        """Take what metadata says of its cluster. Raises UnavailableError if that is another one.
+        """Learn the cluster's identity from metadata. Raises UnavailableError if it is another cluster.
 
-        Nodes before 0.8 serve a call whomever it names.
+        This check is needed because nodes before 0.8 also serve calls that are meant for another cluster.
         """
         self._learn(metadata.cluster_id, metadata.cluster_uuid)
         address_of = self._cluster.address_of
@@ -320,7 +322,7 @@ class ClusterBoundChannel:
 
     def _failed(self, failure: grpc.aio.AioRpcError) -> None:
         status = status_of(failure)
-        if status is not None and status.details:  # else no node has said it
+        if status is not None and status.details:  # otherwise the error came from gRPC, not from a node
             self._note(error_of_call(failure, write=False))
 
     def _forget(self, call: Any) -> None:

@@ -1,7 +1,8 @@
-"""Why a broker does not answer at the address that it advertises: it is down, or the address is wrong. Pure.
+"""Diagnoses why a broker does not answer at its advertised address: it is down, or the address is wrong. Pure.
 
 Clients get the addresses of all leaders from the cluster. Behind NAT, a tunnel or in a container, such an address may
-mean nothing to them. But it is blamed only if it has never answered, while a working cluster says that the node is up.
+be unreachable for them. But the address is blamed only if it has never answered, while a working cluster says that the
+node is up.
 """
 
 from collections.abc import Callable

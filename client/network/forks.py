@@ -1,8 +1,8 @@
-"""What a fork means for clients.
+"""Detects forks, after which clients may be unusable.
 
 gRPC does not survive a fork: in a process that was forked while gRPC was running, every new connection hangs or crashes
-the process. So no client opens there, and the error says what to do. If all clients were closed before the fork, gRPC
-had ended, and new clients work.
+the process. So opening a client fails there, and the error says what to do. If all clients were closed before the fork,
+gRPC had ended, and new clients work.
 """
 
 import gc

@@ -1,8 +1,7 @@
 """The records of an open batch as columns, and the memory that all batches share.
 
-`add` runs for each record that is sent. So both classes are compiled too, from compiled_collected.c, and the
-accumulator uses those where they were built. They behave alike. Both have no constructor: the caller sets all
-attributes.
+`add` runs for each record that is sent. So both classes also exist in C (compiled_collected.c), with the same behavior,
+and the accumulator uses those if they were built. Neither has a constructor: the caller sets all attributes.
 """
 
 from typing import Any

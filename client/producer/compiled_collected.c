@@ -31,7 +31,7 @@ static int is_complete(const BatchColumns *self)
     return 0;
 }
 
-/* Return whether a record has the timestamp of the last one. Numbers that are too large are as good as any other. */
+/* Return whether a record has the same timestamp as the previous one. A number that overflows counts as different. */
 static int is_now(const BatchColumns *self, PyObject *timestamp_ms)
 {
     int overflow;

@@ -6,7 +6,7 @@ the first use of a topic. `close` waits for all of them. One timer serves linger
 transactional id, records are sent only by its transactions.
 
 Each record gets exactly one result. Its future, its callback or the batch callback gets it. The next `flush` or `close`
-raises the first failure that none of them got. Failures that nobody hears of are counted in a warning (see
+raises the first failure that none of them got. Failures that are never reported are counted in a warning (see
 UnreportedFailures).
 """
 

@@ -1,9 +1,9 @@
-"""How much a producer keeps waiting for a node that tells it to wait. Pure.
+"""Limits how many bytes a producer buffers for a node that asks it to slow down. Pure.
 
 A buffer that takes longer to drain than the delivery timeout only makes records fail. So while a node is overloaded or
-throttles this client, no more should wait for it than it has answered in the last DRAIN_MS. By Little's law records
-then wait that long on average, however many producers share the node. For nodes that are merely slow or gone, the
-whole buffer is used: it is there to bridge that.
+throttles this client, the producer buffers only as much for it as it has acknowledged in the last DRAIN_MS. By Little's
+law records then wait that long on average, however many producers share the node. For nodes that are merely slow or
+gone, the whole buffer is used: bridging such outages is its purpose.
 """
 
 import math

@@ -1,9 +1,9 @@
-"""The transactional id of one producer: takes it over at the start, and ends its transactions at their coordinator.
+"""The transactional id of one producer: acquires it at the start, and ends its transactions at their coordinator.
 
 Invariants: at most one transaction is open. The next one begins only after the end of the former one was answered, with
-the identity in that answer. An end is repeated unchanged until it is answered: a commit for as long as the application
-waits, an abort until the producer is closed. It runs in a task of its own, so cancelling the application's wait does
-not change it.
+the producer id and epoch in that answer. The request to end a transaction is repeated unchanged until it is answered: a
+commit for as long as the application waits, an abort until the producer is closed. It runs in a task of its own, so
+cancelling the application's wait does not change it.
 """
 
 import asyncio

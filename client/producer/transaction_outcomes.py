@@ -1,8 +1,8 @@
-"""What follows from the end of a transaction: the identity of the next one, or an error that says what to do. Pure.
+"""Interprets the result of ending a transaction: the next producer id and epoch, or the error to raise. Pure.
 
-There are three cases of failure, each with its own exceptions. The same transaction can succeed the next time:
-TransactionAbortedError. Another instance has taken over: ProducerFencedError. Or the same would fail again, for example
-because a topic does not exist: the error itself.
+There are three kinds of failure. If the same transaction may succeed when it is repeated, the error is
+TransactionAbortedError. If another instance has taken over, it is ProducerFencedError. If a repetition would fail
+again, for example because a topic does not exist, the original error is raised.
 """
 
 from typing import NamedTuple

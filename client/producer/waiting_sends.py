@@ -1,7 +1,7 @@
 """The calls of `send` that wait because nodes ask the producer to slow down. Used from one event loop.
 
-Invariant: their records are taken in the order of the calls, here and not when each caller runs again. Otherwise later
-calls would pass them, or have to queue behind each other for good.
+Invariant: their records are accepted in the order of the calls. This module accepts them itself, before each caller
+resumes. Otherwise later calls would overtake them, or would have to queue behind each other for ever.
 """
 
 import asyncio

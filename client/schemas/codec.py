@@ -1,6 +1,6 @@
 """What the codecs of all formats share: their interface, the frame around their bytes, and optional libraries.
 
-A codec makes bytes of objects, and objects of bytes. It does not write the schema's id: the serializer does.
+A codec converts between objects and bytes. It does not write the schema's id: the serializer does.
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""JSON Schema: checks with the application's schema when it writes and when it reads.
+"""The codec for JSON Schema. It validates values against the application's schema, both on writing and on reading.
 
 The bytes are UTF-8 without blanks, as Confluent's serializers write them.
 """

@@ -1,6 +1,6 @@
 """gRPC's credentials from files in PEM, and a token in the metadata of each call.
 
-Invariant: what is wrong with a file is said when the credentials are made, not when a connection fails.
+Invariant: a problem with a file is reported when the credentials are created, not later when a connection fails.
 """
 
 import logging

@@ -1,6 +1,7 @@
 """Explains why TLS fails between a client and a broker, in words that say what to change. No IO.
 
-gRPC says what its library for TLS says, and its versions differ. A broker that refuses a client says nothing.
+gRPC only passes on the message of its TLS library, which differs between versions. A broker that refuses a client gives
+no reason.
 """
 
 import re

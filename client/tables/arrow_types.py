@@ -1,4 +1,4 @@
-"""Finds the Arrow type that holds the values of two others, and converts to it. Pure.
+"""Finds an Arrow type that can hold the values of two other types, and converts arrays to it. Pure.
 
 Types only widen: null to any type, integers to larger ones and to floats, structs to the fields of both, and whatever
 has no common type to text. Nested values become JSON in such text.

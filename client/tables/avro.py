@@ -1,7 +1,7 @@
 """Decodes many Avro values of one schema into an Arrow array, with one call of fastavro.
 
-fastavro gets a rewritten schema that reads the same bytes, but returns what Arrow takes as it is: times stay numbers,
-and each branch of a union is a record with one field.
+fastavro gets a rewritten schema that reads the same bytes, but yields values that Arrow accepts without conversion:
+times stay numbers, and each branch of a union is a record with one field.
 """
 
 import secrets

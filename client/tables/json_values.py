@@ -1,8 +1,9 @@
 """Decodes many JSON values into an Arrow array, with a JSON Schema or without one.
 
-What a schema declares has that type, and a value that contradicts it is not decoded. All other types are inferred from
-the values. Arrow's parser reads the values if they fit the type that is known so far; otherwise Python's does, and the
-type is widened. Arrow never infers: it would take texts for times, and make any number of columns.
+A field that the schema declares gets the declared type, and a value that contradicts it is not decoded. All other types
+are inferred from the values. Arrow's parser reads the values if they fit the type that is known so far; otherwise
+Python's does, and the type is widened. Arrow's own inference is never used: it would mistake strings for timestamps,
+and create any number of columns.
 """
 
 import json

@@ -1,7 +1,8 @@
 """Makes a table of records: one row for each, in their order.
 
-Keys and values are grouped by their schema, and each group is decoded in one call. What cannot be decoded keeps its
-bytes and the reason. The columns begin as those of all registered versions, and then only widen.
+Keys and values are grouped by their schema, and each group is decoded in one call. A key or value that cannot be
+decoded is kept as bytes, with the reason. The columns start as the union of all registered schema versions, and then
+only widen.
 """
 
 import logging

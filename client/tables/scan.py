@@ -1,7 +1,7 @@
 """Reads the committed records of a range of a topic, in chunks of bounded size, and fetches their schemas.
 
-The ends are fixed when the scan opens. The offsets of a chunk follow its last record and precede the next chunk's
-first one, so a scan that starts from them misses no record and repeats none.
+The end offsets are fixed when the scan opens. Each chunk carries offsets that lie after its last record and before the
+next chunk's first one, so a scan that starts from them misses no record and repeats none.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

@@ -99,7 +99,7 @@ class Publisher:
             first.set_result(time.monotonic())
 
     async def first_acknowledged(self, partition: int, moment: float) -> float:
-        """Return when the first order was acknowledged that was sent to this partition after `moment`."""
+        """Wait for the first acknowledgement of an order that was sent to this partition after `moment`."""
         first: asyncio.Future[float] = asyncio.get_running_loop().create_future()
         self._watched = (partition, moment, first)
         return await first
@@ -188,7 +188,7 @@ async def story(cluster: DevCluster) -> bool:
         following = asyncio.create_task(follow(consumer, seen))
         try:
             await asyncio.sleep(QUIET_TIME_S)
-            say(f"{len(ledger.places):,} orders acknowledged, {len(seen):,} consumed so far; for example:")
+            say(f"{len(ledger.positions):,} orders acknowledged, {len(seen):,} consumed so far; for example:")
             for record in seen[:2]:
                 say(f"    {record.topic}/{record.partition}@{record.offset}  {(record.value or b'').decode()}")
             victim = await crash(cluster, admin, publisher)
@@ -218,7 +218,7 @@ def _verdict(ledger: Ledger, seen: list[Record], everything: list[Record]) -> bo
     problems = [*ledger.problems(seen, "followed"), *ledger.problems(everything, "read back")]
     for problem in problems[:10]:
         say(f"WRONG: {problem}")
-    count = len(ledger.places)
+    count = len(ledger.positions)
     good = count - len(ledger.missing(everything))
     order = "none missing, none duplicated, each customer's in order" if not problems else f"{len(problems)} problems"
     print(f"{good:,} of {count:,} acknowledged records were read back: {order}", flush=True)

@@ -29,7 +29,7 @@ x-environment: &environment
   PENSTOCK_BOOTSTRAP: node1:9091,node2:9092,node3:9093
 
 services:
-  # Empty disks are formatted: for a new cluster if all are empty, else to be filled by the other nodes.
+  # Formats empty disks: for a new cluster if all are empty, and otherwise to be filled from the other nodes.
   format:
     image: penstock
     pull_policy: build # never an image of that name from a registry

@@ -1,13 +1,13 @@
 """Starts the node of a container, and says whether it is healthy.
 
 `/etc/penstock/node.toml` is the node's configuration. In it `${NAME}` stands for the environment variable NAME, so all
-nodes can share one file, and `${NAME+9000}` for that much more than a number in it. This program fills them in and then
-becomes `penstockd`, which so gets all signals.
+nodes can share one file, and `${NAME+9000}` for its numeric value plus 9000. This program fills them in and then
+replaces itself with `penstockd`, so that the node gets all signals.
 
-An empty disk is formatted only if PENSTOCK_CLUSTER_ID is set: that of a voter for a new cluster until
-PENSTOCK_NEW_CLUSTER_UNTIL, all others to join the cluster that exists. The time limit keeps a voter that has lost its
-disk from voting twice. With PENSTOCK_ADMINISTRATOR, node 1 of a new cluster names this user. Its token is the one in
-PENSTOCK_ADMINISTRATOR_TOKEN_FILE, or else a new one, which is printed.
+An empty disk is formatted only if PENSTOCK_CLUSTER_ID is set. Until the time PENSTOCK_NEW_CLUSTER_UNTIL, a voter's disk
+is formatted for a new cluster. In all other cases it is formatted to join the existing cluster. The time limit keeps a
+voter that has lost its disk from voting twice. With PENSTOCK_ADMINISTRATOR, node 1 of a new cluster makes this user its
+administrator. Its token is the one in PENSTOCK_ADMINISTRATOR_TOKEN_FILE, or else a new one, which is printed.
 
     container.py start             the command of the image
     container.py health [PATH]     exit code 0 if the node answers 200 at this path of `listen.metrics`
@@ -31,7 +31,7 @@ from penstock.protocol.text_files import FileError, read_text, read_toml
 
 TEMPLATE = Path("/etc/penstock/node.toml")
 FOLDER = Path("/run/penstock")
-"""Where the complete configuration is written. Holds nothing that must last."""
+"""The folder for the configuration with its variables filled in. Nothing in it needs to survive a restart."""
 VARIABLE = re.compile(r"\$\{(\w+)(?:\+([0-9]+))?\}")
 HEALTH_TIMEOUT_S = 5
 THIS_MACHINE = {"0.0.0.0": "127.0.0.1", "::": "127.0.0.1"}  # noqa: S104  nothing listens here
@@ -89,7 +89,7 @@ def format_command(config: Mapping[str, Any], environment: Mapping[str, str], no
 
 
 def start(template: Path, folder: Path) -> None:
-    """Become the node. Returns only by an exception."""
+    """Replace this process with the node. It never returns, but may raise."""
     text = complete(read_text(template), os.environ)
     config, part = folder / "node.toml", folder / "node.toml.part"
     part.write_text(text)
@@ -129,8 +129,11 @@ def is_healthy(folder: Path, path: str) -> bool:
 
 
 def mirror(options: list[str]) -> int:
-    """Run a mirror. Kubernetes restarts a container whatever its exit code, and the new one would take the topics."""
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))  # the first process of a container has no default action
+    """Run a mirror, and idle once it is replaced.
+
+    If it exited, Kubernetes would restart it and it would retake the topics.
+    """
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))  # a container's first process ignores SIGTERM by default
     from penstock.client import cli  # noqa: PLC0415  a check of health has no time for it
     from penstock.client.cli.mirror.mirror import EXIT_REPLACED  # noqa: PLC0415  the same
 

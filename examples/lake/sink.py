@@ -1,6 +1,7 @@
 """A Delta table that follows a topic.
 
-Each commit has rows, and the offsets that follow them as Delta's application transactions. There is no consumer group.
+Each Delta commit contains rows and the next offsets to read, which are stored as Delta's application transactions. No
+consumer group is used.
 
 - After a crash, the table has both or neither, so the next start goes on at the right records.
 - Of two writers that go on from the same offsets, Delta refuses the second one's commit.
@@ -38,13 +39,13 @@ class DeltaSink:
         for piece in read_pieces(bootstrap, topic, since=since, max_rows=max_rows):
             if piece.topic_id != known.topic_id:
                 raise RuntimeError(f"topic {topic!r} was created anew just now: start again")
-            # Offsets move without rows past aborted transactions, which retention may delete later.
+            # The offsets can advance without any rows, past aborted transactions that retention may delete later.
             if any(point.offset > since.get(number, _START).offset for number, point in piece.offsets.items()):
                 self.append(piece)
                 yield len(piece.table)
 
     def offsets(self, topic_id: bytes, partitions: int) -> dict[int, CommitPoint]:
-        """Return where the partitions go on, for those that the table knows."""
+        """Return the next offset to read, for each partition that the table knows."""
         points = {}
         for partition in range(partitions):
             offset, epoch = map(self._table.transaction_version, _names(topic_id, partition))
@@ -65,7 +66,7 @@ class DeltaSink:
         write_deltalake(self._table, self._fitted(rows), mode="append", schema_mode="merge", commit_properties=commit)
 
     def _fitted(self, rows: pa.Table) -> pa.Table:
-        """Return the rows with the types of the table. Delta would cast them itself, and turn 1.5 into 1."""
+        """Convert the rows to the table's types. If Delta cast them itself, it would turn 1.5 into 1."""
         stored = pa.schema(self._table.schema().to_arrow())
         rows = rows.cast(pa.schema(_delta_type(pa.struct(rows.schema))))
         rows = concat_pieces([stored.empty_table(), rows])

@@ -34,9 +34,9 @@ PARTITIONS = 6
 LONGEST_LIFE_S = 2.0
 """An instance is killed within this time after it began to count, or after its start."""
 STARTING_SHARE = 0.2
-"""So many of the kills do not wait until the instance counts."""
+"""The share of kills that do not wait until the instance is counting."""
 KILLS_A_NODE = 10
-"""After so many kills of instances, a node is killed."""
+"""A node is killed after this many kills of instances."""
 CAUGHT_UP_TIMEOUT_S = 180.0
 STOP_TIMEOUT_S = 3.0
 _BEGIN = time.monotonic()
@@ -58,7 +58,7 @@ class Killer:
         self._node = asyncio.Lock()
 
     async def hunt(self, instance: Instance) -> None:
-        """Kill this instance again and again, until there were enough kills. It runs at the end."""
+        """Kill and restart this instance until there were enough kills. It is left running at the end."""
         await instance.start()
         while True:
             if self._rng.random() >= STARTING_SHARE:

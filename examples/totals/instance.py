@@ -13,7 +13,7 @@ POLL_S = 0.05
 
 
 class Instance:
-    """See the module. Its output is added to the file `name`.log in `home`."""
+    """One process of the processor. Its output is appended to the file `name`.log in `home`."""
 
     def __init__(self, name: str, admin: Admin, bootstrap: str, home: Path) -> None:
         self.name = name

@@ -53,7 +53,7 @@ async def count(bootstrap: str, name: str) -> None:
         group="totals",
         topics=["orders"],
         instance_id=name,  # after a restart it has the same partitions again
-        session_timeout_ms=3_000,  # when it was killed, its partitions wait for so long
+        session_timeout_ms=3_000,  # how long its partitions stay idle after it was killed
         listener=totals,
         isolation="read_committed",
         auto_commit=False,
@@ -61,12 +61,12 @@ async def count(bootstrap: str, name: str) -> None:
     async with producer, consumer:
         while True:
             changed: dict[bytes, int] = {}
-            places: dict[bytes, dict[bytes, int]] = {}
+            known_by_customer: dict[bytes, dict[bytes, int]] = {}
             try:
                 async with producer.transaction(consumer) as tx:
                     for order in await consumer.poll():
                         customer = order.key or b""
-                        known = places[customer] = totals.known[order.partition]
+                        known = known_by_customer[customer] = totals.known[order.partition]
                         changed[customer] = changed.get(customer, known.get(customer, 0)) + int(order.value or b"0")
                     for customer, total in changed.items():
                         await tx.send("totals", b"%d" % total, key=customer)
@@ -74,7 +74,7 @@ async def count(bootstrap: str, name: str) -> None:
                 print(f"{name}: {error}; the same orders come again", flush=True)
                 continue
             for customer, total in changed.items():
-                places[customer][customer] = total
+                known_by_customer[customer][customer] = total
 
 
 if __name__ == "__main__":

@@ -1,16 +1,16 @@
 """Decides whether this node's wall clock may be trusted to delete records by time (rule 30). A pure core.
 
-It is not trusted while it differs by more than the tolerance from what most nodes' clocks say, as reported by the
-controller. Nor is it trusted after it has moved against the monotonic clock, because it was set or the machine slept.
-It is trusted again when both clocks have agreed on the new difference for a while, and most nodes' clocks agree too. A
-node that has not heard about other clocks yet does not trust its own, however long that lasts.
+The clock is not trusted while it differs by more than the tolerance from what most nodes' clocks say, as reported by
+the controller. Nor is it trusted after it has moved against the monotonic clock, because it was set or the machine
+slept. It is trusted again when both clocks have agreed on the new difference for a while, and most nodes' clocks agree
+too. A node that has not heard about other clocks yet does not trust its own, however long that lasts.
 
-Where the clocks have no majority, as with two that differ, none is trusted. But none is called wrong for that.
+If no majority of the clocks agrees, as with two that differ, none is trusted. But none is reported as wrong for that.
 
-A clock that is behind must not stamp anything, because other nodes would delete it early: `corrected` gives the time on
-which a majority last agreed instead, or the disputed median if none ever has. One that is ahead is left alone. It only
-keeps things longer, and it may be the right one: the monotonic clock, which carries the agreed time on, stands still
-while a machine sleeps.
+A clock that is behind must not be used for timestamps, because other nodes would delete those records early:
+`corrected` gives the time on which a majority last agreed instead, or the disputed median if none ever has. A clock
+that is ahead is not corrected. Its records are only kept longer, and it may be the right one: the monotonic clock,
+which advances the agreed time, stands still while a machine sleeps.
 """
 
 TOLERANCE_MS = 60_000

@@ -1,7 +1,7 @@
 """The one way to call a leader, a coordinator or the controller: connects, keeps the deadline, and retries (ADR 62).
 
-Invariant: after an attempt that may have had an effect, a call fails only with an unknown outcome. A later refusal
-proves nothing, because that attempt may be its cause. Loop thread only.
+Invariant: after an attempt that may have had an effect, a call fails only with an unknown outcome. If a later attempt
+is refused, that proves nothing: the effect of the earlier one may be the cause. Loop thread only.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Makes sure that a change of the metadata holds on every node before it is confirmed.
+"""Waits until every node has applied a change of the metadata, before the change is confirmed.
 
 A fenced node does not count: it serves nobody, and it has applied the change before it serves again (rule 26). So the
 change holds everywhere as soon as each other node has said that it has applied it.

@@ -47,18 +47,21 @@ CHANNEL_OPTIONS = (
     ("grpc.min_reconnect_backoff_ms", CONNECT_MS),  # despite its name, the connect timeout
     ("grpc.max_reconnect_backoff_ms", 1000),
     ("grpc.use_local_subchannel_pool", 1),
-    ("grpc.enable_http_proxy", 0),  # a proxy's refusal would pass for a dead node
+    ("grpc.enable_http_proxy", 0),  # a proxy's refusal would look like a dead node
 )
 
 FOR_RECORDS: ChannelOptions = (*BETWEEN_NODES, ("grpc.keepalive_timeout_ms", 9_000))
-"""Options for channels that send megabytes. The socket timeout also runs while a slow proxy keeps the window shut.
+"""Options for channels that send megabytes. Their socket timeout is longer, because it also runs while a slow proxy
+keeps the TCP window closed. It must not be longer still: TCP doubles the pause between retransmissions, so after an
+outage a connection may stay idle for half of this time.
 
 It cannot be longer: TCP doubles its pauses, so after a silence a connection may rest for half of this time.
 """
 
 MAX_STREAMS_BETWEEN_NODES = 1_000_000
-"""The stream limit of one connection. It carries the calls of all clients of a node, three for each subscriber, and
-further ones would wait silently. So this is more than a node has memory for: the limits are at the ports for clients.
+"""The stream limit of a connection between nodes. One connection carries the forwarded calls of all clients of a node,
+three for each subscriber, and calls above the limit would wait silently. So the limit is too high to be reached: the
+real limits are enforced at the ports for clients.
 """
 AT_PEER_LISTENER: ChannelOptions = (
     *BETWEEN_NODES,
@@ -87,13 +90,13 @@ def channel_to(
 
 
 async def is_connected(channel: grpc.aio.Channel, timeout_s: float) -> bool:
-    """Wait about one connection attempt at most. Return False if the channel is not connected: try again later."""
+    """Return whether the channel is connected, after waiting for at most about one connection attempt."""
     if channel.get_state() is grpc.ChannelConnectivity.READY:
         return True
     try:
         async with asyncio.timeout(max(0.0, min(timeout_s, CONNECT_MS / 1000))):
             await channel.channel_ready()
-    except (TimeoutError, grpc.aio.UsageError):  # the latter: the channel was closed, there is a new address
+    except (TimeoutError, grpc.aio.UsageError):  # UsageError: the channel was closed for a new address
         return False
     return True
 
@@ -107,9 +110,9 @@ def lost_nodes(image: MetadataImage) -> dict[int, str]:
 
 
 async def refuses(endpoint: Endpoint | None, timeout_s: float = 0.5) -> bool:
-    """Whether nothing serves at the address. False after a timeout, which proves nothing.
+    """Return whether no server runs at the address. A timeout proves nothing, and returns False.
 
-    It refuses connections then, or accepts and closes them, as a proxy does whose server has ended.
+    No server runs if connections are refused, or are accepted and closed, as by a proxy whose server has ended.
     """
     if endpoint is None:
         return False
@@ -169,13 +172,13 @@ class _CachedPeerChannel(NamedTuple):
 
 
 class PeerChannelPool:
-    """The gRPC channels to other nodes. Each call on them names its addressee.
+    """The gRPC channels to other nodes. Each call carries the identity of the node that it is meant for.
 
     A node that registers with a new address gets a new channel. So does one that has started again: its machine may
     have lost power, which closes no connection, and its name may have another address now.
 
-    A channel has the same credentials for ever. So when there are new ones, it is replaced as soon as it would have to
-    connect again.
+    A channel's credentials cannot change. So after they are renewed, a channel is replaced as soon as it is no longer
+    connected.
     """
 
     def __init__(
@@ -197,7 +200,7 @@ class PeerChannelPool:
         return self.present(node_id)
 
     def present(self, node_id: int) -> grpc.aio.Channel | None:
-        """An alias of `to`."""
+        """Like `to`, but synchronous."""
         peer, known = self._find(node_id), self._channels.get(node_id)
         if peer is None:
             return None
@@ -219,7 +222,7 @@ class PeerChannelPool:
         return addressed(self._open_channel(endpoint, credentials), partial(self._addressee, node_id))
 
     def _end_later(self, channel: grpc.aio.Channel, last_calls_s: float | None) -> None:
-        """Close a channel in the background. Its last calls have this time to succeed."""
+        """Close a channel in the background. Calls in progress get `last_calls_s` to finish."""
         task = asyncio.get_running_loop().create_task(channel.close(last_calls_s))
         self._ending.add(task)
         task.add_done_callback(self._ending.discard)

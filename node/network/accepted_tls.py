@@ -1,7 +1,8 @@
 """The TLS of an accepted connection, which reads in small pieces unless a known client sends much. Loop thread only.
 
 The event loop's TLS reads 256 KiB at once, into two buffers that never shrink. That is most of what a connection could
-cost. So a protocol of this module stands between it and the socket, and only some connections get large reads.
+cost. So this module puts its own asyncio protocol between TLS and the socket, and only some connections get large
+reads.
 """
 
 import asyncio

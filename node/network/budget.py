@@ -1,4 +1,4 @@
-"""The node's budget for its connections, at all ports together (ADR 60).
+"""The node's resource budget for connections, shared by all its ports (ADR 60).
 
 It has two parts: the memory of connections that have not authenticated, and the work that connections begin in one turn
 of the event loop. Each connection has an account. The budget never reads or writes: it tells a connection when to wait

@@ -1,8 +1,8 @@
 """Passes connections on, unchanged, to a port of the node's own gRPC server.
 
-So gRPC clients may come to the port for Kafka's clients. They learn the address for gRPC with the metadata, so only
-their first contact comes this way. Clients of named listeners always do, since grpcio does not tell at which port a
-call came in. Only grpcio's server needs this: the one on the event loop takes connections over.
+This lets gRPC clients bootstrap at the Kafka port. They learn the gRPC address from the metadata, so only their first
+connection is proxied. Clients of named listeners are always proxied, since grpcio does not reveal at which port a call
+arrived. Only grpcio's server needs this module: our own gRPC server takes the connections over directly.
 """
 
 import asyncio

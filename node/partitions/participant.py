@@ -1,7 +1,7 @@
 """The partition as a participant of transactions, in one leadership. The shell around `transactions`.
 
-Asks the coordinators, has the markers appended, and owns what waits for a coordinator's answer or for a marker: results
-of batches, and requests to end a transaction. Each of them is answered once: by what it waits for, at its deadline, or
+Asks the coordinators, has the markers appended, and owns two kinds of waiters for a coordinator's answer or a marker:
+results of batches, and requests to end a transaction. Each is answered once: when that arrives, at its deadline, or
 when the leadership ends. Loop thread only.
 """
 

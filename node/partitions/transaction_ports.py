@@ -1,4 +1,4 @@
-"""What the participants of transactions and their coordinators say to each other, on one node or between nodes. Pure.
+"""The messages between transaction coordinators and participants, on one node or between nodes. Pure.
 
 A transaction is one producer id in one epoch. Its participants are partitions, and consumer groups.
 """

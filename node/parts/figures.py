@@ -1,4 +1,4 @@
-"""FiguresService: what this node measures for the console of any node, and the way to ask the others for the same."""
+"""FiguresService: serves this node's statistics to the console of any node, and fetches those of other nodes."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable
@@ -37,7 +37,7 @@ class FiguresService(services.FiguresServiceServicer):
         return self._own(request)
 
     async def of_nodes(self, node_ids: Collection[int], request: pb.GetFiguresRequest) -> dict[int, FiguresOrError]:
-        """Ask these nodes at once. UNSUPPORTED stands for one of an older version."""
+        """Ask these nodes concurrently. A node of an older version yields the error UNSUPPORTED."""
         answers = await asyncio.gather(*(self._ask(node_id, request) for node_id in node_ids))
         return dict(zip(node_ids, answers, strict=True))
 

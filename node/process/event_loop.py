@@ -1,10 +1,10 @@
-"""The event loop of a node: uvloop's, which hears gRPC's events in time under any load.
+"""The event loop of a node: uvloop, with workarounds so that gRPC's events arrive in time under any load.
 
 For each event, gRPC's thread puts the event into a queue and writes a byte into a socket. When the loop gets to the
 socket, gRPC reads one byte and takes all events. So bytes are left behind where several events come in a turn of the
-loop, and each costs another turn. When the socket is full (after 278 bytes on Linux), gRPC's thread stands still until
-most of them were read. In a node whose turns are long because of Kafka's clients, consensus and replication then hear
-nothing for seconds. Therefore all bytes but one are read before gRPC reads.
+loop, and each costs another turn. When the socket is full (after 278 bytes on Linux), gRPC's thread blocks until most
+of them were read. In a node whose turns are long because of Kafka's clients, consensus and replication then get no
+events for seconds. Therefore all bytes but one are read before gRPC reads.
 
 uvloop closes the descriptor of a pipe twice: libuv does, and then the pipe's file object. If another thread has opened
 a file in between, such as a segment, that file is closed. Therefore libuv gets a descriptor of its own.

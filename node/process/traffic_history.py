@@ -1,4 +1,4 @@
-"""The traffic of a node's topics in the last minutes, so that a console which opens has something to plot. Pure.
+"""The traffic of a node's topics in the last minutes, so that the console can plot it as soon as it is opened. Pure.
 
 The history begins anew with the process. Times are monotonic ms.
 """

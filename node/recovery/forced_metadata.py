@@ -1,7 +1,8 @@
-"""The metadata with which one node goes on when most voters are lost for good (ADR 65). Pure.
+"""Builds the metadata with which one node continues when a majority of voters is lost for good (ADR 65). Pure.
 
-Invariants: no setting changes. Each counter skips more than the lost nodes can have handed out without this one. All
-nodes are fenced, and each partition has an eligible replica that is not lost, so the usual elections do the rest.
+Invariants: no setting changes. Each counter jumps beyond any value that the lost nodes may have handed out without this
+node's knowledge. All nodes are fenced, and each partition has an eligible replica that is not lost, so the usual
+elections do the rest.
 """
 
 from collections.abc import Collection

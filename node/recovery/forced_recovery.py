@@ -1,7 +1,7 @@
 """Makes a stopped node the only voter of a cluster with a new UUID, after reporting what may be lost (ADR 65).
 
-Invariant: a node never starts with only a part of the change, because UNFINISHED is there meanwhile. Each step may be
-repeated on the result of any other.
+Invariant: a node never starts with only a part of the change, because the marker file UNFINISHED exists meanwhile. Each
+step may be repeated on the result of any other.
 """
 
 import contextlib

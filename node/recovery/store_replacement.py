@@ -1,7 +1,8 @@
 """Gives a stopped node an empty store or an empty consensus journal, and leaves the other one as it is.
 
-Invariants: the former store is never deleted. After a crash there is the former store, none, or the new one, and each
-of them may be replaced again. The new store has a new id, so the node is removed from all ISRs and ELRs (rule 27).
+Invariants: the former store is never deleted. A crash leaves the former store, no store, or the new one in place, and
+the replacement can be repeated in each case. The new store has a new id, so the node is removed from all ISRs and ELRs
+(rule 27).
 """
 
 import contextlib

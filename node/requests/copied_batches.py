@@ -1,4 +1,4 @@
-"""Appends a mirror's batches to the partitions that this node leads, moves their starts, and tells their ends.
+"""Appends a mirror's batches to the partitions that this node leads, moves their log starts, and reports their ends.
 
 Invariant: there is no await between a check of the token and the append or the move that it allows (rule 63). Long
 requests are spread over turns of the event loop, so the token is checked for each step. Loop thread only.

@@ -1,4 +1,4 @@
-"""Starts the process that reads schemas, hands it one task at a time, and replaces it when a schema has ended it.
+"""Starts the process that parses schemas, gives it one task at a time, and restarts it if a schema has crashed it.
 
 The process starts with the first task and ends after a while without one. Loop thread only.
 """

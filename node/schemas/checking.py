@@ -1,6 +1,7 @@
 """Parses a schema and compares it with others. Pure; runs in the process `checker_process`.
 
-Parsed schemas are kept for the next task, because a registration asks first what a schema is, and then what it breaks.
+Parsed schemas are cached for the next task, because a registration first has a schema parsed, and then checked for
+compatibility.
 """
 
 import struct

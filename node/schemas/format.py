@@ -1,4 +1,4 @@
-"""What the registry asks of a schema format. Pure.
+"""The interface that the registry needs from a schema format. Pure.
 
 Each format (Avro, JSON Schema, Protobuf) is a package beside this module that offers a `SchemaFormat`.
 """

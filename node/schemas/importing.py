@@ -1,9 +1,9 @@
 """Adds the versions of another registry with their ids, for a mirror (rule 67).
 
-No id that is here ever gets other content. A version does only if it was copied, the registry is locked, and the source
-has used its number again. Modes and compatibility do not restrict an import: the source has checked its schemas, and
-records name them. For the same reason a text that this registry cannot parse is stored as it is. Every step may be
-repeated, also by two mirrors at once.
+An existing id never gets other content. A version gets other content only if it was copied, the registry is locked, and
+the source has used its number again. Modes and compatibility do not restrict an import: the source has checked its
+schemas, and records name them. For the same reason a text that this registry cannot parse is stored as it is. Every
+step may be repeated, also by two mirrors at once.
 """
 
 import asyncio

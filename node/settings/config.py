@@ -42,55 +42,56 @@ Endpoint = Address
 class NodeLimits:
     """Limits and times, which can be set in the table [limits]. Times in ms, sizes in bytes.
 
-    The fields' docstrings are the manual's texts: Markdown, with links from the root of the repository.
+    The fields' docstrings are copied into the manual. They are Markdown, with links from the root of the repository.
     """
 
     heartbeat_interval_ms: int = 300
     """Time between two heartbeats from a node to the controller."""
     session_timeout_ms: int = 3_000
-    """A node that is silent for this long is fenced, and stops serving by itself; at least 3 heartbeats."""
+    """A node that is silent for this long is fenced, and stops serving by itself. The value must be at least 3
+    heartbeat intervals."""
     election_timeout_min_ms: int = 1_000
-    """Shortest silence of the controller before a voter starts an election; above 150. A controller whose process ends
-    is replaced at once."""
+    """Shortest time that a voter waits for a silent controller before it starts an election; must be above 150. A
+    controller whose process ends is replaced at once."""
     election_timeout_max_ms: int = 2_000
-    """Longest silence of the controller before a voter starts an election."""
+    """Longest time that a voter waits for a silent controller before it starts an election."""
     preferred_leader_delay_ms: int = 10_000
-    """How long a preferred replica must be in sync before it becomes the leader again. Doubled each time that it
-    fails again soon after (rule 72)."""
+    """How long a preferred replica must be in sync before it becomes the leader again. The delay doubles each time that
+    the replica fails again soon after (rule 72)."""
     replica_lag_max_ms: int = 3_000
     """A follower that has not reached the end of the log within this time is removed from the in-sync replicas (rule
     29)."""
     produce_timeout_max_ms: int = 30_000
     """Longest wait for the in-sync replicas before a write is answered with `OUTCOME_UNKNOWN`."""
     produce_stream_bytes: int = 32 * 1024 * 1024
-    """Unanswered batches of one Produce stream; above this, the node stops reading from the stream."""
+    """Most bytes of unanswered batches in one Produce stream. Above this, the node stops reading from the stream."""
     produce_node_bytes: int = 64 * 1024 * 1024
-    """Unanswered records of all clients; above this, the node stops reading from them. As much again may wait of
-    Kafka's clients, and of what other nodes pass on for `Publish`. Large requests [wait
-    earlier](docs/performance.md#overload). At least what the disks write in a second. A higher value also raises the
-    [memory for gRPC requests](docs/operations/sizing.md#memory) that are arriving."""
+    """Most bytes of unanswered records from all clients. Above this, the node stops reading from them. The same amount
+    again may wait from Kafka's clients, and from `Publish` calls that other nodes forward. Large requests [wait
+    earlier](docs/performance.md#overload). Set it to at least what the disks write in a second. A higher value also
+    raises the [memory for gRPC requests](docs/operations/sizing.md#memory) that are arriving."""
     consume_response_bytes: int = 1024 * 1024
-    """Size of a response if the client does not specify it."""
+    """Size of a response to a consumer that does not specify one."""
     replication_credit_bytes: int = 8 * 1024 * 1024
     """Most bytes in flight from a leader to a follower."""
     tail_cache_bytes: int = 64 * 1024 * 1024
-    """Memory for the latest batches."""
+    """Memory for the cache of the latest batches."""
     copy_bytes_per_second: int = 32 * 1024 * 1024
     """How fast a node sends old records to nodes that [get a partition](docs/operations/moving-partitions.md); 0: no
     limit."""
     producer_expiry_ms: int = 86_400_000
-    """How long at least an idle producer, or a `request_id` of `Publish`, is remembered."""
+    """Minimum time for which an idle producer, or a `request_id` of `Publish`, is remembered."""
     fsync_interval_ms: int = 100
-    """Durability `interval`: longest time between two fsyncs."""
+    """Longest time between two fsyncs for topics with the durability `interval`."""
     store_bytes: int = 0
-    """Appends are refused above this size; 0: the size of the file system minus a reserve."""
+    """Size of the store above which appends are refused; 0: the size of the file system minus a reserve."""
     store_reserve_bytes: int = 256 * 1024 * 1024
     """Space left free on the file system; at most an eighth of it."""
     store_ballast_bytes: int = 64 * 1024 * 1024
     """Space allocated in advance, so that deleting works on a full disk; at most an eighth of the file system or of
     `store_bytes`. The [ballast](docs/operations/disks.md#full-disks) also has room for the journal's batches."""
     store_watermark_percent: int = 85
-    """From this share of its capacity a store counts as nearly full; 11 to 94."""
+    """Percentage of its capacity at which a store counts as nearly full; 11 to 94."""
     store_map_bytes: int = 0
     """A further limit like `store_bytes`; 0: none. It reserves no address space, and you can remove it from your
     files."""
@@ -100,15 +101,15 @@ class NodeLimits:
     """Memory for the keys of a compaction; a node runs one at a time. A key of any length takes 30 bytes. A log with
     more keys is compacted in several passes."""
     internal_compaction_bytes: int = 1024 * 1024
-    """The log of an internal topic is not compacted while fewer bytes are uncompacted."""
+    """An internal topic's log is compacted only when at least this many bytes of it are uncompacted."""
     offsets_topic_partitions: int = 16
-    """Partitions of the internal topic `__offsets`. The controller's value counts when the topic is created, with the
-    first consumer group. The number never changes later."""
+    """Partitions of the internal topic `__offsets`. The first consumer group creates the topic, with the controller's
+    value. The number never changes later."""
     offsets_retention_ms: int = 604_800_000
-    """How long at least the offsets of a consumer group without members are kept (7 days)."""
+    """Minimum time for which the offsets of a consumer group without members are kept (7 days)."""
     transactions_topic_partitions: int = 16
-    """Partitions of the internal topic `__transactions`. The controller's value counts when the topic is created, with
-    the first transactional producer. The number never changes later."""
+    """Partitions of the internal topic `__transactions`. The first transactional producer creates the topic, with the
+    controller's value. The number never changes later."""
     transactional_id_expiry_ms: int = 604_800_000
     """How long a transactional id that is not used is remembered (7 days), unless it must [make
     room](docs/operations/limits.md#transactional-ids)."""
@@ -117,15 +118,16 @@ class NodeLimits:
     group_session_timeout_max_ms: int = 1_800_000
     """Longest session timeout that a group member may request."""
     slow_commit_ms: int = 250
-    """Commits from this duration on count for the [warning](docs/operations/monitoring.md#problems) `DISK_SLOW`."""
+    """Disk commits that take at least this long count towards the [warning](docs/operations/monitoring.md#problems)
+    `DISK_SLOW`."""
     slow_loop_ms: int = 100
-    """A node that mostly does its work this late has the warning `BROKER_OVERLOADED`."""
+    """A node whose event loop mostly runs this late gets the warning `BROKER_OVERLOADED`."""
     shutdown_grace_ms: int = 5_000
     """How long a stopping node waits for its leaderships to move to other nodes."""
     kafka_connections: int = 4_000
-    """Connections of Kafka's clients; further ones are closed at once."""
+    """Most connections of Kafka's clients; further ones are closed at once."""
     subscribers: int = 100
-    """Streams of [`Subscribe`](docs/protocol/consuming.md#subscribe); further ones are refused."""
+    """Most streams of [`Subscribe`](docs/protocol/consuming.md#subscribe); further ones are refused."""
     store_journal_bytes: int = JOURNAL_BYTES[1]
     """Size to which the store's journal grows, from 1048576 to this default; at most a sixteenth of the file system or
     of `store_bytes`. A smaller one needs less disk and memory, but more checkpoints. A journal that is larger already
@@ -133,14 +135,14 @@ class NodeLimits:
     transactional_ids: int = MAX_TRANSACTIONAL_IDS
     """Most transactional ids in the cluster; each partition of `__transactions` takes an equal share."""
     transactional_id_keep_ms: int = 14_400_000
-    """An id that was used within this time (4 hours) is not forgotten to make room."""
+    """A transactional id that was used within this time (4 hours) is not evicted to make room for another."""
     transaction_max_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
     """Longest timeout that a transactional producer may ask for (15 minutes); Kafka's `transaction.max.timeout.ms`. At
-    most 2147483647. Set it alike on all nodes. Readers of committed records wait this long for a producer that has
-    died."""
+    most 2147483647. Set the same value on all nodes. Readers of committed records wait this long for a producer that
+    has died."""
     queues_topic_partitions: int = 16
-    """Partitions of the internal topic `__queues`. The controller's value counts when the topic is created, with the
-    first queue. The number never changes later."""
+    """Partitions of the internal topic `__queues`. The first queue creates the topic, with the controller's value. The
+    number never changes later."""
     queue_cache_bytes: int = 128 * 1024 * 1024
     """Memory for the contents of jobs, in all queues that the node coordinates. What does not fit is read again."""
     queue_open_jobs: int = 2_000_000
@@ -149,15 +151,15 @@ class NodeLimits:
     """Most records, headers and other items in a gRPC request; what is inside a batch does not count. Each takes about
     0.6 KB, and stops the event loop for 6 microseconds."""
     response_node_bytes: int = 320 * 1024 * 1024
-    """Memory for responses that wait for gRPC clients, except subscribers; each counts three times. Above this,
-    consumers wait for their turn, and clients that take nothing for 4 s lose their calls."""
+    """Memory for responses that wait for gRPC clients, except subscribers; a response counts three times its size.
+    Above this, consumers wait for their turn, and clients that read nothing for 4 s lose their calls."""
     store_check_interval_ms: int = 604_800_000
     """A node [reads all its records](docs/operations/damage.md) at least once in this time (7 days); 0: never."""
     client_ping_timeout_ms: int = 12_000
     """A gRPC client that does not answer a ping for this long loses its connection. Raise it behind a
     [proxy](docs/operations/proxies.md#the-nodes)."""
     client_tcp_timeout_ms: int = 5_000
-    """A gRPC client whose machine takes nothing of what is sent to it for this long loses its connection (Linux). Raise
+    """A gRPC client whose machine accepts none of the data sent to it for this long loses its connection (Linux). Raise
     it behind a proxy."""
     shutdown_delay_ms: int = 0
     """How long a stopping node goes on serving after it has reported that it is not ready, so that a proxy can send
@@ -194,23 +196,23 @@ class NodeConfig:
     log_format: str = "logfmt"
     limits: NodeLimits = NodeLimits()
     kafka_listen: Endpoint | None = None
-    """Where Kafka's clients connect. gRPC connections are passed on to `client_listen`. None: nowhere."""
+    """Where Kafka's clients connect. gRPC connections are passed on to `client_listen`. None disables it."""
     kafka_advertise: Endpoint | None = None
     kafka_auto_create_topics: bool = False
-    """Whether topics are created when Kafka's clients ask where they are."""
+    """Whether a topic is created when a Kafka client asks for its metadata."""
     schemas_listen: Endpoint | None = None
-    """Where the schema registry is served by HTTP. None: nowhere."""
+    """The address of the schema registry's HTTP API. None disables it."""
     metrics_listen: Endpoint | None = None
-    """Where metrics and health are served by HTTP. None: nowhere."""
+    """The address at which metrics and health are served by HTTP. None disables it."""
     console_listen: Endpoint | None = None
-    """Where the web console is served. None: nowhere."""
+    """The address of the web console. None disables it."""
     console_advertise: Endpoint | None = None
     """The address at which browsers find the console, if a proxy is in front of it."""
     access: AccessSettings = field(default_factory=AccessSettings)
     tls: ClientTlsSettings | None = None
-    """TLS of all listeners for clients. None: they have none."""
+    """The TLS settings of all listeners for clients, or None for plaintext."""
     peer_tls: PeerTlsSettings | None = None
-    """TLS between nodes. None: they use none."""
+    """The TLS settings between nodes, or None for plaintext."""
     machine: str = ""
     """The name of the node's machine. If it is empty, the node counts as a machine of its own."""
     grpc_library: str = "nghttp2"
@@ -219,7 +221,7 @@ class NodeConfig:
     kafka_read_from_followers: bool = False
     """Whether a leader sends Kafka's consumers to a follower in the rack that they name."""
     tier_location: str = ""
-    """Where the node reads records that have left its disk. Empty: nowhere."""
+    """The folder or bucket from which the node reads records that have left its disk. It is empty if there is none."""
 
     def listen_addresses(self) -> dict[str, Endpoint]:
         """Return all addresses at which the node listens, by their keys, such as `listen.client`."""
@@ -258,7 +260,7 @@ def listener_key(name: str, protocol: str) -> str:
 
 
 SHORTEST_ELECTION_TIMEOUT_MS = 150
-"""Three heartbeats of consensus."""
+"""The time of three Raft heartbeats."""
 _MACHINE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:-]{0,254}")
 _LISTENER_NAME = re.compile(rf"[A-Za-z0-9_-]{{1,{MAX_LISTENER_NAME}}}")
 _MAY_BE_ZERO = {

@@ -1,4 +1,4 @@
-"""The keys of a node's configuration file. The reader takes names and types from here, and the manual its table.
+"""The keys of a node's configuration file. The parser gets names and types from here, and the manual its table.
 
 Those of the table [limits] are the fields of `config.NodeLimits`.
 """

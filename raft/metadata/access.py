@@ -1,7 +1,7 @@
 """Users and ACLs in the metadata image, and their stored form. Pure.
 
 The values are frozen, so any thread may read them. Equal tables have equal bytes. `node.guard.access` decides by them.
-Nothing here is secret in itself, but whoever reads it can try passwords offline.
+Only hashes are stored, but they allow offline guessing of passwords.
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,7 @@
 """Applies the changes of an AlterAccess call: users, ACLs and quotas. Pure.
 
-A command says what is there afterwards, so it may be repeated. It is applied completely or not at all. The submitter
-checks the names of quotas; any name is accepted here, so that a later version can have more of them.
+A command states the resulting values, so it is idempotent. It is applied completely or not at all. The submitter checks
+the names of quotas; any name is accepted here, so that a later version can have more of them.
 """
 
 import math

@@ -1,7 +1,7 @@
 """Applies changes of the schema registry. Pure.
 
-The node that is asked checks a schema: that it is valid, and compatible with other versions. The command says what it
-was compared with. `apply` refuses it as STALE if that has changed since, and allocates the id and the version.
+The node that receives a request checks that the schema is valid, and compatible with other versions. The command says
+what it was compared with. `apply` refuses it as STALE if that has changed since, and allocates the id and the version.
 
 Everything may be repeated: a schema that the subject has already keeps its id and version, and what is deleted stays
 deleted.

@@ -1,7 +1,7 @@
 """Quotas of users, clients and addresses in the metadata image, and their stored form. Pure.
 
 The values are frozen, so any thread may read them. Equal tables have equal bytes. `node.guard.quotas` enforces them.
-Which quotas there are and what they mean is not known here.
+This module does not know the kinds of quotas or their meaning.
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,7 @@
 """The commands that give another cluster the users, ACLs, quotas and schemas of this one. Pure.
 
-Backups contain them, as no command ever changes its meaning. Topics, groups and nodes are not included. What the other
-cluster has already stays as it is: `fitted` leaves that out.
+Backups store these commands, which is safe because a command never changes its meaning. Topics, groups and nodes are
+not included. What the other cluster has already stays as it is: `fitted` leaves that out.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence

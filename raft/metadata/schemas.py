@@ -2,9 +2,9 @@
 
 Invariants (kept by `apply_schemas`): a schema (type, text and references) has one id, whatever subjects have it. An id
 is never used for another schema, and neither is a version of a subject as long as the subject exists. A schema exists
-while a version has it, deleted or not. What a schema refers to exists. Only a mirror brings a second id for a
-schema, because its source has two; that one has a fingerprint of its own (`fingerprint_for_id`). And only a mirror
-gives a version another schema, because its source has; the former one moves to another subject (`replaced_subject`).
+while a version has it, deleted or not. What a schema refers to exists. Mirrors make two exceptions, to match their
+source. A mirror may add a second id for a schema, which gets its own fingerprint (`fingerprint_for_id`). It may also
+give a version another schema; the former one then moves to another subject (`replaced_subject`).
 """
 
 from collections.abc import Collection, Iterator, Mapping

@@ -2,7 +2,8 @@
 
 Owns the switch from the consensus thread to the event loop. Invariants: versions never go back. Subscribers see
 complete images with rising versions. They may miss some, and act on the difference between the old and the new image.
-Deleted topics are the exception: each is told, also if no image showed it (`take_deleted`).
+Deleted topics are the exception: each deletion is reported, even if the subscribers never saw the topic in an image
+(`take_deleted`).
 """
 
 import asyncio

@@ -24,7 +24,7 @@ const (
 	awaitTimeout = 5 * time.Minute
 )
 
-// Workload is benchmarks/workloads.py's.
+// Workload mirrors the class in benchmarks/workloads.py.
 type Workload struct {
 	harness.Workload
 	// Publish says how `throughput` publishes: "fast" or "async" (see throughput.go). It is not in workloads.py.

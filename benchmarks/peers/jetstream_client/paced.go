@@ -19,7 +19,7 @@ type pace struct {
 	workload *Workload
 	began    time.Time
 	step     time.Duration
-	first    int // that is counted
+	first    int // the first record that is counted
 	total    int
 
 	mu        sync.Mutex

@@ -17,7 +17,7 @@ const durable = "workers"
 
 var ack = []byte("+ACK")
 
-// queue fills the stream, and has workers at the leader of one durable pull consumer work it off.
+// queue fills the stream, and lets workers drain it through one durable pull consumer, at that consumer's leader.
 func queue(bootstrap string, connection *nats.Conn, workload *Workload) (*harness.Load, error) {
 	if err := workload.CheckQueue(); err != nil {
 		return nil, err
@@ -88,7 +88,7 @@ type puller struct {
 	pullSubject         string
 	pull                []byte
 	jobs, confirmations *nats.Subscription
-	// The subjects that acknowledge the jobs that it holds.
+	// The reply subjects with which the jobs that it holds are acknowledged.
 	held []string
 }
 

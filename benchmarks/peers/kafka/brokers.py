@@ -126,7 +126,7 @@ class KafkaSystem:
         self._brokers = Brokers([])
         self._workloads: list[Workload] = []
         self._owes_share_warm_up = False
-        """The brokers were warmed, but not their share groups."""
+        """Whether the brokers were warmed up, but their share groups not yet."""
 
     def prepare(self) -> None:
         """Find Java and the Python client, and download the jars."""

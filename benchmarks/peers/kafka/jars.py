@@ -81,7 +81,7 @@ def fetch(cache: Path = CACHE, pom: Path = POM) -> Path:
 
 
 def keep(fetched: Path, folder: Path) -> None:
-    """Move what was fetched to its place, all or nothing, unless another process was first."""
+    """Move a finished download to its final folder atomically, unless another process was first."""
     try:
         fetched.rename(folder)
     except OSError:

@@ -61,7 +61,7 @@ class MirrorMakerWorker:
             )
 
     def wait_ready(self) -> None:
-        """Raises RuntimeError."""
+        """Wait until the worker is ready. Raises RuntimeError."""
         deadline = time.monotonic() + START_TIMEOUT_S
         while True:
             try:

@@ -26,7 +26,7 @@ _MEASURED_PACE = replace(_PACE, rate=5_000, warm_seconds=1.0, seconds=5.0)
 TOPICS = (_SEND, _PACE)
 _QUEUE = Workload("warm-up-queue", "queue", 1, 3, ACKS_ALL, 100, 100_000, warm_records=1_000, clients=50, per_take=20)
 QUEUE_LEAST_S = 30.0
-"""How long share groups are at work in their warm-up. Filling and joining do not count."""
+"""How long share groups work in their warm-up. Filling and joining do not count."""
 QUEUE_MOST_ROUNDS = 6
 
 
@@ -48,7 +48,7 @@ def warm_up(bootstrap: str) -> WarmUp:
 
 
 def warm_up_share_groups(bootstrap: str, create: Callable[[Workload], None]) -> None:
-    """Work off new topics, which `create` makes. Only this needs Go, so it is no part of `warm_up`."""
+    """Warm up share groups on new topics, which `create` makes. Only this needs Go, so it is not in `warm_up`."""
     worked_s = 0.0
     for number in range(QUEUE_MOST_ROUNDS):
         workload = replace(_QUEUE, name=f"{_QUEUE.name}-{number}")

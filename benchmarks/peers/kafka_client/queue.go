@@ -13,7 +13,7 @@ import (
 	"penstock/benchmarks/harness"
 )
 
-// queue fills the topic, and has the members of a share group work it off.
+// queue fills the topic, and lets the members of a share group drain it.
 func queue(seeds kgo.Opt, workload *harness.Workload) (*harness.Load, error) {
 	if err := workload.CheckQueue(); err != nil {
 		return nil, err

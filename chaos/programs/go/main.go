@@ -198,7 +198,7 @@ func send() error {
 // place.
 var errGaveUp = errors.New("the client has given up on a transaction")
 
-type place struct {
+type topicPartition struct {
 	topic     string
 	partition int32
 }
@@ -208,15 +208,15 @@ type member struct {
 	client    *kgo.Client
 	session   *kgo.GroupTransactSession // nil: it commits by calls
 	lock      sync.Mutex                // callbacks come from other goroutines
-	positions map[place]int64
-	committed map[place]int64
+	positions map[topicPartition]int64
+	committed map[topicPartition]int64
 	began     float64
 	unasked   bool
 	commits   int
 }
 
 func newMember() *member {
-	return &member{positions: map[place]int64{}, committed: map[place]int64{}, began: now()}
+	return &member{positions: map[topicPartition]int64{}, committed: map[topicPartition]int64{}, began: now()}
 }
 
 func (m *member) run() error {
@@ -309,7 +309,7 @@ func (m *member) poll(from func(context.Context, int) kgo.Fetches) (kgo.Fetches,
 		for _, record := range read.Records {
 			rows = append(rows, []int64{record.Offset, number(record.Value), int64(record.LeaderEpoch)})
 		}
-		at, after := place{read.Topic, read.Partition}, read.Records[len(read.Records)-1].Offset+1
+		at, after := topicPartition{read.Topic, read.Partition}, read.Records[len(read.Records)-1].Offset+1
 		first, known := m.positions[at]
 		if !known {
 			first = read.Records[0].Offset
@@ -325,8 +325,8 @@ func (m *member) poll(from func(context.Context, int) kgo.Fetches) (kgo.Fetches,
 }
 
 // What is read and not committed, of all partitions or of these.
-func (m *member) inHand(of map[string][]int32) map[place]int64 {
-	offsets := map[place]int64{}
+func (m *member) inHand(of map[string][]int32) map[topicPartition]int64 {
+	offsets := map[topicPartition]int64{}
 	for at, position := range m.positions {
 		committed, known := m.committed[at]
 		if (!known || committed != position) && (of == nil || contains(of, at)) {
@@ -336,7 +336,7 @@ func (m *member) inHand(of map[string][]int32) map[place]int64 {
 	return offsets
 }
 
-func contains(partitions map[string][]int32, at place) bool {
+func contains(partitions map[string][]int32, at topicPartition) bool {
 	for _, partition := range partitions[at.topic] {
 		if partition == at.partition {
 			return true
@@ -345,7 +345,7 @@ func contains(partitions map[string][]int32, at place) bool {
 	return false
 }
 
-func (m *member) beginCommit(offsets map[place]int64) int {
+func (m *member) beginCommit(offsets map[topicPartition]int64) int {
 	rows := [][]any{}
 	for at, offset := range offsets {
 		rows = append(rows, []any{at.topic, at.partition, offset})
@@ -355,14 +355,14 @@ func (m *member) beginCommit(offsets map[place]int64) int {
 	return m.commits
 }
 
-func (m *member) endCommit(number int, offsets map[place]int64) {
+func (m *member) endCommit(number int, offsets map[topicPartition]int64) {
 	say(line{"commit": number, "end": "ok"})
 	for at, offset := range offsets {
 		m.committed[at] = offset
 	}
 }
 
-func (m *member) commit(offsets map[place]int64) {
+func (m *member) commit(offsets map[topicPartition]int64) {
 	if len(offsets) == 0 {
 		return
 	}
@@ -442,7 +442,7 @@ func (m *member) move() error {
 
 func (m *member) goBack(fetches kgo.Fetches) {
 	fetches.EachPartition(func(read kgo.FetchTopicPartition) {
-		at := place{read.Topic, read.Partition}
+		at := topicPartition{read.Topic, read.Partition}
 		if _, has := m.positions[at]; !has || len(read.Records) == 0 {
 			return
 		}
@@ -486,8 +486,8 @@ func (m *member) gone(how string, partitions map[string][]int32) {
 	rows := [][]any{}
 	for topic, indexes := range partitions {
 		for _, index := range indexes {
-			delete(m.positions, place{topic, index})
-			delete(m.committed, place{topic, index})
+			delete(m.positions, topicPartition{topic, index})
+			delete(m.committed, topicPartition{topic, index})
 			rows = append(rows, []any{topic, index})
 		}
 	}

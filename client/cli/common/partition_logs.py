@@ -1,6 +1,6 @@
 """Shows the logs in the nodes' stores: for `penstock broker logs`, and the sizes in `penstock topic describe`.
 
-The figures of a node that does not answer are dashes. The command does not fail because of it.
+A node that does not answer is shown with dashes, and does not make the command fail.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,6 +1,6 @@
 """Begins moves of partitions, shows them, and waits for their end. For all commands that move partitions.
 
-The cluster makes the moves. They go on if the command is ended, and it can be repeated.
+The cluster carries out the moves, so they continue if the command is interrupted. The command can be repeated.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""What a forced promotion may lose, in plain words and for programs. Pure."""
+"""Reports what a forced promotion of a mirror may lose, as text and as JSON. Pure."""
 
 from collections.abc import Iterator
 from typing import Any

@@ -1,6 +1,6 @@
 """The options that name a mirror's source, and the environment variables that stand in for them.
 
-The source has credentials of its own. Those of the cluster that is copied to never apply to it, nor the reverse.
+The source has its own credentials. The target's credentials are never sent to the source, nor the reverse.
 """
 
 import functools

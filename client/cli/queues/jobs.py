@@ -1,6 +1,6 @@
-"""`penstock queue retry`, `job`, `purge` and `reset`: changes which records are jobs.
+"""`penstock queue retry`, `job`, `purge` and `reset`: the commands for a queue's jobs and its position.
 
-What is confirmed is what is done: a purge and a reset name the offsets that were looked up before the question.
+A purge and a reset look up their offsets before they ask for confirmation, and then use exactly those offsets.
 """
 
 import re

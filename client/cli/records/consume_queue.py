@@ -1,4 +1,4 @@
-"""`penstock consume --queue`: takes jobs as a worker of a queue. Each is done when it was printed, and not before.
+"""`penstock consume --queue`: takes jobs as a worker of a queue, and settles each as done after it is printed.
 
 Printing is the handler of process(). So it runs in a thread while leases are extended, and a job that is not printed
 goes back untouched.

@@ -2,11 +2,11 @@
 
 Reading of lost and revoked partitions stops immediately. Then a revoked partition is settled: the application finishes
 its records, the RebalanceListener is called, offsets are committed, and the partition is released. If process() is
-running, it finishes its records first (see RevocationDrainer), and only its own offsets are committed.
-If there is no listener, and the application has no records of the partition, this happens in the background. Otherwise
-the change waits until the application asks for records. The listener hears of each change once. It hears of a loss or a
-revocation only if it heard of the assignment. It hears of a loss before other changes that wait: a commit that it makes
-at those would succeed, and seem to include the lost partitions.
+running, it finishes its records first (see RevocationDrainer), and only its own offsets are committed. If there is no
+listener, and the application has no records of the partition, this happens in the background. Otherwise the change
+waits until the application asks for records. The listener hears of each change once. It hears of a loss or a revocation
+only if it heard of the assignment. It hears of a loss before any other pending change. Otherwise a commit in one of
+those callbacks would succeed, and seem to include the lost partitions.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""A consumer's part in transactions: which offsets are committed with them, and the way back after an abort.
+"""A consumer's part in transactions: which offsets are committed with them, and how it rewinds after an abort.
 
 Invariant: the staged offsets cover exactly the records that the application may have used in the transaction. If a
 partition was given up before its records were committed, other members read these records again. Then the transaction

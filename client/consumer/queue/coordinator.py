@@ -1,7 +1,7 @@
 """A worker's calls: finds the queue's coordinator, avoids nodes that fail, and creates or checks the queue.
 
-Any node passes calls on to the coordinator. So no call waits until that is found, and one that cannot be reached from
-here is no obstacle. Owns the task that looks for it.
+Any node forwards calls to the coordinator. So calls need not wait until the coordinator is found, and they succeed even
+if the client cannot reach it directly. Owns the task that looks for the coordinator.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""What a worker holds and until when, how many jobs it takes, and which settlements it sends. Pure.
+"""A worker's state: its leased jobs and their deadlines, how many more to take, and the settlements to send. Pure.
 
 Invariants:
 

@@ -1,8 +1,8 @@
-"""The shell of a queue's worker: takes jobs while somebody wants them, and sends settlements.
+"""The IO around a queue's worker: takes jobs while the application asks for them, and sends settlements.
 
-Owns one timer and at most two tasks: one for a Take, and one for a Settle. A Take is never cancelled, except by the end
-of its time, because jobs in an answer that nobody reads lose a delivery. So it waits only briefly. Cancelling a poll
-loses nothing: a job is given out, or goes back untouched.
+Owns one timer and at most two tasks: one for a Take, and one for a Settle. A Take is never cancelled, except by its
+timeout, because the jobs in a response that nobody reads would use up a delivery attempt. For that reason each Take
+waits only briefly. Cancelling a poll loses nothing: a job is given out, or goes back untouched.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Where each key has its last value, on both sides of a compacted partition. What memory does not hold is in a file.
+"""Tracks each key's last value in a compacted partition, at the source and at the target. Spills to a file.
 
 Keys are kept as digests of 128 bits. The file is a temporary database of SQLite, which deletes it.
 """

@@ -1,7 +1,8 @@
 """A Kafka cluster as the source of a mirror.
 
-The messages and SCRAM are kafka-python's. Its connections are not used: it has one for each broker, on which a waiting
-Fetch would hold up all else, it does not check the cluster behind an address, and it logs the bytes of passwords.
+This package uses kafka-python for the messages and SCRAM, but not for connections. kafka-python has only one per
+broker, on which a waiting Fetch would block all other requests. It also does not check which cluster is behind an
+address, and it logs the bytes of passwords.
 """
 
 from importlib.util import find_spec

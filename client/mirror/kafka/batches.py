@@ -1,6 +1,6 @@
 """Turns a partition's part of a Fetch response into the batches that a mirror stores (rule 59). Pure.
 
-Every batch of the first copy passes here. Only records from before Kafka 0.11 are decompressed and parsed.
+All batches of the initial copy pass through here. Only records from before Kafka 0.11 are decompressed and parsed.
 """
 
 import struct

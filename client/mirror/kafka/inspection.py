@@ -1,9 +1,10 @@
 """Asks a leader for the bounds of its logs, and whether they still have the history that the mirror has copied.
 
-No Fetch is used. A follower answers one too, a new leader answers it with a high watermark that is too low, a
-throttled one has no partitions, and below the log start it does not tell divergence. ListOffsets and
-OffsetForLeaderEpoch are answered by the leader of the stated epoch alone, and the first only when its end is known
-(KIP-207). They name topics, so the leader's metadata is read afterwards: it shows that the name still has the id.
+Fetch is unsuitable for this: a follower answers it too, a new leader answers with a high watermark that is too low, a
+throttled response has no partitions, and below the log start it does not report divergence. ListOffsets and
+OffsetForLeaderEpoch are answered only by the leader of the stated epoch, and ListOffsets only once that knows its high
+watermark (KIP-207). Both identify topics by name. So the leader's metadata is read afterwards, to confirm that the name
+still has the same topic id.
 """
 
 from collections.abc import Callable, Sequence

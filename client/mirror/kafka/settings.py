@@ -1,6 +1,6 @@
 """How to connect to Kafka, by the keys of Java's client and of librdkafka (docs/reference/kafka-properties.md).
 
-A key that does not concern security is ignored. One that does, and cannot be honoured, is refused by its name.
+Keys that do not concern security are ignored. A security key that is not supported causes an error that names it.
 """
 
 import re

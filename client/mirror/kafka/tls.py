@@ -1,6 +1,7 @@
 """Makes a TLS context from the `ssl.*` keys of Kafka's clients. Everything here raises ValueError, naming the key.
 
-The format of a store is told by its content, not by `ssl.*.type`: Java, too, reads PKCS #12 under the type JKS.
+The format of a key store is detected from its content, not from `ssl.*.type`: Java, too, reads PKCS #12 under the type
+JKS.
 """
 
 import re

@@ -1,7 +1,8 @@
 """Turns the settings of a Kafka topic into those of a topic that behaves like it. Pure.
 
-Values in effect count, wherever they are set: Kafka's defaults are not Penstock's. What the topic sets itself is also
-listed in `explicit`, so that Kafka's tools show it here as they did there.
+The effective values are used, even if they are broker defaults, because Kafka's defaults differ from Penstock's.
+Settings of the topic itself are also listed in `explicit`, so that Kafka's tools show them at the target as they did at
+the source.
 """
 
 import math

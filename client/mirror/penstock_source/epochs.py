@@ -1,8 +1,8 @@
 """Asks leaders where earlier leader epochs end, and so whether their logs still continue what was read (rule 61).
 
-Consume has no request for that. But it refuses an offset above every log with DIVERGED, which names the epoch's end.
-Nodes before 0.12 answer OFFSET_ABOVE_END if the log has only later epochs. No record is sent. A log is not cut while
-its leadership lasts, so one question is enough for each leadership.
+Consume has no request for that. But if it is asked for an offset beyond any log, it refuses with DIVERGED, and that
+error contains the epoch's end offset. No record is sent. Nodes before 0.12 answer OFFSET_ABOVE_END if the log has only
+later epochs. A leader never truncates its log, so one request per leader epoch is enough.
 """
 
 import asyncio

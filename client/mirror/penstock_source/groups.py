@@ -1,7 +1,8 @@
 """Reads the source's consumer groups, many at a time.
 
-To show that a group is settled, its coordinator waits for open transactions and writes a record without effect. All
-groups are read every few seconds. So only those that are asked for by id are shown to be settled.
+To prove that a group's offsets are settled, its coordinator waits for open transactions and writes a no-op record. That
+is too costly for the read of all groups, which happens every few seconds. So it is done only for groups that are
+requested by id.
 """
 
 from collections.abc import Collection

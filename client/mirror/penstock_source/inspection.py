@@ -1,4 +1,4 @@
-"""Asks leaders for the bounds of logs, and judges positions by them. Reads no records.
+"""Asks leaders for the start and end offsets of logs, and checks positions against them. Reads no records.
 
 The bounds are those of ListOffsets. A new leader answers that only when it knows what is committed (rule 12); the
 offsets in a Consume stream may be too low until then.

@@ -1,12 +1,12 @@
 """Copies the schemas of a registry with Confluent's REST API.
 
-That API has no list of changes. So each `copy` asks for new ids, which is what records depend on (rule 67). All else
-is found by reading the whole registry now and then, while records go on flowing: deletions, levels, new versions with
-known ids, and ids that were imported below the highest one.
+That API has no list of changes. So each `copy` asks for new ids, which is what records depend on (rule 67). All other
+changes are found by reading the whole registry now and then, while records go on flowing: deletions, levels, new
+versions with known ids, and ids that were imported below the highest one.
 
-The probe is one small request: a known schema with `fetchMaxId=true`. A registry that does not tell its highest id is
-asked for the id after the highest known one, which misses a jump in the ids until the next whole reading. The answers
-are as new as the registry's node that gives them.
+The probe is one small request: a known schema with `fetchMaxId=true`. A registry that does not report its highest id is
+asked for the id after the highest known one, which misses a jump in the ids until the next full read. The answers are
+as new as the registry's node that gives them.
 """
 
 import asyncio

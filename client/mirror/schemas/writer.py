@@ -1,7 +1,7 @@
 """Writes what was read of a source's registry to the target, for both kinds of source.
 
-The target judges everything that is new before anything is changed. A subject with a conflict stays as it is. A
-registry that no mirror has written to yet stays as it is altogether, and is not locked.
+The target validates all new schemas before anything is changed. A subject with a conflict is left unchanged. If there
+is a conflict and no mirror has written to the registry yet, the whole registry is left unchanged, and is not locked.
 """
 
 import logging

@@ -39,7 +39,7 @@ func main() {
 		return err
 	})
 
-	// What was not acknowledged comes again, so note how far each partition is done.
+	// Unacknowledged records are delivered again, so remember the next offset of each partition.
 	nextOffsets := map[uint32]int64{}
 	repeat(func() error {
 		return read(ctx, streams, calls, func(record *penstock.SubscribedRecord) {

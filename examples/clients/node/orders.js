@@ -31,7 +31,7 @@ const call = (client, method, request) => promisify(client[method]).call(client,
 const order = { topic: "orders", records: [{ keyText: "ada", valueText: "12 pears" }], requestId: randomUUID() };
 await repeat(() => call(producer, "publish", order));
 
-// What was not acknowledged comes again, so note how far each partition is done.
+// Unacknowledged records are delivered again, so remember the next offset of each partition.
 const nextOffsets = new Map();
 await repeat(async () => {
   const request = { topics: ["orders"], group: "billing", text: true, untilEnd: true, keepaliveInterval: { seconds: 10 } };

@@ -57,7 +57,7 @@ def subscribe(channel: grpc.Channel, request: consuming.SubscribeRequest) -> Ite
 
 
 def read(next_offsets: dict[int, int]) -> None:
-    """Print each record once. What was not acknowledged comes again, so note how far each partition is done."""
+    """Print each record once. Unacknowledged records come again, so remember each partition's next offset."""
     request = consuming.SubscribeRequest(
         topics=["orders"], group="billing", text=True, until_end=True, keepalive_interval=Duration(seconds=KEEPALIVE_S)
     )

@@ -1,9 +1,9 @@
 """The controller: fences nodes, elects leaders, places replicas. Also the client that reaches it from any node.
 
 Pure: `core` decides about nodes and leaders, with `heartbeats`, `election` and `reassignments`. `topics`, `placement`
-and `registrations` plan what users and nodes ask for. `voter_changes` decides who votes; `event_log` words the log.
-Shells: `shell` runs the core and answers calls while this node leads consensus, `voter_reconciler` changes the voters,
-`handover` gives way to a better controller, `calls` carries calls from any node to the current controller.
+and `registrations` plan what users and nodes ask for. `voter_changes` decides who votes; `event_log` writes the log
+messages. Shells: `shell` runs the core and answers calls while this node leads consensus, `voter_reconciler` changes
+the voters, `handover` passes the role to a better node, `calls` carries calls from any node to the current controller.
 """
 
 from penstock.node.cluster.controller.calls import ControllerClient, controller_service

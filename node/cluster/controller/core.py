@@ -1,9 +1,9 @@
 """The controller's decisions, made while this node leads consensus. A pure core, one instance for each term.
 
-Owns when each node was last heard, which nodes want to stop, and which addresses to probe. All of this is lost when the
-term ends. It proposes one round of commands at a time. Each command is decided on an image that was applied, never on
-an expected one, and is valid only for that image. Whatever happens to it, the next round is decided on a newer image.
-Without unclean elections, safety does not depend on this module.
+Owns the time of each node's last heartbeat, which nodes want to stop, and which addresses to probe. All of this is lost
+when the term ends. It proposes one round of commands at a time. Each command is decided on an image that was applied,
+never on an expected one, and is valid only for that image. Whatever happens to it, the next round is decided on a newer
+image. Without unclean elections, safety does not depend on this module.
 """
 
 from collections.abc import Collection

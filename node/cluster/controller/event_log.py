@@ -1,6 +1,6 @@
-"""What a command has changed in the cluster, in words for the controller's log: one line for each event. Pure.
+"""Describes what a command has changed in the cluster, for the controller's log: one line for each event. Pure.
 
-Changes of users, ACLs and quotas are in the audit log. Groups, schemas and producer ids change too often to be told.
+Changes of users, ACLs and quotas are in the audit log. Groups, schemas and producer ids change too often to be logged.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

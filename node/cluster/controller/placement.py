@@ -8,7 +8,7 @@ starts at `seed`, so that small topics do not all start at the same node.
 
 Invariant: no two replicas of a partition are on one machine. If there are fewer live machines than replicas, each
 partition has one on every live machine, and the others on machines that are down. Those catch up when they are back,
-and then lead what they would lead if they had been there.
+and then get the leaderships that they would have had from the start.
 """
 
 from collections import Counter

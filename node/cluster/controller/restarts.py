@@ -1,7 +1,8 @@
-"""The reservation that a successful `restart-check` makes (rule 83): its holder, its duration, and its next holder.
+"""The reservation to restart a node that a successful `restart-check` makes (rule 83): who has it, and how long.
 
-The metadata has one reservation at most, and no time. Each node measures its age on its own monotonic clock, from the
-moment at which it applied it. So clocks need not agree, and a new controller goes on counting. Loop thread only.
+The metadata holds at most one reservation, without a timestamp. Each node measures the reservation's age on its own
+monotonic clock, from the moment at which it applied it. So clocks need not agree, and a new controller goes on
+counting. This module also decides who gets the reservation next. Loop thread only.
 """
 
 import asyncio

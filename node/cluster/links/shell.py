@@ -1,9 +1,10 @@
 """Probes the other nodes, and answers their probes. Loop thread only.
 
-Each probe has a new connection, as a follower's stream and a restarted node need one. The nodes exchange their reports
-first in small messages, so that a link which passes only small ones still shows that both nodes run, and then in large
-ones. Where no new connection works, they use the Raft connection: a node may be the controller through that alone. A
-call may take longer than a probe, so one connection to each peer is held after its probe, to see whether it lasts.
+Each probe opens a new connection, because a follower's stream and a restarted node need new ones too. The nodes
+exchange their reports first in small messages, and then in large ones. So a link that passes only small packets still
+shows that both nodes run. If no new connection works, they use the Raft connection: that alone may be enough for a node
+to be the controller. Real calls may take longer than a probe, so one connection to each peer is kept open after its
+probe, to see whether it lasts.
 """
 
 import asyncio

@@ -1,9 +1,9 @@
-"""Which links between nodes are broken, which nodes cannot work, and so which nodes should not lead (rule 69). Pure.
+"""Tracks broken links between nodes and nodes that cannot work, and derives which should not lead (rule 69). Pure.
 
 Each probe and each answer carries its sender's report. So one working direction is enough to know what a peer has
 found, and a node that nobody can call learns that it is at fault. Where both directions are dead, a third node passes
-reports on. A link counts as broken only while both of its nodes are known to run: one that has ended, is frozen or has
-just started is a matter for its session. Times are monotonic ms.
+reports on. A link counts as broken only while both of its nodes are known to run: a node that has ended, is frozen or
+has just started is handled by its session timeout instead. Times are monotonic ms.
 """
 
 from collections import Counter

@@ -1,6 +1,6 @@
 """Decides when to register, when to send heartbeats, and whether this node may serve. A pure core.
 
-Owns the node_epoch, and the time when the controller was last heard. Invariants: at most one request is in flight. The
+Owns the node_epoch, and the time of the controller's last answer. Invariants: at most one request is in flight. The
 session counts from when the answered request was *sent*, so this node's session never outlasts the controller's view of
 it. (A deposed controller may still answer for a moment, but everything that relies on sessions is also protected by
 epochs.)
@@ -8,11 +8,12 @@ epochs.)
 This node serves only if it is registered, its own metadata shows that registration (rule 26) and does not show it
 fenced, and the controller was heard within the session timeout. Times are monotonic milliseconds.
 
-After its start it also waits until it has heard the cluster's time, because its own clock may be behind, and others
-would delete early what it stamps (rule 30). It asks often meanwhile, and not for long: the others may all be down.
+After its start a node also waits until it has learned the cluster's time. Its own clock may be behind, and other nodes
+would then delete records with its timestamps early (rule 30). Meanwhile it asks often, but it does not wait long,
+because the other nodes may all be down.
 
 A node whose metadata stays behind what others have applied would send clients to former leaders. After a session
-timeout it neither serves nor asks until it has caught up, so it is fenced (rule 71).
+timeout it stops serving and sending heartbeats until it has caught up, so it is fenced (rule 71).
 
 A node that is fenced again and again waits ever longer before it registers, unless it is needed (rule 72).
 """

@@ -1,7 +1,7 @@
 """Notices that a node's event loop or its disk has been slow for a while. Pure cores.
 
-A single stall is no condition. Each condition ends at a lower mark than it begins at, so it does not come and go while
-the figures are near the limit.
+A single stall does not count. Each condition ends at a lower threshold than it begins at (hysteresis), so it does not
+flap while the measurements are near the limit.
 """
 
 from collections import deque

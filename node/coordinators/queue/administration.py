@@ -1,4 +1,4 @@
-"""Answers the calls of operators at a queue's coordinator: looks up offsets, and has steps change the queue.
+"""Answers the calls of operators at a queue's coordinator: looks up offsets, and submits changes to the queue's steps.
 
 Each function takes the coordinator, the request, and the seconds that the caller waits. Loop thread only.
 """

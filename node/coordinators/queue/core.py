@@ -1,7 +1,8 @@
-"""The queues of one partition of __queues, in one leadership: makes steps of all that has arrived. Pure.
+"""The core of a queue coordinator, for one leader epoch. It handles all calls that have arrived in one step. Pure.
 
-A step changes the state at once, and returns one record and the answers. The shell appends the record, and sends the
-answers when it is committed (rule 47). Until then no other step is made, and whatever arrives waits.
+The core has all queues of one partition of __queues. A step changes the state at once, and returns one record and the
+answers. The shell appends the record, and sends the answers when it is committed (rule 47). Until then no other step is
+made, and whatever arrives waits.
 """
 
 from collections import deque

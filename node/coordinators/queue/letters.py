@@ -1,6 +1,6 @@
 """The headers of a queue's dead letters: where a record came from, and why it was given up. Pure.
 
-They have the names that the letters of consumer groups have, and follow the record's own headers.
+They have the same names as in the dead letters of consumer groups, and come after the record's own headers.
 """
 
 from typing import NamedTuple

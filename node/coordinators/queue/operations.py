@@ -1,4 +1,4 @@
-"""What operators see of a queue, and what they do to it within one step. Pure.
+"""The operators' reads and changes of a queue, each done within one step. Pure.
 
 A function that changes a queue raises PenstockError before any effect.
 """

@@ -1,7 +1,7 @@
-"""Decides which partitions of a queue are read, and how much, and takes what the reads return. Pure.
+"""Decides which partitions of a queue are read, and how much, and processes the results of the reads. Pure.
 
-A partition is active while workers ask for it. Only active ones have records in memory. The others are watched, so
-that their ends and log starts are known. Reads of a backlog are few at a time and take turns; a partition without a
+A partition is active while workers ask for it. Only active ones have records in memory. The others are watched, so that
+their ends and log starts are known. Only a few partitions read their backlog at a time, in turns; a partition without a
 backlog has one small read that waits at its leader.
 """
 

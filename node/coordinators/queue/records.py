@@ -1,7 +1,7 @@
 """The records of __queues: writes what a step has changed, and replays such records. Pure.
 
-A record states values, never differences. So the log says the same from any offset on after which everything was
-written again (rule 55).
+A record holds absolute values, never differences. So a replay may start at any offset after which the whole state was
+written again, and gives the same result (rule 55).
 """
 
 from collections.abc import Iterator

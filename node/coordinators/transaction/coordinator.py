@@ -1,7 +1,7 @@
 """The coordinator of the transactional ids of one partition of __transactions, for one leadership of this node.
 
 Carries out what the core asks for: writes records, tells participants, gets producer ids, answers. Loop thread only.
-Its life cycle and the invariants of that are in `internal_log.coordinator`.
+Its life cycle, with its invariants, is in `internal_log.coordinator`.
 """
 
 import asyncio

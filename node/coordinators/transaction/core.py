@@ -1,4 +1,4 @@
-"""What happens to the transactional ids of one partition of __transactions. A pure core.
+"""The state machine of all transactional ids in one partition of __transactions. A pure core.
 
 Each event returns actions for the shell, which carries them out in order. Invariants:
 

@@ -1,7 +1,7 @@
-"""Maps producer ids to their owners. The ids are consecutive, so a user could guess one and disturb its owner.
+"""Checks who owns a producer id. The ids are consecutive, so a user could guess one and disturb its owner.
 
-A coordinator is asked once for each producer id: it belongs to one transactional id for ever. That no transactional id
-has it may change, so this is asked again after a while. Loop thread only.
+A producer id belongs to one transactional id for ever, so its coordinator is asked only once. The answer that no
+transactional id has it may change, so that answer expires after a while. Loop thread only.
 """
 
 from collections.abc import Awaitable, Callable

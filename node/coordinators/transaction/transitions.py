@@ -1,8 +1,8 @@
 """The changes of a transactional id, as a table: what each request does in each state. A pure core.
 
-A request is decided on the committed state alone. If it changes the state, it is decided again when the change is
-committed, and then finds its answer. So nothing is told before it is committed (rules 32, 35), and a request that comes
-again is answered like the first one.
+A request is decided on the committed state alone. If it changes the state, it is evaluated again once the change is
+committed, and only then answered. So nothing is reported before it is committed (rules 32, 35), and a request that
+comes again is answered like the first one.
 """
 
 from collections.abc import Callable

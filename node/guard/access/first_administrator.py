@@ -1,6 +1,7 @@
 """The first administrator of a cluster, named when its nodes are formatted.
 
-Until the node has told the cluster, a file in its data directory has the user's name and the hash of its token.
+Until the node has added the user to the metadata, a file in its data directory holds the user's name and the hash of
+its token.
 """
 
 import os

@@ -1,6 +1,6 @@
 """Recovery when all administrators are lost: anyone who can write to a node's data directory can name a new one.
 
-Until the node has told the cluster, a file there has the user's name and the hash of its token.
+Until the node has added the user to the metadata, a file there holds the user's name and the hash of its token.
 """
 
 import os

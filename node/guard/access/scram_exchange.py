@@ -1,7 +1,7 @@
 """The server side of a SCRAM login (RFC 5802), against the cluster's stored credentials. Pure.
 
-Names are taken as they come: SASLprep is left out, as by Kafka's clients. Extensions are ignored. There is no channel
-binding.
+Names are used unchanged: like Kafka's clients, this module does not apply SASLprep. Extensions are ignored. There is no
+channel binding.
 """
 
 import base64

@@ -2,7 +2,7 @@
 
 A token must be signed by a key of the file, with the algorithm that the key is for, and never with a shared secret. Its
 issuer, audience and expiry are always checked. The file is read again when it changes; while it is not usable, the
-former keys stay. A refusal names claims only of a token whose signature is right.
+former keys stay. An error message quotes a token's claims only if its signature is valid.
 """
 
 import base64

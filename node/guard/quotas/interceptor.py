@@ -1,7 +1,7 @@
 """Quotas for gRPC: finds the client to charge for a call, and throttles unary calls of clients above a quota.
 
-Such a call waits until the client has paid for the ones before it. If that takes longer than the client waits, the call
-is refused at once, with RetryInfo. Streams slow themselves down (node/services).
+Such a call is delayed until the client's earlier usage fits its quota. If that takes longer than the client's deadline,
+the call is refused at once, with RetryInfo. Streams slow themselves down (node/services).
 """
 
 import asyncio

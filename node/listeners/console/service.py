@@ -33,9 +33,9 @@ from penstock.v1 import consumer_service_pb2 as consumer
 
 # ---- the search
 #
-# A topic is searched a part at a time: the caller asks again with what is left.
+# A topic is searched a part at a time: the caller repeats the call with the remaining spans of offsets.
 #
-# Each call reads a limited number of records and bytes, in a limited time, and so does everything it keeps in memory.
+# Each call is limited in records, bytes and time, which also bounds its memory.
 
 MAX_RECORDS = 50_000
 """About how many records one call reads at most."""
@@ -56,7 +56,7 @@ class RecordSearch:
     """One call's part of a search through a topic."""
 
     def __init__(self, reads: ForwardingPartitionReader, decoding: asyncio.Semaphore, topic: TopicInfo) -> None:
-        """`decoding`: how many batches the node may decompress at the same time for all callers."""
+        """`decoding` limits how many batches the node may decompress at the same time for all callers."""
         self._reads = reads
         self._decoding = decoding
         self._topic = topic
@@ -127,7 +127,7 @@ class RecordSearch:
             found, reached = await self._forwards(partition, wanted._replace(start=start), size)
             if reached >= wanted.end:
                 return found, start
-            # The records are larger than expected, and what is nearest to the end counts.
+            # The records are larger than expected. Retry with a window nearer to the end, which matters most.
             start = wanted.end - max(1, (reached - start) // 2)
 
     async def _forwards(self, partition: int, wanted: RecordFilter, size: int) -> tuple[list[pb.ShownRecord], int]:

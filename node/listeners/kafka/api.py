@@ -1,9 +1,9 @@
 """What the handlers of Kafka's requests have in common.
 
 An API is served by one function: `async def handle(request, context) -> response`, with the tuples of `messages/`.
-Their fields are those of all versions. It answers errors in the response's own fields, with the codes of errors.py.
-What it raises ends the connection; after that Kafka's clients look for the leader or coordinator anew. None instead of
-a response sends nothing. When the connection ends, the handler is cancelled.
+Their fields are those of all versions. It answers errors in the response's own fields, with the codes of errors.py. An
+exception from it ends the connection; after that Kafka's clients look for the leader or coordinator anew. If it returns
+None, no response is sent. When the connection ends, the handler is cancelled.
 
 A module has a tuple `APIS` of what it serves, and versions.py collects them.
 """

@@ -1,7 +1,7 @@
 """Kafka's error codes, and the code for each of Penstock's `Reason`s.
 
 Kafka's clients retry after some codes and not after others, so a code must not only sound right, but imply the same
-outcome. If the code depends on who asks, the handler chooses it from the error's reason.
+outcome. If the code depends on the API, the handler chooses it from the error's reason.
 """
 
 from enum import IntEnum

@@ -1,10 +1,10 @@
 """Detects requests to a coordinator that may be late, by the connections on which they arrive (rules 45, 46).
 
-Many of Kafka's requests do not say what they follow: EndTxn ends whatever transaction is open, and JoinGroup gives up
-whatever it does not name. A client that gets no answer closes the connection and retries on another one, but a request
-stuck in the old one may still arrive. So a request is refused once if its client has been heard on a later connection,
-or may have been without this coordinator's knowledge. It is accepted when it is retried on the same connection. A late
-request is never retried, since its client has closed that connection.
+Many of Kafka's requests do not say which state they refer to: EndTxn ends whatever transaction is open, and JoinGroup
+gives up whatever it does not name. A client that gets no answer closes the connection and retries on another one, but a
+request stuck in the old one may still arrive. So a request is refused once if its client has already used a newer
+connection, or may have done so without this coordinator's knowledge. It is accepted when it is retried on the same
+connection. A late request is never retried, since its client has closed that connection.
 
 Loop thread only.
 """

@@ -1,7 +1,7 @@
-"""Metadata: which nodes there are for Kafka's clients, and who leads what.
+"""The Metadata API: the brokers that Kafka's clients can use, and the leader of each partition.
 
-Only nodes with a Kafka address at the client's listener are shown. A partition whose leader has none has no
-leader for that client.
+Only nodes that have a Kafka address on the client's listener are listed. If a partition's leader has none, the
+partition appears leaderless to that client.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
 """Lets Kafka's clients wait while a node or a cluster starts.
 
-Until a node has served, its metadata are those of the past: they may name nodes that are not back yet, or none.
-Kafka's brokers take no requests then. When a whole cluster starts, its nodes register one after the other, and a
-program that came between would see a smaller cluster, in which it cannot create its topics.
+Until a node first serves, its metadata is stale: it may name nodes that are not back yet, or none. Kafka's brokers take
+no requests then. When a whole cluster starts, its nodes register one after the other, and a client that connected in
+between would see a smaller cluster, in which it cannot create its topics.
 """
 
 import asyncio

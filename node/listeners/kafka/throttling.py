@@ -1,10 +1,10 @@
 """Quotas of Kafka's clients: what a connection's client uses, and when its next request may begin (ADR 29).
 
 As in Kafka since 2.0 (KIP-219), a response is sent at once and says how long the client should wait. Many clients do
-not, so a request waits in the node until what its account has used before it is paid.
+not, so the node also delays a request until the client's earlier usage fits its quota.
 
-Invariant: a Produce that has waited does not begin if its client may have given it up, because the client sends it
-again. The connection ends instead, when all that has begun is answered.
+Invariant: a delayed Produce is not started if its client may have timed it out, because the client sends it again. The
+connection is closed instead, once all requests in progress are answered.
 """
 
 import asyncio

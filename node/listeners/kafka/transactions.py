@@ -1,8 +1,8 @@
 """Producer ids and transactions of Kafka's producers, by the coordinators that gRPC clients use.
 
-Clients with KIP-890 get a new epoch at each end, as gRPC clients do. Others keep the epoch that they got first, and add
-partitions and groups before they write to them. Here the leaders register those themselves, so adding only tells
-whether the transaction may go on.
+Clients with KIP-890 get a new epoch at the end of each transaction, as gRPC clients do. Older ones keep their first
+epoch, and add partitions and groups to the transaction before they write to them. In Penstock the leaders register
+those themselves, so AddPartitionsToTxn and AddOffsetsToTxn only check that the transaction may go on.
 """
 
 import logging

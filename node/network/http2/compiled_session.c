@@ -1,8 +1,7 @@
-/* One end of an HTTP/2 connection, by libnghttp2, without IO. compiled_session.pyi has the contract of each method.
-
-   nghttp2 reads and writes all frames. This file only collects what its callbacks report into a list of events, and
-   hands it the data of streams. It never calls Python code: the garbage collector rests while nghttp2 runs, so no
-   finalizer can enter a session again or let another thread in. */
+/* One end of an HTTP/2 connection, built on libnghttp2, without IO. compiled_session.pyi has the contract of each
+   method. nghttp2 reads and writes all frames. This file only collects what its callbacks report into a list of events,
+   and hands it the data of streams. It never calls Python code: the garbage collector is disabled while nghttp2 runs,
+   so no finalizer can enter a session again or let another thread in. */
 
 #include "compiled_abi.h"
 #include "nghttp2_abi.h"
@@ -14,38 +13,38 @@
 enum { HEADERS, LAST_HEADERS, DATA, END, CLOSED, SENT, SETTINGS, PING_ACK, GOAWAY };
 
 enum {
-    CONNECTION_WINDOW_BYTES = 1 << 30, /* given back on arrival: the windows of streams hold senders back */
-    OUTPUT_BYTES = 256 << 10,          /* `output` stops when it has so much */
+    CONNECTION_WINDOW_BYTES = 1 << 30, /* refilled on arrival: only stream windows hold senders back */
+    OUTPUT_BYTES = 256 << 10,          /* `output` stops at this size */
     FRAME_BYTES = (16 << 10) + 512,    /* the most that nghttp2 writes at a time */
-    MAX_FIELDS = 128,                  /* of a header block that is sent */
+    MAX_FIELDS = 128,                  /* the most fields in an outgoing header block */
     FIELD_OVERHEAD_BYTES = 32,         /* RFC 9113, 6.5.2 */
     PREFACE_BYTES = 24,                /* RFC 9113, 3.4 */
     LENGTH_BYTES = 3,                  /* a frame begins with its length */
     REST_OF_HEADER_BYTES = 6,
-    FRAME_US = 2,                      /* the estimates of work: for a frame, and bytes in a microsecond */
+    FRAME_US = 2,                      /* estimated work: microseconds per frame, and bytes per microsecond */
     BYTES_PER_US = 256,
-    FIELD_BYTES_PER_US = 16,           /* a byte of HPACK may stand for 4 KiB of them */
-    MAX_QUEUED_FRAMES = 10000,         /* beyond two for each stream, for a peer that asks and does not read */
+    FIELD_BYTES_PER_US = 16,           /* one HPACK byte may expand to 4 KiB of fields */
+    MAX_QUEUED_FRAMES = 10000,         /* plus two per stream; limits a peer that asks but does not read */
     MAX_CONTINUATIONS = 8,
     RESET_BURST = 10000,
     RESETS_PER_SECOND = 1000,
-    GLITCH_BURST = 100000, /* frames that are discarded: a call that is cancelled may have 256 on their way */
+    GLITCH_BURST = 100000, /* limits discarded frames; a cancelled call may have 256 in flight */
     GLITCHES_PER_SECOND = 10000,
-    MAX_PIECES = 64, /* of DATA frames that become one event */
+    MAX_PIECES = 64, /* the most DATA pieces that are merged into one event */
 };
 
 #define AS_MEMBER(result, name, parameters) result(*name) parameters;
 static struct {
     NEEDED_FUNCTIONS(AS_MEMBER)
 } h2;
-static void *callbacks;  /* not NULL: the library is loaded */
-static void *options[2]; /* of a client and of a server */
+static void *callbacks;  /* NULL until the library is loaded */
+static void *options[2]; /* one for clients, one for servers */
 static char output_buffer[OUTPUT_BYTES + FRAME_BYTES];
 
 /* What a stream has yet to send. */
 typedef struct {
-    PyObject *parts[2]; /* NULL: sent */
-    Py_ssize_t at;      /* in the first that is not */
+    PyObject *parts[2]; /* a part is NULL once it is sent */
+    Py_ssize_t at;      /* the position in the first unsent part */
     PyObject *trailers;
     int is_ending, is_watched;
 } Outgoing;
@@ -54,14 +53,14 @@ typedef struct {
     PyObject_HEAD
     void *session;
     PyObject *events;
-    PyObject *outgoing; /* by the number of the stream, a capsule with its Outgoing */
+    PyObject *outgoing; /* maps a stream id to a capsule with its Outgoing */
     int is_server, has_failed;
     char *block; /* the header block that is arriving */
     size_t block_bytes, block_room, list_bytes, max_list_bytes, expanded_bytes;
     size_t frame_left, length; /* what is missing of the frame that is arriving; the length of the next one */
-    int length_bytes;          /* that have arrived */
+    int length_bytes;          /* how many bytes of that length have arrived */
     struct {
-        const char *at; /* in the argument of `receive` */
+        const char *at; /* points into the argument of `receive` */
         size_t bytes;
     } pieces[MAX_PIECES];
     int piece_count;
@@ -86,14 +85,14 @@ static int report_pieces(Session *self)
     if (count == 0)
         return 0;
     self->piece_count = 0;
-    for (int place = 0; place < count; place++)
-        bytes += self->pieces[place].bytes;
+    for (int index = 0; index < count; index++)
+        bytes += self->pieces[index].bytes;
     PyObject *data = PyBytes_FromStringAndSize(NULL, (Py_ssize_t)bytes);
     if (data == NULL)
         return SESSION_FAILURE;
     char *into = PyBytes_AsString(data);
-    for (int place = 0; place < count; into += self->pieces[place++].bytes)
-        memcpy(into, self->pieces[place].at, self->pieces[place].bytes);
+    for (int index = 0; index < count; into += self->pieces[index++].bytes)
+        memcpy(into, self->pieces[index].at, self->pieces[index].bytes);
     return append_event(self, DATA, self->piece_stream, data);
 }
 
@@ -138,7 +137,7 @@ static int drop_outgoing(Session *self, int32_t stream)
     return result;
 }
 
-/* NULL: the stream is closed, or this side has reset it. */
+/* Returns NULL if the stream is closed, or this side has reset it. */
 static Outgoing *outgoing_of(Session *self, int32_t stream)
 {
     PyObject *key = PyLong_FromLong(stream);
@@ -169,8 +168,8 @@ static int split_block(PyObject *block, Field *fields)
 static size_t copy_parts(Outgoing *outgoing, char *into, size_t room)
 {
     size_t copied = 0;
-    for (int place = 0; place < 2; place++) {
-        PyObject *part = outgoing->parts[place];
+    for (int index = 0; index < 2; index++) {
+        PyObject *part = outgoing->parts[index];
         if (part == NULL)
             continue;
         size_t left = (size_t)(PyBytes_Size(part) - outgoing->at), bytes = left < room - copied ? left : room - copied;
@@ -179,7 +178,7 @@ static size_t copy_parts(Outgoing *outgoing, char *into, size_t room)
         if (bytes < left)
             break;
         outgoing->at = 0;
-        Py_CLEAR(outgoing->parts[place]);
+        Py_CLEAR(outgoing->parts[index]);
     }
     return copied;
 }
@@ -325,7 +324,7 @@ static PyObject *fail(Session *self, const char *text)
     return NULL;
 }
 
-/* Errors that are not fatal say that a stream or the session has ended, which events tell too. */
+/* A non-fatal error means that a stream or the session has ended. It is ignored, because an event reports that too. */
 static PyObject *submitted(Session *self, int result)
 {
     if (result <= FATAL)
@@ -333,7 +332,8 @@ static PyObject *submitted(Session *self, int result)
     return PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
 }
 
-/* Returns how many of the bytes end before the frame after `most` further ones begins, and counts those that begin. */
+/* Returns how many of the bytes belong to the current frame and at most `most` further ones. Counts those in
+   `*frames`. */
 static size_t measure(Session *self, const uint8_t *data, size_t bytes, int most, int *frames)
 {
     size_t at = 0;
@@ -561,7 +561,7 @@ static void free_session(Session *self)
 {
     PyTypeObject *type = Py_TYPE((PyObject *)self);
     if (self->session != NULL)
-        h2.session_del(self->session); /* calls nothing back */
+        h2.session_del(self->session); /* this invokes no callbacks */
     Py_XDECREF(self->events);
     Py_XDECREF(self->outgoing);
     PyMem_Free(self->block);
@@ -580,14 +580,15 @@ static int prepare_options(void *library, int is_server)
     h2.option_set_no_closed_streams(made, 1);
     h2.option_set_max_continuations(made, MAX_CONTINUATIONS);
     h2.option_set_stream_reset_rate_limit(made, RESET_BURST, RESETS_PER_SECOND);
-    /* nghttp2's checks of HTTP refuse an empty :authority, which gRPC for Go can send. A server has its own. */
+    /* nghttp2's checks of HTTP refuse an empty :authority, which gRPC for Go can send. Our server makes its own
+       checks. */
     h2.option_set_no_http_messaging(made, is_server);
     /* gRPC allows values that begin or end with a space. Versions without this option do not refuse them. */
     void (*allow_spaces)(void *, int);
     *(void **)&allow_spaces = dlsym(library, "nghttp2_option_set_no_rfc9113_leading_and_trailing_ws_validation");
     if (allow_spaces != NULL)
         allow_spaces(made, 1);
-    void (*limit_glitches)(void *, uint64_t, uint64_t); /* from 1.67 on, with a default that is too low for gRPC */
+    void (*limit_glitches)(void *, uint64_t, uint64_t); /* exists since 1.67; its default is too low for gRPC */
     *(void **)&limit_glitches = dlsym(library, "nghttp2_option_set_glitch_rate_limit");
     if (limit_glitches != NULL)
         limit_glitches(made, GLITCH_BURST, GLITCHES_PER_SECOND);

@@ -1,7 +1,7 @@
 """One HTTP/2 connection on the event loop: moves bytes between its transport and nghttp2, and notices silence.
 
-Frames are taken from nghttp2 only while the transport has room, so a peer that does not read holds writers back.
-The windows of streams limit the data that arrives. Each stream hears of its end exactly once, unless it has left by
+Frames are taken from nghttp2 only while the transport has room, so a peer that does not read holds writers back. The
+windows of streams limit the data that arrives. Each stream is notified of its end exactly once, unless it has detached
 itself. Loop thread only.
 """
 

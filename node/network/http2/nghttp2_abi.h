@@ -48,8 +48,8 @@ typedef int (*OnField)(void *, const Frame *, const char *, size_t, const char *
 typedef int (*OnData)(void *, uint8_t, int32_t, const char *, size_t, void *);
 typedef int (*OnClose)(void *, int32_t, uint32_t, void *);
 
-/* Result, name without "nghttp2_", parameters. A library without the limits of resets and of CONTINUATION frames is
-   open to known floods, so these two are needed like the others. */
+/* Each row has the result type, the name without "nghttp2_", and the parameters. The two functions that limit resets
+   and CONTINUATION frames are required too: a library without them is open to known floods. */
 #define NEEDED_FUNCTIONS(F) \
     F(const Version *, version, (int)) \
     F(const char *, strerror, (int)) \

@@ -1,6 +1,6 @@
 """gRPC's header blocks: requests, responses and trailers, with metadata, timeout and status. No IO, no state.
 
-A block has the form of `http2.compiled_session`, so blocks are joined by adding them.
+A block is a byte string in the format of `http2.compiled_session`, so two blocks can simply be concatenated.
 """
 
 import binascii

@@ -1,6 +1,7 @@
 """Limits the memory that the calls of all gRPC clients of a node take together (ADR 60).
 
-A client may send the first flow control window of each call unasked. This module grants all further window:
+A client may send the initial flow-control window of each call without permission. This module grants all further
+window:
 
 - A larger message gets window for its rest once it has a reservation, which it keeps while its handler has it.
 - A stream may send ahead of its reader as long as the node has room.

@@ -43,12 +43,12 @@ class Inbox:
         return not self._chunks and self.missing < 0
 
     def add(self, data: bytes) -> None:
-        """Keep data."""
+        """Append data that has arrived."""
         self.unread_bytes += len(data)
         _append(self._chunks, data)
 
     def take(self) -> bytes | None:
-        """Return the next message. None: it is not whole yet. Raises CallError."""
+        """Return the next message, or None if it is not complete yet. Raises CallError."""
         chunks = self._chunks
         while chunks:
             if self.missing < 0 and not self._begin():

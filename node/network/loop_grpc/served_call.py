@@ -1,7 +1,7 @@
 """A call at the server: runs its handler, and is that handler's context.
 
-A call has one status. When it ends otherwise than by its handler, the handler is cancelled, reads return EOF, and
-writes raise the error that they raise in grpc.aio. Loop thread only.
+A call has one status. If anything but its handler ends it, the handler is cancelled, reads return EOF, and writes raise
+the error that they raise in grpc.aio. Loop thread only.
 """
 
 import asyncio

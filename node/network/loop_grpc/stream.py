@@ -1,7 +1,8 @@
 """The messages of one call in both directions, with flow control: what a server's and a client's calls have in common.
 
-The peer gets window back only for what a reader has asked for, and a write returns only when its message is with the
-transport. Neither keeps the loop for long, however much is ready. Loop thread only.
+The flow-control window is replenished only for data that a reader has asked for, and a write returns only when its
+message has been passed to the transport. Neither blocks the loop for long, however much data is ready. Loop thread
+only.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Whether a node's certificates can work: a handshake in memory, and what a renewal takes from a chain.
+"""Checks that a node's certificates can work, by a handshake in memory, and what a renewal removes from a chain.
 
 A node does not know which CAs its clients trust, nor whether a proxy shows them another certificate. So it demands of
 the certificate for clients only what every client requires, and that a renewal keeps what clients may rely on.

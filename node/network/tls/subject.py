@@ -1,7 +1,7 @@
 """The name of a client according to its certificate, as text: `CN=alice,OU=x,O=Acme`.
 
-The text is the one that Kafka uses for its principals, which is Java's form of RFC 2253 (`X500Principal.getName`). So
-clients have the same names here and there.
+The text is the one that Kafka uses for its principals, which is Java's form of RFC 2253 (`X500Principal.getName`). So a
+client has the same name in Penstock and in Kafka.
 """
 
 import asyncio

@@ -3,9 +3,9 @@
 A round looks at all logs once and compacts those that are due. One process serves all rounds that follow each other.
 
 Every replica compacts its own log, whether it leads or follows. Replicas may differ in how far they are compacted, but
-never in what a record says. Writes are submitted in small groups with pauses between them, so that appends are hardly
-delayed. Runs in the loop thread only. A compaction may be interrupted at any time (the node stops, the log is reset);
-the next one starts from the beginning.
+never in the content of a record. Writes are submitted in small groups with pauses between them, so that appends are
+hardly delayed. Runs in the loop thread only. A compaction may be interrupted at any time (the node stops, the log is
+reset); the next one starts from the beginning.
 """
 
 import asyncio

@@ -1,6 +1,7 @@
 """Placeholders in a log for records that are given up: empty batches, and the markers among them (rule 77).
 
-This log knows how its transactions have ended. But a replica that is filled from it learns that only from markers.
+This replica knows how its transactions have ended. But a replica that copies from it learns that only from markers, so
+those must be recreated.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

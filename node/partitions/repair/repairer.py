@@ -1,7 +1,7 @@
-"""Keeps what is damaged in this node's logs, has it repaired, and tries again what could not be. Loop thread only.
+"""Tracks the damage in this node's logs, starts repairs, and retries those that have failed. Loop thread only.
 
-A log with damage has one task, which works in rounds. Each round reads what is suspected, so nothing counts as damaged
-that can be read. What is known is not stored: the scrubber reports it again after a start.
+A log with damage has one task, which works in rounds. Each round reads the suspect ranges again, so a readable batch
+never counts as damaged. The list is not persisted: the scrubber reports the damage again after a restart.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
 """Which batches of another replica may take the place of this log's own (rules 73, 74). Pure.
 
 Logs that were never compacted have the same batches wherever their leader epochs agree. Compacted logs differ: one may
-have removed a tombstone, while the other still has the value that it deleted. A log of parts of both would bring that
-key back. Markers of transactions are removed like tombstones, and the same holds for them.
+have removed a tombstone, while the other still has the value that it deleted. A log that mixed parts of both would
+bring that key back. Markers of transactions are removed like tombstones, and the same holds for them.
 """
 
 from enum import Enum

@@ -1,9 +1,9 @@
 """The follower's side of one partition during one leadership. A pure core.
 
-Owns: the session with the leader, and the steps that make this log agree with the leader's.
-Invariants: only durable records count towards the fetch offset (rule 10). The log is cut only where leader epochs say
-that it diverges, never to the high watermark (rule 1). Messages of another session change nothing (rule 11). Records
-are dropped only by an order that answers the opening of a session, and the next session tells the result (rule 43).
+Owns: the session with the leader, and the steps that make this log agree with the leader's. Invariants: only durable
+records count towards the fetch offset (rule 10). The log is cut only where leader epochs say that it diverges, never to
+the high watermark (rule 1). Messages of another session change nothing (rule 11). Records are dropped only on the
+leader's order in response to the opening of a session, and the next session reports the result (rule 43).
 
     state      listens to leader   next state
     IDLE       no                  connected -> OPENING or FETCHING
@@ -11,8 +11,8 @@ are dropped only by an order that answers the opening of a session, and the next
     FETCHING   yes                 an order, a refusal, invalid batches or a failed append -> IDLE
 Every state changes to IDLE when the session breaks.
 
-Each batch passes `on_batches`, `on_appended` and `on_progress`. So these call little, and compare where others would
-use `min` and `max` (ADR 57).
+Every batch passes through `on_batches`, `on_appended` and `on_progress`. For speed, these make few calls, and use
+comparisons instead of `min` and `max` (ADR 57).
 """
 
 from collections.abc import Sequence

@@ -1,14 +1,15 @@
 """The leader's side of one partition during one leadership: offsets, high watermark, ISR. A pure core.
 
 Owns: the offsets that exist in this epoch, the progress of each follower, the high watermark, and the ISR change in
-progress.
-Invariants: the high watermark never goes back. It never passes the durable end of this log, nor the acknowledged end of
-a member of the ISR or pending ISR. Within one epoch, an offset that was sent to a follower is never assigned again. An
-order to drop records answers the opening of a session, and ends the session (rule 43). An instance lives for one leader
-epoch, so no progress survives it (rules 4, 11). The core never sees a payload, a clock or a socket.
+progress. Invariants: the high watermark never goes back. It never passes the durable end of this log, nor the
+acknowledged end of a member of the ISR or pending ISR. Within one epoch, an offset that was sent to a follower is never
+assigned again. A follower is ordered to drop records only in response to the opening of a session, and that ends the
+session (rule 43). An instance lives for one leader epoch, so no progress survives it (rules 4, 11). The core never sees
+a payload, a clock or a socket.
 
-Each batch passes `append_records`, `on_pushed`, `on_fetch`, `advance_watermark` and `report`. So these call little,
-compare where others would use `min` and `max`, and rely on what `_review` has derived from the metadata (ADR 57).
+Every batch passes through `append_records`, `on_pushed`, `on_fetch`, `advance_watermark` and `report`. For speed, these
+make few calls, use comparisons instead of `min` and `max`, and rely on what `_review` has derived from the metadata
+(ADR 57).
 """
 
 from collections.abc import Iterable

@@ -1,8 +1,9 @@
-"""Loads parts of objects from the location, and keeps them for all readers of a node. Loop thread only.
+"""Loads parts of objects from the tier's location, and caches them for all readers of a node. Loop thread only.
 
 Invariants (rule 99): `get` never waits. What is loaded or being loaded fits into the limit, unless that is too small
-for two blocks. A reader keeps at most WINDOW blocks from being evicted, so one with many partitions keeps its own.
-Indexes and tables have their own room, since a reader needs them to find the block that is held for it.
+for two blocks. A reader pins at most WINDOW blocks against eviction, so a reader of many partitions does not evict its
+own blocks. Indexes and tables have a separate budget, since a reader needs them to find the block that is pinned for
+it.
 """
 
 import asyncio
@@ -17,32 +18,32 @@ from penstock.client.backup.object_store import ObjectStore
 from penstock.node.process.clock import loop_s
 
 WINDOW = 8
-"""So many blocks are being loaded or held for one reader."""
+"""The most blocks that are being loaded or held for one reader."""
 HOLD_S = 10.0
-"""A block is held for so long if its reader does not take it."""
+"""How long a block is held if its reader does not take it."""
 REQUESTS_AT_ONCE = 32
 REQUEST_S, SLOWEST_BYTES_PER_S = 10.0, 256 * 1024
-"""A request may take this time, and as long as its bytes need at this rate."""
+"""A request times out after REQUEST_S, plus the time that its bytes need at this rate."""
 RETRY_S = 1.0
-"""A failure is the answer for so long."""
+"""How long a failed load is remembered, and its error returned, before it is tried again."""
 DIRECTORY_BYTES = 8 * 1024 * 1024
-"""The room for indexes and tables, beside the limit. It has the tables of about 4,000 segments."""
+"""The memory for indexes and tables, in addition to the limit. It holds the tables of about 4,000 segments."""
 HELD_SHARE = 0.75
-"""So much of the limit may be held for readers. The rest is for searches and single reads."""
+"""The share of the limit that may be held for readers. The rest is for searches and single reads."""
 
 Value = TypeVar("Value")
 Wake = Callable[[], None]
 
 
 class Part(NamedTuple, Generic[Value]):
-    """A range of an object, and how its bytes become a value. `parse` also returns the memory that this takes."""
+    """A byte range of an object, and its parser. `parse` returns the value and the memory that the value takes."""
 
     path: str
     position: int
     length: int
     parse: Callable[[bytes], Awaitable[tuple[Value, int]]]
     is_directory: bool = False
-    """It is an index or a table."""
+    """Whether the part is an index or a table of blocks."""
 
 
 @dataclass(slots=True, eq=False)
@@ -52,24 +53,24 @@ class _Load:
     pool: "_Pool"
     size: int
     reader: Hashable | None
-    """For whom it is held."""
+    """The reader for which the part is held, if any."""
     value: Any = None
     error: BackupError | None = None
     until_s: float = float("inf")
-    """When the hold or the failure ends."""
+    """When the hold or the remembered failure expires."""
     wakes: dict[Wake, None] = field(default_factory=dict)
 
 
 @dataclass(slots=True, eq=False)
 class _Pool:
-    """Parts that share a limit. The one that was used last is at the end."""
+    """Parts that share a memory limit, in LRU order: the most recently used one is last."""
 
     limit_bytes: int
     used_bytes: int = 0
     loads: OrderedDict[tuple[str, int], _Load] = field(default_factory=OrderedDict)
 
     def make_room(self, size: int) -> bool:
-        """Evict what was used longest ago, until `size` more bytes fit. Return whether they do."""
+        """Evict the least recently used parts until `size` more bytes fit. Return whether they do."""
         while self.used_bytes and self.used_bytes + size > self.limit_bytes:
             idle = (key for key, load in self.loads.items() if load.value is not None and load.reader is None)
             if (key := next(idle, None)) is None:
@@ -79,7 +80,7 @@ class _Pool:
 
 
 class TierCache:
-    """The parts of tiers that a node has in memory. `store`: None if the node has no location."""
+    """The parts of tiers that a node has in memory. `store` is None if the node has no `tier.location`."""
 
     def __init__(self, store: ObjectStore | None, limit_bytes: int) -> None:
         self._store = store
@@ -87,12 +88,12 @@ class TierCache:
         self._held: Counter[Hashable] = Counter()
         self._held_bytes = 0
         self._waiting: dict[Hashable, dict[Wake, None]] = {}
-        """Who has found no room, by reader."""
+        """The callbacks of requests that found the cache full, by reader."""
         self._requests = asyncio.Semaphore(REQUESTS_AT_ONCE)
         self._tasks: set[asyncio.Task[None]] = set()
         self.requests = self.failed_requests = self.loaded_bytes = 0
         self.is_silent = False
-        """Somebody has waited for the location in vain, and it has not answered since."""
+        """Whether a request has timed out waiting for the location, which has not answered since."""
 
     @property
     def used_bytes(self) -> int:
@@ -138,7 +139,7 @@ class TierCache:
         return has_room and reader not in self._waiting
 
     def release(self, part: Part[Any]) -> None:
-        """Let a part be evicted, and give its place to the next one that waits."""
+        """Allow a part to be evicted, and wake the next reader that waits for room."""
         load = self._blocks.loads.get((part.path, part.position))
         if load is not None and load.reader is not None:
             reader = load.reader
@@ -146,7 +147,7 @@ class TierCache:
             self._wake_next(reader if reader in self._waiting else next(iter(self._waiting), reader))
 
     def tick(self) -> None:
-        """End holds and failures whose time is over, and let all who wait ask again."""
+        """Expire old holds and failures, and wake all waiting readers so that they ask again."""
         now_s = loop_s()
         loads = chain(self._blocks.loads.items(), self._directories.loads.items())
         for key, load in [(key, load) for key, load in loads if load.until_s <= now_s]:

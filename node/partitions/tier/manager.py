@@ -1,7 +1,8 @@
-"""Changes the pointers of the tiers that this node leads: for backups, trims and retention. Loop thread only.
+"""Updates the tier pointers of the partitions that this node leads: for backups, trims, retention. Loop thread only.
 
-Invariant (rule 94): in a partition with a tier, records are deleted by raising the pointer's start, and the log follows
-that. Only local retention moves the log's start by itself. So what lies between the two starts is never deleted.
+Invariant (rule 94): in a tiered partition, records are deleted by raising the start offset in its pointer, and the
+local log's start follows. Only local retention moves the log's start alone. So the records between the two starts are
+never deleted: the tier still has them.
 """
 
 import asyncio
@@ -32,7 +33,7 @@ from penstock.v1.common_pb2 import ISOLATION_READ_COMMITTED
 ROUND_MS = 400
 CHANGE_TIMEOUT_S = 5.0
 CHANGES_AT_ONCE = 500
-"""So many pointers are in one command, and so many partitions are looked at in one step of the event loop."""
+"""The most pointers in one command, and the most partitions that are examined in one step of the event loop."""
 CHECK_MS, FAILED_CHECK_MS = 600_000, 5_000
 """How often a leader checks that it can read a tier, and how often after a failure."""
 
@@ -50,20 +51,20 @@ class TierManagerDependencies:
 
 
 class TierManager:
-    """The owner of a node's tiers. `location`: its setting, or an empty text. Methods raise PenstockError."""
+    """The owner of a node's tiers. `location` is the setting `tier.location`, or "". Methods raise PenstockError."""
 
     def __init__(self, location: str, cache: TierCache, dependencies: TierManagerDependencies) -> None:
         self.location = location
         self.cache = cache
         self._node = dependencies
         self._wanted: dict[Partition, TierChange] = {}
-        """What retention has decided since the last round."""
+        """The changes that retention has decided on since the last round."""
         self._checks: dict[Partition, float] = {}
         """When the last check of each tier has ended. It is infinite while one runs."""
         self._due_ms = 0.0
 
     def tier_of(self, partition: Partition, topic: TopicInfo) -> PartitionTier | None:
-        """Return what a replica's `tier` must be with these settings."""
+        """Return the value for a replica's `tier` under the topic's settings: None if the topic is not tiered."""
         view = self._node.view
         if not (topic.config.is_tiered or topic.topic_id in view.image.tiers):
             return None
@@ -72,12 +73,12 @@ class TierManager:
     # ---- the start
 
     def expire(self, partition: Partition, start: int) -> None:
-        """Have the records below an offset deleted soon, as retention has just decided."""
+        """Schedule the deletion of the records below `start`, on behalf of retention."""
         if partition.is_leader and start > self._start_of(partition):
             self._wanted[partition] = self._change_of(partition, self._with_start(partition, start))
 
     async def raise_start(self, partition: Partition, start: int, timeout_s: float) -> None:
-        """Return when the metadata has no records below an offset (rule 98). Raises OUTCOME_UNKNOWN and NOT_LEADER."""
+        """Raise the pointer's start and wait for the commit (rule 98). Raises OUTCOME_UNKNOWN and NOT_LEADER."""
 
         def decide() -> pb.TierPointer | None:
             tier = partition.tier
@@ -87,7 +88,7 @@ class TierManager:
         await self._change(partition, decide, loop_s() + timeout_s)
 
     def _has_start(self, partition: Partition) -> bool:
-        """Return whether there is a pointer, and this log has passed its start or has the same history up to there."""
+        """Return whether a pointer exists whose start is valid here: the log has passed it, or has its epoch there."""
         pointer = (tier := _tier(partition)).pointer
         is_passed = pointer.start_offset <= partition.local_start
         return bool(pointer.version) and (is_passed or tier.log_has(pointer.start_offset, pointer.start_epoch))
@@ -103,7 +104,8 @@ class TierManager:
         pointer = copy(_tier(partition).pointer)
         pointer.topic_id, pointer.partition = partition.key
         start = max(start, self._start_of(partition))
-        if start != pointer.start_offset or not self._has_start(partition):  # else the log may have forgotten its epoch
+        # else keep the epoch: the log may forget it
+        if start != pointer.start_offset or not self._has_start(partition):
             pointer.start_offset, pointer.start_epoch = start, partition.shell.leading().log.epochs.epoch_below(start)
         return pointer
 
@@ -151,12 +153,12 @@ class TierManager:
     def _with_index(
         self, partition: Partition, request: pb.AttachTierRequest, sequence: int, index: TierIndex
     ) -> pb.TierPointer | None:
-        """Return the pointer for an index. None: the metadata has it already."""
+        """Return the new pointer that attaches an index, or None if the metadata has it already."""
         former = _tier(partition).pointer
         if former.index == request.index:
             pointer = _with_findings(former, request)
             return None if pointer == former else pointer
-        partition.latest(None, ISOLATION_READ_COMMITTED)  # a new leader first hears of the starts of its followers
+        partition.latest(None, ISOLATION_READ_COMMITTED)  # raises until a new leader knows its followers' log starts
         if request.HasField("restored_start_offset") and not self._topic(partition).config.restoring:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"topic {partition.topic_name!r} is not being restored")
         pointer = self._with_start(partition, request.restored_start_offset)
@@ -182,7 +184,7 @@ class TierManager:
     async def _change(
         self, partition: Partition, decide: Callable[[], pb.TierPointer | None], deadline_s: float
     ) -> None:
-        """Propose what `decide` returns, until it finds nothing left to do."""
+        """Propose the pointer that `decide` returns, again and again until it returns None."""
         may_have_written = False
         while True:
             with after_write(may_have_written=may_have_written):
@@ -194,7 +196,7 @@ class TierManager:
             partition.wake_readers()
 
     async def _propose(self, changes: Sequence[TierChange], timeout_s: float) -> None:
-        """Return when this node's metadata shows the changes, or why they were refused."""
+        """Propose changes, and wait until this node's metadata shows them, or the state that made them fail."""
         deadline_s = loop_s() + timeout_s
         request = controller_pb2.ChangeTiersRequest(change=SetTiers(changes=changes))
         try:
@@ -256,7 +258,7 @@ class TierManager:
             self._checks[partition] = monotonic_ms()
 
     def _apply_retention(self, partition: Partition, tier: PartitionTier) -> None:
-        """Drop whole segments. The cleaner takes over when all that is left is on the disks."""
+        """Expire whole segments of the tier. Once only local records are left, the log cleaner applies retention."""
         retention, log = retention_of(self._topic(partition).config), partition.shell.log
         if retention.is_unlimited or log is None or (index := tier.loaded_index()) is None:
             return
@@ -269,8 +271,9 @@ class TierManager:
             if choice.log_start_offset is not None:
                 self.expire(partition, choice.log_start_offset)
 
-        # A record has one size in a segment and another in the log. So each sum counts it once, and drops only
-        # segments that it has counted. The second one has the records that wait for a backup, if all are committed.
+        # A record's size in a segment differs from its size in the log. So each of two totals counts a record only
+        # once, and drops only segments that it has counted. The first is the size of the tier. The second includes the
+        # records that still wait for a backup, and applies only if all of them are committed.
         expire(end, 0)
         if state.log_end_offset <= partition.high_watermark and partition not in self._wanted:
             expire(min(end, state.log_start_offset), state.size_bytes)
@@ -289,7 +292,7 @@ def _with_findings(former: pb.TierPointer, request: pb.AttachTierRequest) -> pb.
 
 
 def _misfit(partition: Partition, pointer: pb.TierPointer, former_sequence: int, index: TierIndex) -> str:
-    """Return why an index cannot follow the pointer's, or an empty text. The pointer has its new start already."""
+    """Return why an index cannot replace the attached one, or "". `pointer` already has its new start offset."""
     tier, start = _tier(partition), pointer.start_offset
     if pointer.sequence != former_sequence:
         return "another backup has changed its tier"

@@ -1,7 +1,7 @@
 """The tier of one partition, as its leader reads and searches it. Loop thread only.
 
-Invariants: a record is returned only if the log has the same history as the tier up to it (rule 102). What cannot be
-read is an error that clients retry, never a gap (rule 101).
+Invariants: a record is returned only if the log and the tier have the same leader epochs up to it (rule 102). A record
+that cannot be read causes an error that clients retry; it is never skipped (rule 101).
 """
 
 import asyncio
@@ -27,11 +27,11 @@ from penstock.v1.backup_service_pb2 import TierPointer
 from penstock.v1.common_pb2 import TIMESTAMP_TYPE_CREATE
 
 WAIT_S = 5.0
-"""A read that waits does so for this long. The load goes on, and the next attempt finds it."""
+"""The timeout of a read that waits for a load. The load continues, and the next attempt finds its result."""
 BATCH_BYTES, BLOCK_ROW_BYTES = 400, 200
-"""The memory that a batch takes beside its payload, and that of a row of a table."""
+"""The memory that a batch takes in addition to its payload, and the memory of one row of a table of blocks."""
 SEARCH_ENTRIES = 1_000
-"""A search looks at so many entries of an index in one step of the event loop."""
+"""How many index entries a search examines in one step of the event loop."""
 NO_POINTER, NO_INDEX = TierPointer(), TierIndex()
 
 Found = TypeVar("Found")
@@ -54,15 +54,15 @@ class PartitionTier:
         self._image = image
         self._cache = cache
         self._index = NO_INDEX
-        """The leader keeps it outside the cache, since retention looks at it all the time."""
+        """The attached index. The leader keeps it outside the cache, since retention uses it all the time."""
         self.failure: TierFailure | None = None
-        """The first one since `check` last succeeded."""
+        """The first failure since `check` last succeeded."""
 
     # ---- the pointer and the log
 
     @property
     def pointer(self) -> TierPointer:
-        """What the metadata has. Its version is 0 if there is none."""
+        """The tier's pointer in the metadata. Its version is 0 if there is none."""
         key = self._shell.key
         return self._image().tiers.get(key.topic_id, {}).get(key.partition, NO_POINTER)
 
@@ -72,7 +72,10 @@ class PartitionTier:
         return min(pointer.start_offset, local_start) if pointer.version else local_start
 
     def log_has(self, offset: int, leader_epoch: int) -> bool:
-        """Return whether the record before an offset has this epoch. The log knows that from its start on."""
+        """Return whether the log's record before `offset` has this epoch.
+
+        It is known for offsets from the log start.
+        """
         core = self._shell.core
         return (
             core is not None
@@ -108,7 +111,7 @@ class PartitionTier:
     # ---- the index
 
     def loaded_index(self) -> TierIndex | None:
-        """Return the pointer's index. None: it is being loaded, or cannot be."""
+        """Return the attached index, or None if it is still being loaded or cannot be loaded."""
         try:
             return self._get_index(None)
         except BackupError:
@@ -138,7 +141,7 @@ class PartitionTier:
     # ---- reads
 
     async def read(self, request: PartitionReadRequest, end: int) -> list[LogBatch]:
-        """Return batches from the one that has the offset on, which begin below `end`. Raises LEADER_NOT_AVAILABLE.
+        """Return the batches from the one with the requested offset up to `end`. Raises LEADER_NOT_AVAILABLE.
 
         A request with a reader never waits. It gets [] while the batches are loaded, and then the watchers are called.
         """
@@ -177,11 +180,11 @@ class PartitionTier:
                     return
                 self._cache.get(found.part, None, reader)
                 offset = found.end
-        except BackupError:  # the reader hears of it when it gets there
+        except BackupError:  # the reader gets the error when it reaches this block
             return
 
     def _block_at(self, offset: int, wake: Wake | None) -> "_FoundBlock | None":
-        """Return where the batch of an offset is. None: index or table are being loaded. Raises BackupError."""
+        """Find the block with this offset. Return None while its index or table is loading. Raises BackupError."""
         index = self._index_with(offset, wake)
         if index is None:
             return None
@@ -195,7 +198,7 @@ class PartitionTier:
         )
 
     def _index_with(self, offset: int, wake: Wake | None) -> TierIndex | None:
-        """Return the index if it is loaded. Raises BackupError unless it has this log's record at the offset."""
+        """Return the index, or None while it loads. Raises BackupError unless it matches the log at this offset."""
         index = self._get_index(wake)
         if index is not None and not index.start <= offset < index.common_end(self.epoch_end):
             raise BackupError(
@@ -231,7 +234,8 @@ class PartitionTier:
                 if count % SEARCH_ENTRIES == 0:
                     await asyncio.sleep(0)
             last_offset = end - 1 if found is None else found[0]
-            await self._until(partial(self._index_with, last_offset))  # nothing is missing before the answer
+            # checks that no record before the answer is missing
+            await self._until(partial(self._index_with, last_offset))
         except BackupError as error:
             raise self._failed(start, error) from None
         return found
@@ -252,8 +256,8 @@ class PartitionTier:
     async def check(self, start: int, end: int) -> None:
         """Find out whether the offsets of [start, end) can be read, at the cost of two small requests.
 
-        It looks at the index, at the oldest segment, which a bucket's rules by age take first, and at the offset that
-        has failed.
+        It checks the index, the oldest segment, which a bucket's lifecycle rules delete first, and the offset that has
+        failed.
         """
         failed = None if self.failure is None or not start <= self.failure.offset < end else self.failure.offset
         offset = start
@@ -278,7 +282,7 @@ class PartitionTier:
         return PenstockError(Reason.LEADER_NOT_AVAILABLE, text)
 
     async def _until(self, attempt: Callable[[Wake], Found | None]) -> Found:
-        """Repeat an attempt whenever it is woken. Raises BackupError after WAIT_S, and NOT_LEADER."""
+        """Repeat `attempt` at each wake-up until it has a result. Raises BackupError after WAIT_S, and NOT_LEADER."""
         woken, deadline_s = asyncio.Event(), loop_s() + (0 if self._cache.is_silent else WAIT_S)
         while True:
             if self._shell.core is None or self._shell.core.leader is None:
@@ -293,7 +297,7 @@ class PartitionTier:
 
 
 class _FoundBlock(NamedTuple):
-    """A block with its end offset and leader epoch, and the offset up to which tier and log have one history."""
+    """A block with its end offset and leader epoch, and the offset up to which the tier matches the log."""
 
     part: Part[list[LogBatch]]
     end: int
@@ -319,6 +323,6 @@ async def _parse_block(path: str, block: Block, data: bytes) -> tuple[list[LogBa
     batches = []
     for one in batches_of(path, block, data):
         payload, kind = one.kafka_batch or one.batch, one.timestamp_type or TIMESTAMP_TYPE_CREATE
-        place = one.base_offset, one.last_offset, one.leader_epoch, one.append_time_ms
-        batches.append(LogBatch(*place, check_payload(payload), payload, kind))
+        position = one.base_offset, one.last_offset, one.leader_epoch, one.append_time_ms
+        batches.append(LogBatch(*position, check_payload(payload), payload, kind))
     return batches, block.size + BATCH_BYTES * len(batches)

@@ -1,7 +1,7 @@
-"""What is known of a value that fits some schemas and fails others. Pure.
+"""Derives constraints on a value from the schemas that it matches and those that it fails. Pure.
 
-`JsonValueConstraints` are never wrong, but may be less than what could be said. So what follows from them is true, and
-what does not follow may be true, too.
+`JsonValueConstraints` are sound but incomplete: what follows from them is true, and what does not follow may still be
+true.
 """
 
 import re

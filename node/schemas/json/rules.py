@@ -1,8 +1,8 @@
-"""What must be shown for each goal. Pure.
+"""The proof rules for the compatibility of JSON Schemas: the subgoals into which each goal is split. Pure.
 
-A reader's schema accepts what the writer's does if each of its demands follows from what is known of the writer's
-values. The writer's alternatives are taken one by one; of the reader's, one must do for all. This proves no falsehood,
-but not every truth: what it does not prove is refused.
+A reader's schema accepts all values of the writer's if each of its constraints follows from what is known of those
+values. The writer's alternatives are checked one by one. Of the reader's alternatives, a single one must cover all of
+them. The rules are sound but incomplete: what they cannot prove is refused.
 """
 
 from collections.abc import Iterator, Sequence

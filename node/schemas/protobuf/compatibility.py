@@ -1,8 +1,8 @@
 """Says why data that was written with one Protobuf schema cannot be read with another.
 
-Fields are the same if their numbers are, messages if their names are without the package. A change is accepted if the
-reader parses whatever the writer can write, and each value is kept or converted as Protobuf's language guide says:
-numbers as in C. In addition, a oneof must not lose a field, because its readers could not tell that from an empty one.
+Fields are matched by number, and messages by name, ignoring the package. A change is accepted if the reader parses
+whatever the writer can write, and each value is kept or converted as Protobuf's language guide says: numbers as in C.
+In addition, a oneof must not lose a field, because its readers could not tell that from an unset oneof.
 """
 
 from collections.abc import Iterator

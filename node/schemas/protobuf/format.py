@@ -1,4 +1,4 @@
-"""What the registry asks of Protobuf. Pure.
+"""The registry's `SchemaFormat` for Protobuf. Pure.
 
 Clients register .proto text, or a descriptor in base64 as Confluent's client for Python does. The registry keeps text,
 and returns either.

@@ -99,7 +99,7 @@ def plain(status: int, message: str) -> RestError:
 
 
 def rest_error(error: PenstockError) -> RestError:
-    """Return how the HTTP API tells an error."""
+    """Convert an error to its form in the HTTP API."""
     if isinstance(error, SchemaRegistryError):
         return RestError(_REFUSALS[error.refusal], error.message)
     return RestError(_REASONS.get(error.reason, STORE), error.message, error.metadata)
@@ -118,8 +118,8 @@ JSON_TYPES = frozenset(
         "application/octet-stream",
     }
 )
-"""Content types of requests. A page in a browser cannot send them to another site, which does not allow it. The last
-one is what some HTTP clients send if their program does not name any."""
+"""The accepted content types of requests. A web page cannot send these to another site without a CORS preflight, which
+the registry does not allow. The last one is the default of some HTTP clients."""
 
 
 MAX_STRUCTURE = 128 * 1024
@@ -179,7 +179,7 @@ def subject_name(text: str) -> str:
 
 
 def version_number(text: str) -> int:
-    """Return a version. 0: the latest."""
+    """Parse a version number. Return 0 for the latest version."""
     if text in {"latest", "-1"}:
         return 0
     if not text.isascii() or not text.isdecimal() or not 0 < int(text[:20]) < 2**31:
@@ -188,7 +188,7 @@ def version_number(text: str) -> int:
 
 
 def object_of(data: bytes) -> dict[str, Any]:
-    """Parse a body. Its texts must be such that UTF-8 can write them."""
+    """Parse a body as a JSON object. All its string values must be encodable as UTF-8."""
     if len(data) > MAX_STRUCTURE:
         _check_structure(data)
     try:
@@ -213,7 +213,7 @@ def _check_structure(data: bytes) -> None:
 
 
 def _texts(value: object) -> Iterator[str]:
-    """Yield the texts of a value, to a depth that no request needs."""
+    """Yield all string values in a JSON value, however deeply they are nested."""
     waiting = [value]
     while waiting:
         value = waiting.pop()
@@ -242,7 +242,7 @@ def registration(request: RegistryRequest, subject: str) -> SchemaRegistration:
 
 
 def schema_message(schema: SchemaInfo, text: str | None = None) -> dict[str, Any]:
-    """Return a schema. As in Confluent's registry, AVRO is not named, and no references are not listed."""
+    """Return a schema as JSON. As in Confluent's registry, the type AVRO and empty references are left out."""
     message: dict[str, Any] = {}
     if schema.type != v1.SCHEMA_TYPE_AVRO:
         message["schemaType"] = NAMES[schema.type]

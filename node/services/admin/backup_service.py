@@ -1,4 +1,4 @@
-"""BackupService: metadata that other services do not show, records at the offsets that they had, and tiers.
+"""BackupService: reads and restores metadata that no other service exposes, records at their old offsets, and tiers.
 
 Restored batches are appended, replicated and synced as those of producers are.
 """

@@ -1,7 +1,7 @@
 """The lag of a group: its committed offsets compared with the log ends that the leaders report.
 
-It counts from the next record that can be read. So markers of transactions and aborted records at the end of a log are
-no lag. Records of a transaction that is not decided yet are: a reader waits for them.
+Lag counts from the next record that can be read. So transaction markers and aborted records at the end of a log do not
+count. Records of an undecided transaction do count, because a reader waits for them.
 """
 
 from collections.abc import Iterable, Sequence

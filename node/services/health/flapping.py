@@ -1,6 +1,7 @@
-"""Notices partitions and nodes whose state keeps changing, and so looks good half of the time. Pure.
+"""Detects partitions and nodes that flap: their state keeps changing, so they look healthy half of the time. Pure.
 
-Epochs count the changes between two looks. A restart changes partitions too, so it makes the count begin again.
+The difference of the epochs at two checks is the number of changes. A restart changes partitions too, so it resets the
+count.
 """
 
 from collections.abc import Iterator

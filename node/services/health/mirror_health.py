@@ -1,7 +1,7 @@
-"""Follows status and lag of all mirrored topics, for health and metrics, and puts what is wrong in words.
+"""Tracks the status and lag of all mirrored topics, for health and metrics, and describes their problems.
 
-One node of the cluster has them: the coordinator of the mirrors' states. No IO and no clock. The topics are looked at
-in rounds, a piece at each tick.
+Only one node has this data: the coordinator of the mirrors' states. No IO and no clock. The topics are checked in
+rounds, some at each tick.
 """
 
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,7 @@
-"""Finds what makes no progress on this node: partitions, coordinators, groups, transactions, subscribers.
+"""Detects stalls on this node: of partitions, coordinators, groups, transactions and subscribers.
 
-What the cluster is to blame for is a problem. What an application is to blame for is a warning that names it. Nothing
-is counted for a batch: a round compares what it sees with what the last one saw. No IO and no clock.
+A stall that the cluster causes is a problem. One that an application causes is a warning, which names the application.
+There is no cost per batch: each round compares its observations with those of the previous one. No IO and no clock.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Iterator

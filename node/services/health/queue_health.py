@@ -1,7 +1,7 @@
-"""Finds what is wrong with the queues that this node coordinates, and puts it in words. No IO and no clock.
+"""Detects and describes the problems of the queues that this node coordinates. No IO and no clock.
 
 A change of leaders makes reads and writes fail for some seconds. So a condition is reported when it has lasted, under
-one coordinator, for longer than such a change takes. The queues are looked at in rounds, a piece at each tick.
+one coordinator, for longer than such a change takes. The queues are checked in rounds, some at each tick.
 """
 
 import heapq

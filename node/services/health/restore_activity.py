@@ -1,6 +1,6 @@
-"""Tells whether a restore still runs, as far as that can be known: by when it last sent records to any node.
+"""Estimates whether a restore is still running, from when it last sent records to any node.
 
-A restore is a client, and the cluster has no session of it. Nothing here is stored. Pure; times are monotonic ms.
+A restore is a client, and has no session in the cluster. Nothing here is stored. Pure; times are monotonic ms.
 """
 
 from collections.abc import Sequence

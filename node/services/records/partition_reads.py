@@ -1,6 +1,6 @@
-"""Reads committed records of any partition, for this node's own pages: here, or by asking the leader.
+"""Reads committed records of any partition for this node's console, locally or from the partition's leader.
 
-ACLs are checked before, by the node that was asked.
+The node that received the request has already checked the ACLs.
 """
 
 from collections.abc import Awaitable, Sequence

@@ -1,8 +1,9 @@
-"""Lets calls of Publish share batches: those that come while a batch of their partition is under way go into the next.
+"""Coalesces Publish calls: those that arrive while a batch for their partition is in flight share the next batch.
 
-A call waits only for what was under way before it, never for others to come. Each keeps its own deadline, offsets and
-errors: if a shared batch is refused, the records of each call go alone. Invariant: a call that has ended is in no queue
-and no batch. So its records are neither kept nor sent. See docs/adr/0037-calls-that-share-a-batch.md.
+A call waits only for what was under way before it, never for more calls to arrive. Each keeps its own deadline, offsets
+and errors: if a shared batch is refused, each call's records are retried in their own batch. Invariant: a call that has
+ended is in no queue and no batch. So its records are neither kept nor sent. See
+docs/adr/0037-calls-that-share-a-batch.md.
 
 A call that waits is one future. Tasks belong to batches, and a call has a timer only when its deadline is near.
 """

@@ -1,8 +1,8 @@
-"""Passes a call that one node must answer on to that node, for a client that reaches only a load balancer.
+"""Forwards a call to the specific node that must answer it, for a client that reaches only a load balancer.
 
 The node that the client called checks its rights, its quota and its request, and writes the audit log. The other node
-serves the call at its peer listener, where everything is allowed. So only such methods may be listed here whose access
-rule decides alone, and whose handlers do not ask what the caller may do.
+serves the call at its peer listener, where everything is allowed. So a method may be listed here only if its access
+rule is the whole check, and its handler does not consult the caller's permissions.
 """
 
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,7 +1,7 @@
-"""Interceptors that are asked once for each method, not at each call.
+"""Interceptors that run once for each method instead of for each call.
 
-gRPC would build the handler of a method anew for every call, and with it whatever each interceptor puts around it. Here
-it is kept. So an interceptor must answer by the method alone, and look at a call in the handler that it returns.
+gRPC would rebuild a method's handler for every call, with all the wrappers of the interceptors. This module caches it.
+So an interceptor must decide by the method alone, and do its work for each call in the handler that it returns.
 """
 
 from collections.abc import Awaitable, Callable, Sequence

@@ -57,7 +57,7 @@ class LimitedParser:
         self._layout = layout_of(request)
 
     def __call__(self, data: bytes) -> Any:
-        """Check and parse a request, for a server that has it whole before it asks."""
+        """Check and parse a request in one step, for a server that calls this only with the complete request."""
         if len(data) > self.max_bytes:
             raise self._error(
                 Reason.REQUEST_TOO_LARGE, f"the request has {len(data)} bytes, the limit is {self.max_bytes}"

@@ -1,8 +1,8 @@
 """Maps errors to gRPC statuses for every call, with an interceptor around all handlers of a server.
 
 Handlers raise PenstockError. Any other exception is a bug: it is logged with its traceback and answered with INTERNAL.
-An exception are methods that nobody has written: the base classes of services, which are generated, raise
-NotImplementedError. So a method that a newer library adds to its service is refused as unknown.
+The one special case is NotImplementedError, which the generated base classes of services raise for methods without a
+handler. So a method that a newer library adds to its service is refused as unknown.
 """
 
 import inspect

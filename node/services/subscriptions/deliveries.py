@@ -1,4 +1,4 @@
-"""What a member was sent and has not acknowledged, and what may be committed for that. Pure.
+"""Tracks a subscriber's unacknowledged responses, and which offsets may therefore be committed. Pure.
 
 Responses may be acknowledged in any order. Invariant: what is committed for a partition never passes a record of a
 response that is not acknowledged. So nothing is lost if the client stops in the middle.

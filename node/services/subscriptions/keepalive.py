@@ -1,4 +1,4 @@
-"""Keeps a quiet stream of Subscribe from looking idle. Proxies answer pings themselves, and count only messages.
+"""Sends empty responses on a quiet Subscribe stream. Proxies judge idleness by messages, and answer pings themselves.
 
 Only a client that asks for it gets empty responses: others may rely on a record in each. Loop thread only.
 """

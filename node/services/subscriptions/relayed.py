@@ -1,6 +1,6 @@
-"""The calls of the public API that nodes make at each other for their subscribers.
+"""The calls of the public API that a node makes to other nodes on behalf of its subscribers.
 
-They come to the peer listener, and may do everything: the node that was called by the client checks what it may do.
+They arrive at the peer listener, where everything is allowed. The node that the client called checks its permissions.
 """
 
 from collections.abc import Sequence

@@ -1,8 +1,8 @@
 """Subscribe and Acknowledge, on any node: access checks, the limit on streams, and finding a stream's node.
 
-Invariant: whatever ends a stream, its consumer is closed, and counts until then.
+Invariant: however a stream ends, its consumer is closed. Until then it counts towards the limit on streams.
 
-Subscribers begin, send and end in turns. Thousands at once would keep the event loop from the node's own heartbeats.
+Subscribers start, send and stop in turns. Thousands at once would block the event loop and delay the node's heartbeats.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""One stream of Subscribe: reads with a consumer of its own, and sends what it gives out.
+"""One Subscribe stream: it runs its own consumer, and sends that consumer's records to the client.
 
 Memory is bounded: a consumer fetches only a little ahead, and nothing is read while the client takes no response.
 """

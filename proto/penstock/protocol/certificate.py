@@ -1,7 +1,7 @@
 """Reads what nodes and clients need of a certificate: its subject, its expiry, and whether gRPC can use it.
 
-Reads certificates that OpenSSL has taken, in DER (X.690). `ssl` shows the subject without the types of its values,
-which a name in Kafka's form needs.
+Reads certificates that OpenSSL has accepted, in DER (X.690). The module `ssl` is not enough: it omits the types of the
+subject's values, which are needed to format a name as Kafka does.
 """
 
 import contextlib

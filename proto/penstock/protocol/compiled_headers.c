@@ -18,7 +18,7 @@ typedef struct {
     int64_t base_timestamp_ms, max_timestamp_ms, producer_id, producer_epoch, base_sequence;
 } Header;
 
-/* Read a number. It stays as it is if the next field is another one. */
+/* Read a numeric field with this tag. If the next field is another one, `*number` is left unchanged. */
 static int read_field(Span *span, uint8_t tag, uint64_t *number)
 {
     return !has_field(span, tag) || read_varint(span, number);
@@ -106,7 +106,7 @@ static PyObject *checked_header(PyObject *module, PyObject *const *arguments, Py
     return new_header(arguments[1], &header);
 }
 
-/* Read a signed number, its highest byte first. */
+/* Read a signed big-endian number. */
 static int64_t take_number(const uint8_t **at, int bytes)
 {
     uint64_t number = **at & 0x80 ? UINT64_MAX : 0;

@@ -1,15 +1,14 @@
-/* Reads protobuf messages into tuples, and writes them from tuples: as messages.py does in Python.
-
-   It knows no message of its own: each call brings a form, which messages.py has made of the descriptor. For a message
-   with other fields, with a field that appears twice, or with a value out of range, it returns None, and the caller
-   does the work in Python. So this file has no errors of its own. It keeps nothing between calls. */
+/* Reads protobuf messages into tuples, and writes them from tuples: as messages.py does in Python. It knows no message
+   of its own: each call passes a form (a table of fields), which messages.py has built from the descriptor. For a
+   message with other fields, with a field that appears twice, or with a value out of range, it returns None, and the
+   caller does the work in Python. So this file has no errors of its own. It keeps nothing between calls. */
 
 #include "compiled_parts.h"
 
 /* As `Kind` in messages.py. */
 enum { NOTHING, INT32, INT64, UINT32, UINT64, BOOL, BYTES, MESSAGE, MESSAGES };
 enum { MOST_FIELDS = 8, MOST_FORMS = 8, LAST_NUMBER = 15, WITH_LENGTH = 2 };
-enum { MOST_ITEMS = 100000 }; /* of a list that is read; Python decides about longer ones */
+enum { MOST_ITEMS = 100000 }; /* the longest list that is read; Python handles longer ones */
 
 typedef struct Form Form;
 
@@ -17,7 +16,7 @@ typedef struct {
     int kind, has_presence;
     uint8_t tag;
     PyObject *absent;
-    const Form *form; /* of MESSAGE and MESSAGES */
+    const Form *form; /* the inner form, for MESSAGE and MESSAGES */
 } Field;
 
 struct Form {
@@ -31,7 +30,7 @@ typedef struct {
     Form all[MOST_FORMS];
 } Forms;
 
-/* Take over (type, ((number, kind, has_presence, absent, form), ...)). NULL: it is something else. */
+/* Convert (type, ((number, kind, has_presence, absent, form), ...)) to a Form. Return NULL for any other shape. */
 static const Form *form_of(PyObject *given, Forms *forms)
 {
     if (forms->count == MOST_FORMS || !is_tuple(given, 2))
@@ -41,9 +40,9 @@ static const Form *form_of(PyObject *given, Forms *forms)
     form->type = PyTuple_GetItem(given, 0);
     if (!is_tuple_type(form->type) || !PyTuple_Check(fields) || (form->count = PyTuple_Size(fields)) > MOST_FIELDS)
         return NULL;
-    for (Py_ssize_t place = 0; place < form->count; place++) {
-        PyObject *one = PyTuple_GetItem(fields, place);
-        Field *field = &form->fields[place];
+    for (Py_ssize_t index = 0; index < form->count; index++) {
+        PyObject *one = PyTuple_GetItem(fields, index);
+        Field *field = &form->fields[index];
         int64_t number, kind;
         if (!is_tuple(one, 5) || !number_of(PyTuple_GetItem(one, 0), &number) || !number_of(PyTuple_GetItem(one, 1), &kind) ||
             number < 0 || number > LAST_NUMBER || kind < NOTHING || kind > MESSAGES)
@@ -69,7 +68,7 @@ static int is_in_range(int kind, int64_t number)
     }
 }
 
-/* ---- reading. NULL without an exception: declined. */
+/* ---- reading. NULL without an exception means that Python must do the work. */
 
 static PyObject *read_message(const Form *form, Span span);
 
@@ -92,18 +91,18 @@ static PyObject *read_value(const Field *field, Span *span)
 /* Read the next field into its place among the items. */
 static int read_field(const Form *form, Span *span, PyObject **items)
 {
-    Py_ssize_t place = 0;
-    while (place < form->count && (form->fields[place].kind == NOTHING || !has_field(span, form->fields[place].tag)))
-        place++;
-    if (place == form->count)
+    Py_ssize_t index = 0;
+    while (index < form->count && (form->fields[index].kind == NOTHING || !has_field(span, form->fields[index].tag)))
+        index++;
+    if (index == form->count)
         return 0;
-    const Field *field = &form->fields[place];
+    const Field *field = &form->fields[index];
     if (field->kind != MESSAGES)
-        return items[place] == NULL && (items[place] = read_value(field, span)) != NULL;
-    if (items[place] == NULL && (items[place] = PyList_New(0)) == NULL)
+        return items[index] == NULL && (items[index] = read_value(field, span)) != NULL;
+    if (items[index] == NULL && (items[index] = PyList_New(0)) == NULL)
         return 0;
-    PyObject *value = PyList_Size(items[place]) < MOST_ITEMS ? read_value(field, span) : NULL;
-    int is_added = value != NULL && PyList_Append(items[place], value) == 0;
+    PyObject *value = PyList_Size(items[index]) < MOST_ITEMS ? read_value(field, span) : NULL;
+    int is_added = value != NULL && PyList_Append(items[index], value) == 0;
     Py_XDECREF(value);
     return is_added;
 }
@@ -113,20 +112,20 @@ static PyObject *read_message(const Form *form, Span span)
     PyObject *items[MOST_FIELDS] = {NULL};
     while (span.at < span.end)
         if (!read_field(form, &span, items)) {
-            for (Py_ssize_t place = 0; place < form->count; place++)
-                Py_XDECREF(items[place]);
+            for (Py_ssize_t index = 0; index < form->count; index++)
+                Py_XDECREF(items[index]);
             return NULL;
         }
-    for (Py_ssize_t place = 0; place < form->count; place++)
-        if (items[place] == NULL)
-            items[place] = form->fields[place].kind == MESSAGES ? PyList_New(0) : Py_NewRef(form->fields[place].absent);
+    for (Py_ssize_t index = 0; index < form->count; index++)
+        if (items[index] == NULL)
+            items[index] = form->fields[index].kind == MESSAGES ? PyList_New(0) : Py_NewRef(form->fields[index].absent);
     return new_tuple(form->type, items, form->count);
 }
 
-/* ---- writing: once to count, then into bytes of that size. No code of Python runs in between. 0: declined. */
+/* ---- writing: one pass measures, a second one fills the bytes. No Python code runs in between. 0 means declined. */
 
 typedef struct {
-    uint8_t *begin; /* NULL: only count */
+    uint8_t *begin; /* NULL while only measuring */
     Py_ssize_t size;
 } Output;
 
@@ -160,8 +159,8 @@ static int write_all(Output *output, const Field *field, PyObject *all)
     if (!is_list && !PyTuple_Check(all))
         return 0;
     Py_ssize_t count = is_list ? PyList_Size(all) : PyTuple_Size(all);
-    for (Py_ssize_t place = 0; place < count; place++)
-        if (!write_inner(output, field, is_list ? PyList_GetItem(all, place) : PyTuple_GetItem(all, place)))
+    for (Py_ssize_t index = 0; index < count; index++)
+        if (!write_inner(output, field, is_list ? PyList_GetItem(all, index) : PyTuple_GetItem(all, index)))
             return 0;
     return 1;
 }
@@ -194,8 +193,8 @@ static int write_message(Output *output, const Form *form, PyObject *items)
 {
     if (!is_tuple(items, form->count))
         return 0;
-    for (Py_ssize_t place = 0; place < form->count; place++)
-        if (!write_field(output, &form->fields[place], PyTuple_GetItem(items, place)))
+    for (Py_ssize_t index = 0; index < form->count; index++)
+        if (!write_field(output, &form->fields[index], PyTuple_GetItem(items, index)))
             return 0;
     return 1;
 }

@@ -46,7 +46,7 @@ static inline int has_field(Span *span, uint8_t tag)
     return 1;
 }
 
-/* Give the content of a bytes object. 0: it is something else. */
+/* Get the content of a bytes object. Return 0 for any other object. */
 static inline int span_of(PyObject *object, Span *span)
 {
     char *data;
@@ -58,7 +58,7 @@ static inline int span_of(PyObject *object, Span *span)
     return 1;
 }
 
-/* Give the value of an int. 0: it is something else, or too large. */
+/* Get the value of an int. Return 0 for any other object, or if the value is too large. */
 static inline int number_of(PyObject *object, int64_t *number)
 {
     int overflow;
@@ -78,7 +78,7 @@ static inline int is_tuple_type(PyObject *object)
     return PyType_Check(object) && PyType_IsSubtype((PyTypeObject *)object, &PyTuple_Type);
 }
 
-/* Write the lowest bytes of a number, the highest of them first. Return where they end. */
+/* Write the lowest bytes of a number in big-endian order. Return where they end. */
 static inline uint8_t *put_number(uint8_t *at, uint64_t number, int bytes)
 {
     while (bytes--)
@@ -86,7 +86,7 @@ static inline uint8_t *put_number(uint8_t *at, uint64_t number, int bytes)
     return at;
 }
 
-/* Return a tuple of a type (see is_tuple_type). Takes over the items. NULL if one of them is. */
+/* Return a tuple of this type (see is_tuple_type), stealing the items' references. Return NULL if an item is NULL. */
 static inline PyObject *new_tuple(PyObject *type, PyObject *const *items, Py_ssize_t count)
 {
     PyObject *plain = NULL;
@@ -110,7 +110,7 @@ static inline PyObject *new_tuple(PyObject *type, PyObject *const *items, Py_ssi
     return made;
 }
 
-/* Continue a CRC-32C over some bytes, by `extend` of google_crc32c. 0: that has raised an exception. */
+/* Extend a CRC-32C over some bytes with `extend` of google_crc32c. Return 0 if that has raised an exception. */
 static inline int extend_crc(PyObject *extend, uint32_t *crc, const uint8_t *data, Py_ssize_t size)
 {
     PyObject *before = PyLong_FromUnsignedLong(*crc);
@@ -127,7 +127,8 @@ static inline int extend_crc(PyObject *extend, uint32_t *crc, const uint8_t *dat
     return !PyErr_Occurred();
 }
 
-/* What a function returns when it has no result: its exception, or else None, by which it declines. */
+/* The return value of a function without a result: NULL if an exception is set, else None, so that Python does the
+   work. */
 static inline PyObject *declined(void)
 {
     return PyErr_Occurred() ? NULL : Py_NewRef(Py_None);

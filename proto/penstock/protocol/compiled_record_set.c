@@ -1,6 +1,5 @@
-/* Writes a serialized RecordSet, as `encode_record_set` in record_set.py does it in Python.
-
-   It declines arguments that the Python code must look at: then `write_records` returns None. */
+/* Writes a serialized RecordSet, as `encode_record_set` in record_set.py does it in Python. For unusual arguments
+   `write_records` returns None, and the caller does the work in Python. */
 
 #include "compiled_abi.h"
 #include <stdint.h>
@@ -15,7 +14,7 @@ typedef struct {
 } Content;
 
 typedef struct {
-    uint64_t offset, time; /* 0: not written. `time` is in zigzag encoding */
+    uint64_t offset, time; /* 0 is not written. `time` is in zigzag encoding */
     Content key, value, headers;
 } Fields;
 
@@ -100,14 +99,14 @@ static int take_headers(PyObject *headers, Py_ssize_t number, Content *content)
     memset(content, 0, sizeof *content);
     if (PyDict_Size(headers) == 0)
         return 1;
-    PyObject *place = PyLong_FromSsize_t(number);
-    PyObject *own = place == NULL ? NULL : PyDict_GetItemWithError(headers, place);
-    Py_XDECREF(place);
+    PyObject *index = PyLong_FromSsize_t(number);
+    PyObject *own = index == NULL ? NULL : PyDict_GetItemWithError(headers, index);
+    Py_XDECREF(index);
     return own == NULL ? !PyErr_Occurred() : take_content(own, content);
 }
 
-/* Write the records from `start` to `end`, which have one timestamp, at `*at`, and move it. If it is NULL, only add the
-   bytes that they need to `*size`. Return 0 if an object is not as it must be. */
+/* Write the records from `start` to `end`, which share a timestamp, at `*at`, and advance it. If `*at` is NULL, only
+   add their size to `*size`. Return 0 if an object has an unexpected type. */
 static int write_run(const Source *source, Py_ssize_t start, Py_ssize_t end, uint64_t time, char **at, uint64_t *size)
 {
     for (Py_ssize_t number = start; number < end; number++) {
@@ -124,7 +123,7 @@ static int write_run(const Source *source, Py_ssize_t start, Py_ssize_t end, uin
     return 1;
 }
 
-/* The same for all records. `stamps`: the runs of equal timestamps, as (index of the first record, timestamp in ms). */
+/* Like write_run, for all records. `stamps` has the runs of equal timestamps, as (first index, timestamp in ms). */
 static int write_runs(const Source *source, PyObject *stamps, int64_t base_ms, char *at, uint64_t *size)
 {
     Py_ssize_t runs = PyList_Size(stamps), count = PyList_Size(source->values), start = 0;
@@ -161,7 +160,8 @@ static PyObject *write_records(PyObject *Py_UNUSED(module), PyObject *arguments)
         return PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
     PyObject *written = PyBytes_FromStringAndSize(NULL, (Py_ssize_t)size);
     if (written != NULL)
-        write_runs(&source, stamps, base_ms, PyBytes_AsString(written), &size); /* as before: nothing runs in between */
+        write_runs(&source, stamps, base_ms, PyBytes_AsString(written), &size); /* cannot fail: no code ran since the
+                                                                                   first pass */
     return written;
 }
 

@@ -11,7 +11,7 @@ enum { RECORDS = 0x0a };
 enum { OFFSET_DELTA = 0x08, TIMESTAMP_DELTA = 0x10, KEY = 0x1a, VALUE = 0x22, HEADERS = 0x2a };
 enum { HEADER_KEY = 0x0a, HEADER_VALUE = 0x12 };
 
-/* The fields of a client's Record, by their places. */
+/* The positions of the fields in a client's Record. */
 enum { TOPIC, PARTITION, OFFSET, TIMESTAMP_MS, ITS_KEY, ITS_VALUE, ITS_HEADERS, LEADER_EPOCH, FIELDS };
 
 typedef struct {
@@ -21,8 +21,8 @@ typedef struct {
 } Fields;
 
 typedef struct {
-    PyObject *arguments; /* of tuple.__new__: one tuple, `fields` */
-    PyObject *fields;    /* used for each record again */
+    PyObject *arguments; /* the arguments of tuple.__new__: one tuple, `fields` */
+    PyObject *fields;    /* reused for each record */
     PyObject *no_headers;
     PyTypeObject *type;
     newfunc make;
@@ -58,7 +58,7 @@ static PyObject *object_of(Span content)
     return PyBytes_FromStringAndSize((const char *)content.at, content.end - content.at);
 }
 
-/* Return (key, value), or NULL: no memory, or not in the known form. */
+/* Return (key, value), or NULL if memory is short or the header is not in the usual form. */
 static PyObject *header_of(Span header)
 {
     Span key = {header.at, header.at}, value = {NULL, NULL};
@@ -88,12 +88,12 @@ static PyObject *headers_of(Span headers)
 }
 
 /* Set a field of the next record. Takes over the reference, which may be NULL after a failure. */
-static int set_field(Maker *maker, int place, PyObject *content)
+static int set_field(Maker *maker, int index, PyObject *content)
 {
-    return content != NULL && PyTuple_SetItem(maker->fields, place, content) == 0;
+    return content != NULL && PyTuple_SetItem(maker->fields, index, content) == 0;
 }
 
-/* Each timestamp is an object of its own only where it differs from the one before it. */
+/* Set the record's timestamp. A new int object is made only if it differs from the previous record's. */
 static int set_time(Maker *maker, int64_t delta)
 {
     int64_t base = maker->base_timestamp_ms;
@@ -117,8 +117,8 @@ static PyObject *make_record(Maker *maker, const Fields *fields)
         !set_field(maker, ITS_HEADERS, has_headers ? headers_of(fields->headers) : Py_NewRef(maker->no_headers)))
         return NULL;
     PyObject *record = maker->make(maker->type, maker->arguments, NULL);
-    /* Without headers it holds only bytes, numbers and a text, and cannot be part of a cycle: the collector need not
-       visit it. It does the same with plain tuples. */
+    /* Without headers, a record holds only bytes, numbers and a string, and cannot be part of a cycle: the garbage
+       collector need not visit it. Python does the same for plain tuples. */
     if (record != NULL && !has_headers)
         PyObject_GC_UnTrack(record);
     return record;
@@ -150,8 +150,8 @@ static PyObject *arguments_like(PyObject *like)
         Py_XDECREF(fields);
         return NULL;
     }
-    for (int place = 0; place < FIELDS; place++)
-        PyTuple_SetItem(fields, place, Py_NewRef(PyTuple_GetItem(like, place)));
+    for (int index = 0; index < FIELDS; index++)
+        PyTuple_SetItem(fields, index, Py_NewRef(PyTuple_GetItem(like, index)));
     PyTuple_SetItem(arguments, 0, fields);
     return arguments;
 }

@@ -1,4 +1,4 @@
-"""The limits of counts that grow with the use of a cluster, and what helps at each. Pure.
+"""Limits on counts that grow as a cluster is used, and the advice for when each is reached. Pure.
 
 Health, metrics, the log and refusals take their words from here. docs/operations/limits.md lists them for operators.
 """

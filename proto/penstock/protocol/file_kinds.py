@@ -1,6 +1,7 @@
-"""Tells from the first bytes of a file that it is no text, and what it is instead. Pure.
+"""Detects from its first bytes that a file is not text, and which format it has. Pure.
 
-No beginning here is one that a text has: where a format's magic number is made of letters, more of it is asked for.
+No signature here can be the start of a text file. If a format's magic number consists of letters, more bytes must
+match.
 """
 
 from typing import NamedTuple

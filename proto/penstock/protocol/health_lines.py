@@ -1,6 +1,7 @@
 """The problems of a cluster's health, as lines for people. Pure.
 
-One dead node may be a problem of thousands of partitions. Those that have the same problem share a line. So do nodes.
+One dead node may cause a problem in thousands of partitions. So partitions with the same problem share a line, and so
+do nodes.
 """
 
 from collections.abc import Iterable, Sequence

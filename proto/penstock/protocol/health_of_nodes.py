@@ -1,6 +1,6 @@
-"""One text for a problem that several nodes have. Pure.
+"""Merges the messages of several nodes that have the same problem into one. Pure.
 
-Nodes of any version make the messages. One that has other words than those known here is not joined with others.
+The messages may come from nodes of any version. A message whose wording is not known here is not merged.
 """
 
 import re

@@ -1,8 +1,8 @@
 """The records of Kafka's batches as columns, to and from their bytes. Pure.
 
-All numbers are varints: those that may be negative in zigzag encoding, and in a record these are all but its
-attributes. Headers stay as they are encoded, from their count on, because most readers and compaction need not know
-them. `headers_of` reads them.
+All numbers are varints. Those that may be negative are in zigzag encoding: in a record, all except its attributes.
+Headers, including their count, stay encoded, because most readers and compaction do not need them. `headers_of` reads
+them.
 """
 
 from collections.abc import Iterable, Sequence

@@ -1,28 +1,28 @@
 """How either end of a gRPC connection notices that the other one has gone silent (ADR 41).
 
-A machine without power closes no connection, and a frozen process has a kernel that acknowledges every packet. Only
-pings of HTTP/2 tell both from a peer that has nothing to say. gRPC sends none unless it is told to. grpcio sends and
-answers them in threads of its own, so a busy event loop or a held GIL is no silence. A node with nghttp2 does it on its
-event loop (ADR 56).
+A machine that loses power does not close its connections, and the kernel of a frozen process still acknowledges every
+packet. Only HTTP/2 pings distinguish these cases from an idle peer, and gRPC sends none by default. grpcio sends and
+answers pings in its own threads, so a busy event loop or a held GIL does not look like a failure. A node that uses
+nghttp2 handles them on its event loop (ADR 56).
 """
 
 ChannelOptions = tuple[tuple[str, int], ...]
 
 RESOLVE_AGAIN_MS = 1_000
-"""Shortest time between two lookups of a host name. gRPC's own is 30 s, for which it dials a former address."""
+"""Shortest time between two lookups of a host name. With gRPC's default, it would dial an old address for 30 s."""
 PING_TIMEOUT_MS = 12_000
 """A connection ends when a ping has no answer for this long, whatever else arrives. On a slow link the ping or its
 answer waits behind all data that was written before, so this is also the longest queue that a healthy link may have."""
 BETWEEN_NODES: ChannelOptions = (("grpc.http2.ping_timeout_ms", 60_000),)
-"""Options that replace PING_TIMEOUT_MS for a node that sends records to another, as that queue cannot be shortened."""
+"""Options with a longer ping timeout for sending records between nodes, where that queue cannot be kept short."""
 WINDOW_BYTES = 4 * 1024 * 1024
-"""The flow-control window that gRPC chooses by itself, unless more than half of it is under way at a time."""
+"""The flow-control window that gRPC uses by default. It would grow only if more than half of it were in flight."""
 FIXED_WINDOW: ChannelOptions = (
     ("grpc.http2.bdp_probe", 0),
     ("grpc.http2.lookahead_bytes", WINDOW_BYTES),
     ("grpc.http2.max_frame_size", WINDOW_BYTES),
 )
-"""Options for a side that must not cut off a slow sender. Without them, gRPC pings to measure the link."""
+"""Options that fix the window. Otherwise gRPC measures the link with pings, whose timeout may cut off a slow sender."""
 
 
 def keepalive_options(time_ms: int, timeout_ms: int) -> ChannelOptions:

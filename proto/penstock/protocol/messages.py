@@ -1,7 +1,8 @@
-"""Protobuf messages as tuples, for those that have a part for each batch. Pure.
+"""Reads and writes protobuf messages as tuples. It speeds up the messages that have an entry for each batch. Pure.
 
 Getting or setting a field of a generated class costs as much as several steps of Python. A `Codec` reads or writes a
-whole message in one compiled call. Where nothing is compiled, or that declines, the generated class does it.
+whole message in one compiled call. If the C module is missing, or cannot handle a message, the generated class is used
+instead.
 """
 
 from collections.abc import Mapping
@@ -49,8 +50,8 @@ class Form:
     ) -> None:
         """`names` are separated by spaces, and `_` marks a position that the message does not have.
 
-        `inner` has the forms of fields that are messages; repeated ones are lists. `absent` is read in place of None
-        for an optional field that is not set. None is not written.
+        `inner` has the forms of the fields that are messages; a repeated field becomes a list. An optional field that
+        is not set is read as None, or as its value in `absent`. A field whose value is None is not written.
         """
         self.names = names.split()
         self.kind = kind
@@ -75,7 +76,8 @@ class Codec(Generic[M, T]):
     def __init__(self, message_type: type[M], kind: type[T], most: int | None = None, **inner: Form) -> None:
         """`kind` is a named tuple with the field names of the message. `inner` is as for Form.
 
-        `most` limits the outermost lists that are read. It is at least 100,000, up to which compiled code reads them.
+        `most` limits the length of top-level lists. It must be at least 100,000, since the C module reads lists up to
+        that length without this check.
         """
         self._most = most
         self._type = message_type
@@ -83,7 +85,7 @@ class Codec(Generic[M, T]):
         self._resolved = (kind, _fields(message_type.DESCRIPTOR, self._form))
 
     def read(self, data: bytes) -> tuple[T, M | None]:
-        """Return the tuple, and the message if it may have other fields as well.
+        """Return the tuple, and the parsed message if it may have fields that the tuple lacks, or else None.
 
         Raises DecodeError, and INVALID_ARGUMENT for a list that is too long.
         """
@@ -99,7 +101,7 @@ class Codec(Generic[M, T]):
         return _items(message, self._form, self._resolved), message
 
     def write(self, items: T) -> bytes:
-        """Return the serialized message. Other fields may be joined to it, in a serialized message of their own."""
+        """Return the serialized message. To add other fields, append another serialized message that has them."""
         data = write_tuple(self._resolved, items)
         if data is not None:
             return data

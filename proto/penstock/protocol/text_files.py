@@ -1,7 +1,7 @@
 """Reads the files that people write: settings, passwords, tokens, schemas, and certificates in PEM.
 
 UTF-8, UTF-16 and UTF-32 are read, with or without a byte-order mark, and with any ends of lines. Other encodings cannot
-be told apart, so they are never guessed: their bytes pass only where they mean nothing, as in a comment.
+be told apart, so they are never guessed: invalid bytes are tolerated only where they do not matter, as in a comment.
 """
 
 import codecs

@@ -1,7 +1,7 @@
 """The machines and racks of nodes, and how well replicas are spread over them. Pure.
 
-Nodes and clients share it, so that health reports what a plan can mend. A node that names no machine counts as a
-machine of its own. Nodes that name no rack count as one rack.
+Nodes and clients share it, so that the health report and reassignment plans agree on what is badly spread. A node that
+names no machine counts as a machine of its own. Nodes that name no rack count as one rack.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence

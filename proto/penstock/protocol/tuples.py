@@ -1,6 +1,6 @@
-"""Makes named tuples quickly, where each batch needs some.
+"""A fast constructor for named tuples, for code that runs for each batch.
 
-`new` skips the constructor, so nothing checks the fields while the program runs. Its signature lets mypy do that.
+`new` skips the class's constructor, so the fields are not checked at run time. Its signature lets mypy check them.
 """
 
 from typing import TYPE_CHECKING, Protocol, TypeVar, TypeVarTuple

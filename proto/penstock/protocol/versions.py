@@ -1,6 +1,6 @@
 """The version that a node registers: `0.4.0+77362ccf` with its commit, else `0.4.0`. Pure.
 
-The commit travels in the same text, so that nodes of every version store it. Only what is before it is compared.
+The commit is part of the version string, so that nodes of every version store it. Comparisons ignore it.
 """
 
 from typing import NamedTuple, Self

@@ -1,8 +1,9 @@
 """Protobuf's wire format, where its libraries disagree about it. Pure.
 
-A batch is stored as its producer has encoded it, and readers parse it with whatever library they have. One takes a
-length of ten bytes, the next version of it only five. So what a leader accepts must not depend on its own library
-(`check_encoding`), and what an earlier version has stored must not depend on the reader's (`read_message`).
+A batch is stored as its producer has encoded it, and readers parse it with whatever library they have. One library
+accepts a length that is encoded in ten bytes, and its next version only five. So what a leader accepts must not depend
+on its own library (`check_encoding`), and what an earlier version has stored must not depend on the reader's
+(`read_message`).
 """
 
 from collections.abc import Iterator, Mapping

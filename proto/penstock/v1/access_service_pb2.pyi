@@ -106,7 +106,7 @@ class _ScramMechanismEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ScramM
     SCRAM_MECHANISM_SHA_512: _ScramMechanism.ValueType  # 2
 
 class ScramMechanism(_ScramMechanism, metaclass=_ScramMechanismEnumTypeWrapper):
-    """How a password is proved (RFC 5802). The numbers are those of Kafka's protocol."""
+    """How a password is verified (RFC 5802). The numbers are those of Kafka's protocol."""
 
 SCRAM_MECHANISM_UNSPECIFIED: ScramMechanism.ValueType  # 0
 """refused"""
@@ -116,7 +116,7 @@ Global___ScramMechanism: _TypeAlias = ScramMechanism  # noqa: Y015
 
 @_typing.final
 class Acl(_message.Message):
-    """A rule that allows or denies something. What no rule allows is denied, and a rule that denies wins."""
+    """A rule that allows or denies an operation. Anything that no rule allows is denied, and a rule that denies wins."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -159,7 +159,7 @@ Global___Acl: _TypeAlias = Acl  # noqa: Y015
 
 @_typing.final
 class AclFilter(_message.Message):
-    """Fits the ACLs that have all the values that are set."""
+    """A filter matches the ACLs that have all the values that are set in it."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -179,7 +179,7 @@ class AclFilter(_message.Message):
     prefixed: _builtins.bool
     denies: _builtins.bool
     affecting: _builtins.bool
-    """resource_name is a resource: fits each ACL that says something of it, also by prefix or by `*`."""
+    """Treats resource_name as one resource, and matches each ACL that applies to it, also by prefix or by `*`."""
     def __init__(
         self,
         *,
@@ -245,10 +245,10 @@ class GetIdentityResponse(_message.Message):
     HOST_FIELD_NUMBER: _builtins.int
     ACCESS_CONTROL_FIELD_NUMBER: _builtins.int
     user: _builtins.str
-    """ANONYMOUS: nobody that the node knows"""
+    """ANONYMOUS if the caller has not authenticated"""
     administrator: _builtins.bool
     method: _builtins.str
-    """how the node knows: `certificate`, `token`, `jwt`, `password`; empty: it does not"""
+    """`certificate`, `token`, `jwt` or `password`; empty: not authenticated"""
     host: _builtins.str
     """as the node sees it"""
     access_control: _builtins.bool
@@ -285,7 +285,7 @@ class ListUsersRequest(_message.Message):
     """0: 100; at most 1000"""
     page_token: _builtins.str
     min_metadata_version: _builtins.int
-    """as an earlier answer had it, so that its change is shown"""
+    """from an earlier response, so that its change is visible"""
     with_configured_administrators: _builtins.bool
     """also list those of them that were never created as users"""
     def __init__(
@@ -346,12 +346,14 @@ class User(_message.Message):
     administrator: _builtins.bool
     """may do everything"""
     configured_administrator: _builtins.bool
-    """The node that answers has it in security.administrators. There it may do everything, whatever `administrator` says."""
+    """Whether the answering node lists the user in security.administrators. At that node the user may do everything,
+    whatever `administrator` says.
+    """
     @_builtins.property
     def roles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def passwords(self) -> _containers.RepeatedScalarFieldContainer[Global___ScramMechanism.ValueType]:
-        """for which mechanisms it has one"""
+        """the mechanisms for which the user has a password"""
 
     @_builtins.property
     def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___Token]: ...
@@ -448,7 +450,7 @@ class AlterUserRequest(_message.Message):
     name: _builtins.str
     administrator: _builtins.bool
     remove_passwords: _builtins.bool
-    """those that are not in `passwords`"""
+    """removes those that are not in `passwords`"""
     @_builtins.property
     def roles(self) -> Global___Roles:
         """absent: as they are"""

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class AccessServiceStub(object):
-    """Users and what they may do. Any node answers. What each call of the API needs: docs/security.md.
+    """Manages users and their permissions. Any node answers. docs/security.md lists the permission that each call needs.
     """
 
     def __init__(self, channel):
@@ -88,11 +88,11 @@ class AccessServiceStub(object):
 
 
 class AccessServiceServicer(object):
-    """Users and what they may do. Any node answers. What each call of the API needs: docs/security.md.
+    """Manages users and their permissions. Any node answers. docs/security.md lists the permission that each call needs.
     """
 
     def GetIdentity(self, request, context):
-        """Who the caller is to the cluster.
+        """Returns the identity under which the cluster knows the caller.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -119,7 +119,7 @@ class AccessServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CreateToken(self, request, context):
-        """Makes a token, with which a program says that it is this user. The answer alone contains it.
+        """Creates a token with which a program authenticates as this user. The token appears only in this response.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -145,7 +145,7 @@ class AccessServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RemoveAcls(self, request, context):
-        """Removes all ACLs that fit one of the filters.
+        """Removes all ACLs that match one of the filters.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -220,7 +220,7 @@ def add_AccessServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class AccessService(object):
-    """Users and what they may do. Any node answers. What each call of the API needs: docs/security.md.
+    """Manages users and their permissions. Any node answers. docs/security.md lists the permission that each call needs.
     """
 
     @staticmethod

@@ -27,55 +27,55 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class AccessServiceStub:
-    """Users and what they may do. Any node answers. What each call of the API needs: docs/security.md."""
+    """Manages users and their permissions. Any node answers. docs/security.md lists the permission that each call needs."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> AccessServiceAsyncStub: ...
     GetIdentity: _grpc.UnaryUnaryMultiCallable[_access_service_pb2.GetIdentityRequest, _access_service_pb2.GetIdentityResponse]
-    """Who the caller is to the cluster."""
+    """Returns the identity under which the cluster knows the caller."""
     ListUsers: _grpc.UnaryUnaryMultiCallable[_access_service_pb2.ListUsersRequest, _access_service_pb2.ListUsersResponse]
     AlterUser: _grpc.UnaryUnaryMultiCallable[_access_service_pb2.AlterUserRequest, _access_service_pb2.AlterUserResponse]
     """Changes a user, or creates it. It may be repeated."""
     DeleteUser: _grpc.UnaryUnaryMultiCallable[_access_service_pb2.DeleteUserRequest, _access_service_pb2.DeleteUserResponse]
     """Deletes a user and its credentials. ACLs that name it stay."""
     CreateToken: _grpc.UnaryUnaryMultiCallable[_access_service_pb2.CreateTokenRequest, _access_service_pb2.CreateTokenResponse]
-    """Makes a token, with which a program says that it is this user. The answer alone contains it."""
+    """Creates a token with which a program authenticates as this user. The token appears only in this response."""
     RevokeToken: _grpc.UnaryUnaryMultiCallable[_access_service_pb2.RevokeTokenRequest, _access_service_pb2.RevokeTokenResponse]
     ListAcls: _grpc.UnaryUnaryMultiCallable[_access_service_pb2.ListAclsRequest, _access_service_pb2.ListAclsResponse]
     AddAcls: _grpc.UnaryUnaryMultiCallable[_access_service_pb2.AddAclsRequest, _access_service_pb2.AddAclsResponse]
     """Adds ACLs. Those that exist stay as they are."""
     RemoveAcls: _grpc.UnaryUnaryMultiCallable[_access_service_pb2.RemoveAclsRequest, _access_service_pb2.RemoveAclsResponse]
-    """Removes all ACLs that fit one of the filters."""
+    """Removes all ACLs that match one of the filters."""
     CheckAccess: _grpc.UnaryUnaryMultiCallable[_access_service_pb2.CheckAccessRequest, _access_service_pb2.CheckAccessResponse]
     """Says whether a user may do something, and which ACL decides that."""
 
 @_typing.type_check_only
 class AccessServiceAsyncStub(AccessServiceStub):
-    """Users and what they may do. Any node answers. What each call of the API needs: docs/security.md."""
+    """Manages users and their permissions. Any node answers. docs/security.md lists the permission that each call needs."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetIdentity: _aio.UnaryUnaryMultiCallable[_access_service_pb2.GetIdentityRequest, _access_service_pb2.GetIdentityResponse]  # type: ignore[assignment]
-    """Who the caller is to the cluster."""
+    """Returns the identity under which the cluster knows the caller."""
     ListUsers: _aio.UnaryUnaryMultiCallable[_access_service_pb2.ListUsersRequest, _access_service_pb2.ListUsersResponse]  # type: ignore[assignment]
     AlterUser: _aio.UnaryUnaryMultiCallable[_access_service_pb2.AlterUserRequest, _access_service_pb2.AlterUserResponse]  # type: ignore[assignment]
     """Changes a user, or creates it. It may be repeated."""
     DeleteUser: _aio.UnaryUnaryMultiCallable[_access_service_pb2.DeleteUserRequest, _access_service_pb2.DeleteUserResponse]  # type: ignore[assignment]
     """Deletes a user and its credentials. ACLs that name it stay."""
     CreateToken: _aio.UnaryUnaryMultiCallable[_access_service_pb2.CreateTokenRequest, _access_service_pb2.CreateTokenResponse]  # type: ignore[assignment]
-    """Makes a token, with which a program says that it is this user. The answer alone contains it."""
+    """Creates a token with which a program authenticates as this user. The token appears only in this response."""
     RevokeToken: _aio.UnaryUnaryMultiCallable[_access_service_pb2.RevokeTokenRequest, _access_service_pb2.RevokeTokenResponse]  # type: ignore[assignment]
     ListAcls: _aio.UnaryUnaryMultiCallable[_access_service_pb2.ListAclsRequest, _access_service_pb2.ListAclsResponse]  # type: ignore[assignment]
     AddAcls: _aio.UnaryUnaryMultiCallable[_access_service_pb2.AddAclsRequest, _access_service_pb2.AddAclsResponse]  # type: ignore[assignment]
     """Adds ACLs. Those that exist stay as they are."""
     RemoveAcls: _aio.UnaryUnaryMultiCallable[_access_service_pb2.RemoveAclsRequest, _access_service_pb2.RemoveAclsResponse]  # type: ignore[assignment]
-    """Removes all ACLs that fit one of the filters."""
+    """Removes all ACLs that match one of the filters."""
     CheckAccess: _aio.UnaryUnaryMultiCallable[_access_service_pb2.CheckAccessRequest, _access_service_pb2.CheckAccessResponse]  # type: ignore[assignment]
     """Says whether a user may do something, and which ACL decides that."""
 
 class AccessServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Users and what they may do. Any node answers. What each call of the API needs: docs/security.md."""
+    """Manages users and their permissions. Any node answers. docs/security.md lists the permission that each call needs."""
 
     @_abc_1.abstractmethod
     def GetIdentity(
@@ -83,7 +83,7 @@ class AccessServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _access_service_pb2.GetIdentityRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_access_service_pb2.GetIdentityResponse, _abc.Awaitable[_access_service_pb2.GetIdentityResponse]]:
-        """Who the caller is to the cluster."""
+        """Returns the identity under which the cluster knows the caller."""
 
     @_abc_1.abstractmethod
     def ListUsers(
@@ -114,7 +114,7 @@ class AccessServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _access_service_pb2.CreateTokenRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_access_service_pb2.CreateTokenResponse, _abc.Awaitable[_access_service_pb2.CreateTokenResponse]]:
-        """Makes a token, with which a program says that it is this user. The answer alone contains it."""
+        """Creates a token with which a program authenticates as this user. The token appears only in this response."""
 
     @_abc_1.abstractmethod
     def RevokeToken(
@@ -144,7 +144,7 @@ class AccessServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _access_service_pb2.RemoveAclsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_access_service_pb2.RemoveAclsResponse, _abc.Awaitable[_access_service_pb2.RemoveAclsResponse]]:
-        """Removes all ACLs that fit one of the filters."""
+        """Removes all ACLs that match one of the filters."""
 
     @_abc_1.abstractmethod
     def CheckAccess(

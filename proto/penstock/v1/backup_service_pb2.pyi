@@ -45,7 +45,7 @@ class ReadMetadataResponse(_message.Message):
     ENTRIES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def entries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Of a form that only nodes need to know. Later versions can read it. RestoreMetadata needs them in this order."""
+        """Opaque entries, which later versions can read too. RestoreMetadata needs them in this order."""
 
     def __init__(
         self,
@@ -92,7 +92,7 @@ class RestoreMetadataResponse(_message.Message):
     KEPT_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def kept(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """what exists already and differs, as `user alice`"""
+        """objects that exist already and differ, such as `user alice`"""
 
     def __init__(
         self,
@@ -122,8 +122,8 @@ class RestoreBatchesRequest(_message.Message):
     """TopicConfig.restoring of the topic."""
     @_builtins.property
     def batches(self) -> _containers.RepeatedCompositeFieldContainer[_record_pb2.StoredBatch]:
-        """The first begins at the end of the log, and each other one where the one before ends; else EXPECTED_OFFSET_MISMATCH.
-        Without producer ids and markers. None: nothing is appended.
+        """The batches must continue the log without gaps, or the error is EXPECTED_OFFSET_MISMATCH. They must have no
+        producer ids and no markers. If there are none, nothing is appended.
         """
 
     def __init__(
@@ -163,7 +163,7 @@ Global___RestoreBatchesResponse: _TypeAlias = RestoreBatchesResponse  # noqa: Y0
 
 @_typing.final
 class TierPointer(_message.Message):
-    """What the metadata has of the records of a partition that are in the location of the backups."""
+    """The metadata's entry for the tier of a partition: the records that are stored in the location of the backups."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -240,7 +240,7 @@ class ListTiersRequest(_message.Message):
     IS_LATEST_FIELD_NUMBER: _builtins.int
     MIN_METADATA_VERSION_FIELD_NUMBER: _builtins.int
     is_latest: _builtins.bool
-    """The answer has all that was committed before the call. That needs a controller."""
+    """If set, the answer reflects everything that was committed before the call. That needs a controller."""
     min_metadata_version: _builtins.int
     def __init__(
         self,
@@ -406,9 +406,9 @@ class AttachTierRequest(_message.Message):
     index: _builtins.str
     index_size_bytes: _builtins.int
     restored_start_offset: _builtins.int
-    """Only for a topic that is being restored: its log has no records, and the tier takes their place from this offset on."""
+    """Only for a topic that is being restored. Its log has no records, and the tier supplies them from this offset on."""
     missing_end_offset: _builtins.int
-    """These two replace the fields of the pointer, also if it has this index already."""
+    """These two replace the pointer's fields of the same names, even if it already has this index."""
     is_backup_failing: _builtins.bool
     def __init__(
         self,

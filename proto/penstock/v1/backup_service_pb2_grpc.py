@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class BackupServiceStub(object):
-    """What backups need beyond the other services: docs/protocol/administration.md. It takes the right to change users, as a backup has what
-    proves passwords and tokens.
+    """The calls that backups need beyond the other services: see docs/protocol/administration.md. They require the
+    permission to change users, because a backup contains the hashes of passwords and tokens.
     """
 
     def __init__(self, channel):
@@ -69,34 +69,36 @@ class BackupServiceStub(object):
 
 
 class BackupServiceServicer(object):
-    """What backups need beyond the other services: docs/protocol/administration.md. It takes the right to change users, as a backup has what
-    proves passwords and tokens.
+    """The calls that backups need beyond the other services: see docs/protocol/administration.md. They require the
+    permission to change users, because a backup contains the hashes of passwords and tokens.
     """
 
     def ReadMetadata(self, request, context):
-        """Returns users, ACLs, limits and schemas as they are at one moment. Any node answers.
+        """Returns a consistent snapshot of users, ACLs, quotas and schemas. Any node answers.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RestoreMetadata(self, request, context):
-        """Adds what ReadMetadata has returned, also of another cluster. What exists already stays as it is. It may be repeated.
+        """Adds the entries that ReadMetadata has returned, possibly in another cluster. Existing objects are left unchanged.
+        It may be repeated.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RestoreBatches(self, request, context):
-        """Appends batches at the offsets that they have, to a topic that is being restored. Answered by the partition's leader
-        when every in-sync replica has them.
+        """Appends batches at their original offsets to a topic that is being restored. The partition's leader answers when
+        every in-sync replica has them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListTiers(self, request, context):
-        """Returns the tiers of all partitions, and what else decides which objects of a location are needed. Any node answers.
+        """Returns the tiers of all partitions, and the other facts that decide which objects in a location are still needed.
+        Any node answers.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -110,8 +112,9 @@ class BackupServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def AttachTier(self, request, context):
-        """Makes an index the tier of a partition. Answered by the partition's leader, which reads the index from its own
-        location. EXPECTED_OFFSET_MISMATCH: tier or log have changed since DescribeTier. It may be repeated.
+        """Makes an index the tier of a partition. The partition's leader answers, after reading the index from its own
+        location. It fails with EXPECTED_OFFSET_MISMATCH if the tier or the log has changed since DescribeTier. It may be
+        repeated.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -159,8 +162,8 @@ def add_BackupServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class BackupService(object):
-    """What backups need beyond the other services: docs/protocol/administration.md. It takes the right to change users, as a backup has what
-    proves passwords and tokens.
+    """The calls that backups need beyond the other services: see docs/protocol/administration.md. They require the
+    permission to change users, because a backup contains the hashes of passwords and tokens.
     """
 
     @staticmethod

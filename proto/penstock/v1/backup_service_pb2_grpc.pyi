@@ -27,8 +27,8 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class BackupServiceStub:
-    """What backups need beyond the other services: docs/protocol/administration.md. It takes the right to change users, as a backup has what
-    proves passwords and tokens.
+    """The calls that backups need beyond the other services: see docs/protocol/administration.md. They require the
+    permission to change users, because a backup contains the hashes of passwords and tokens.
     """
 
     @_typing.overload
@@ -36,49 +36,59 @@ class BackupServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> BackupServiceAsyncStub: ...
     ReadMetadata: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.ReadMetadataRequest, _backup_service_pb2.ReadMetadataResponse]
-    """Returns users, ACLs, limits and schemas as they are at one moment. Any node answers."""
+    """Returns a consistent snapshot of users, ACLs, quotas and schemas. Any node answers."""
     RestoreMetadata: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.RestoreMetadataRequest, _backup_service_pb2.RestoreMetadataResponse]
-    """Adds what ReadMetadata has returned, also of another cluster. What exists already stays as it is. It may be repeated."""
+    """Adds the entries that ReadMetadata has returned, possibly in another cluster. Existing objects are left unchanged.
+    It may be repeated.
+    """
     RestoreBatches: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.RestoreBatchesRequest, _backup_service_pb2.RestoreBatchesResponse]
-    """Appends batches at the offsets that they have, to a topic that is being restored. Answered by the partition's leader
-    when every in-sync replica has them.
+    """Appends batches at their original offsets to a topic that is being restored. The partition's leader answers when
+    every in-sync replica has them.
     """
     ListTiers: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.ListTiersRequest, _backup_service_pb2.ListTiersResponse]
-    """Returns the tiers of all partitions, and what else decides which objects of a location are needed. Any node answers."""
+    """Returns the tiers of all partitions, and the other facts that decide which objects in a location are still needed.
+    Any node answers.
+    """
     DescribeTier: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.DescribeTierRequest, _backup_service_pb2.DescribeTierResponse]
     """Returns what a backup needs to continue the tier of a partition. Answered by the partition's leader."""
     AttachTier: _grpc.UnaryUnaryMultiCallable[_backup_service_pb2.AttachTierRequest, _backup_service_pb2.AttachTierResponse]
-    """Makes an index the tier of a partition. Answered by the partition's leader, which reads the index from its own
-    location. EXPECTED_OFFSET_MISMATCH: tier or log have changed since DescribeTier. It may be repeated.
+    """Makes an index the tier of a partition. The partition's leader answers, after reading the index from its own
+    location. It fails with EXPECTED_OFFSET_MISMATCH if the tier or the log has changed since DescribeTier. It may be
+    repeated.
     """
 
 @_typing.type_check_only
 class BackupServiceAsyncStub(BackupServiceStub):
-    """What backups need beyond the other services: docs/protocol/administration.md. It takes the right to change users, as a backup has what
-    proves passwords and tokens.
+    """The calls that backups need beyond the other services: see docs/protocol/administration.md. They require the
+    permission to change users, because a backup contains the hashes of passwords and tokens.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     ReadMetadata: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.ReadMetadataRequest, _backup_service_pb2.ReadMetadataResponse]  # type: ignore[assignment]
-    """Returns users, ACLs, limits and schemas as they are at one moment. Any node answers."""
+    """Returns a consistent snapshot of users, ACLs, quotas and schemas. Any node answers."""
     RestoreMetadata: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.RestoreMetadataRequest, _backup_service_pb2.RestoreMetadataResponse]  # type: ignore[assignment]
-    """Adds what ReadMetadata has returned, also of another cluster. What exists already stays as it is. It may be repeated."""
+    """Adds the entries that ReadMetadata has returned, possibly in another cluster. Existing objects are left unchanged.
+    It may be repeated.
+    """
     RestoreBatches: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.RestoreBatchesRequest, _backup_service_pb2.RestoreBatchesResponse]  # type: ignore[assignment]
-    """Appends batches at the offsets that they have, to a topic that is being restored. Answered by the partition's leader
-    when every in-sync replica has them.
+    """Appends batches at their original offsets to a topic that is being restored. The partition's leader answers when
+    every in-sync replica has them.
     """
     ListTiers: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.ListTiersRequest, _backup_service_pb2.ListTiersResponse]  # type: ignore[assignment]
-    """Returns the tiers of all partitions, and what else decides which objects of a location are needed. Any node answers."""
+    """Returns the tiers of all partitions, and the other facts that decide which objects in a location are still needed.
+    Any node answers.
+    """
     DescribeTier: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.DescribeTierRequest, _backup_service_pb2.DescribeTierResponse]  # type: ignore[assignment]
     """Returns what a backup needs to continue the tier of a partition. Answered by the partition's leader."""
     AttachTier: _aio.UnaryUnaryMultiCallable[_backup_service_pb2.AttachTierRequest, _backup_service_pb2.AttachTierResponse]  # type: ignore[assignment]
-    """Makes an index the tier of a partition. Answered by the partition's leader, which reads the index from its own
-    location. EXPECTED_OFFSET_MISMATCH: tier or log have changed since DescribeTier. It may be repeated.
+    """Makes an index the tier of a partition. The partition's leader answers, after reading the index from its own
+    location. It fails with EXPECTED_OFFSET_MISMATCH if the tier or the log has changed since DescribeTier. It may be
+    repeated.
     """
 
 class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
-    """What backups need beyond the other services: docs/protocol/administration.md. It takes the right to change users, as a backup has what
-    proves passwords and tokens.
+    """The calls that backups need beyond the other services: see docs/protocol/administration.md. They require the
+    permission to change users, because a backup contains the hashes of passwords and tokens.
     """
 
     @_abc_1.abstractmethod
@@ -87,7 +97,7 @@ class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _backup_service_pb2.ReadMetadataRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_backup_service_pb2.ReadMetadataResponse, _abc.Awaitable[_backup_service_pb2.ReadMetadataResponse]]:
-        """Returns users, ACLs, limits and schemas as they are at one moment. Any node answers."""
+        """Returns a consistent snapshot of users, ACLs, quotas and schemas. Any node answers."""
 
     @_abc_1.abstractmethod
     def RestoreMetadata(
@@ -95,7 +105,9 @@ class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _backup_service_pb2.RestoreMetadataRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_backup_service_pb2.RestoreMetadataResponse, _abc.Awaitable[_backup_service_pb2.RestoreMetadataResponse]]:
-        """Adds what ReadMetadata has returned, also of another cluster. What exists already stays as it is. It may be repeated."""
+        """Adds the entries that ReadMetadata has returned, possibly in another cluster. Existing objects are left unchanged.
+        It may be repeated.
+        """
 
     @_abc_1.abstractmethod
     def RestoreBatches(
@@ -103,8 +115,8 @@ class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _backup_service_pb2.RestoreBatchesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_backup_service_pb2.RestoreBatchesResponse, _abc.Awaitable[_backup_service_pb2.RestoreBatchesResponse]]:
-        """Appends batches at the offsets that they have, to a topic that is being restored. Answered by the partition's leader
-        when every in-sync replica has them.
+        """Appends batches at their original offsets to a topic that is being restored. The partition's leader answers when
+        every in-sync replica has them.
         """
 
     @_abc_1.abstractmethod
@@ -113,7 +125,9 @@ class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _backup_service_pb2.ListTiersRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_backup_service_pb2.ListTiersResponse, _abc.Awaitable[_backup_service_pb2.ListTiersResponse]]:
-        """Returns the tiers of all partitions, and what else decides which objects of a location are needed. Any node answers."""
+        """Returns the tiers of all partitions, and the other facts that decide which objects in a location are still needed.
+        Any node answers.
+        """
 
     @_abc_1.abstractmethod
     def DescribeTier(
@@ -129,8 +143,9 @@ class BackupServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _backup_service_pb2.AttachTierRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_backup_service_pb2.AttachTierResponse, _abc.Awaitable[_backup_service_pb2.AttachTierResponse]]:
-        """Makes an index the tier of a partition. Answered by the partition's leader, which reads the index from its own
-        location. EXPECTED_OFFSET_MISMATCH: tier or log have changed since DescribeTier. It may be repeated.
+        """Makes an index the tier of a partition. The partition's leader answers, after reading the index from its own
+        location. It fails with EXPECTED_OFFSET_MISMATCH if the tier or the log has changed since DescribeTier. It may be
+        repeated.
         """
 
 def add_BackupServiceServicer_to_server(servicer: BackupServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -59,11 +59,11 @@ class Broker(_message.Message):
     LISTENERS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     host: _builtins.str
-    """as advertised to the clients of the listener at which the caller came in"""
+    """as advertised on the listener that the caller has used"""
     port: _builtins.int
     rack: _builtins.str
     node_epoch: _builtins.int
-    """its registration"""
+    """the epoch of its registration"""
     fenced: _builtins.bool
     """silent or stopped: leads nothing"""
     durability: _common_pb2.Durability.ValueType
@@ -158,7 +158,9 @@ class ClusterMetadata(_message.Message):
     """node id, where one is known"""
     feature_level: _builtins.int
     cluster_uuid: _builtins.str
-    """Random: it tells the cluster from others with the same cluster_id. Empty until all nodes have version 0.8 or newer."""
+    """A random id that distinguishes the cluster from others with the same cluster_id. It is empty until all nodes have
+    version 0.8 or newer.
+    """
     copy_bytes_per_second: _builtins.int
     """as SetCopyThrottle has set it"""
     @_builtins.property
@@ -171,7 +173,7 @@ class ClusterMetadata(_message.Message):
 
     @_builtins.property
     def denied_topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """asked for by name, and the user may not see them, whether they exist or not"""
+        """requested by name, but hidden from the user; they may not exist"""
 
     @_builtins.property
     def voter_change(self) -> Global___VoterChange:
@@ -214,7 +216,7 @@ class VoterChange(_message.Message):
     VOTER_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     voter: _builtins.bool
-    """it becomes one; else it stops being one"""
+    """true: the node becomes a voter; false: it stops being one"""
     def __init__(
         self,
         *,
@@ -431,15 +433,15 @@ class GetHealthResponse(_message.Message):
     metadata_version: _builtins.int
     @_builtins.property
     def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___HealthProblem]:
-        """Each in words, with the partition or broker concerned."""
+        """Each problem has a message, and names the partition or broker concerned."""
 
     @_builtins.property
     def warnings(self) -> _containers.RepeatedCompositeFieldContainer[Global___HealthProblem]:
-        """What somebody should look at, though the cluster is healthy with it."""
+        """Conditions that deserve attention, but do not make the cluster unhealthy."""
 
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[Global___HealthLine]:
-        """Both for people: partitions with the same problem share a line."""
+        """The problems and warnings as lines for display. Partitions with the same problem share a line."""
 
     def __init__(
         self,
@@ -493,7 +495,7 @@ class HealthProblem(_message.Message):
     age_ms: _builtins.int
     """for how long it has lasted. Absent: unknown"""
     is_older: _builtins.bool
-    """it was there when the node that answers began to look, so it may be older than age_ms"""
+    """it existed before this node began to watch, so may be older than age_ms"""
     @_builtins.property
     def metadata(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -591,20 +593,20 @@ class GetBrokerUsageResponse(_message.Message):
     cpu_time_ms: _builtins.int
     """of all its threads since the process began, user and system"""
     resident_bytes: _builtins.int
-    """memory; where the system does not tell, the most that it ever was"""
+    """resident memory, or its peak if the system reports only that"""
     uptime_ms: _builtins.int
-    """since the process began; less than before: it was started anew"""
+    """since the process began; a decrease means a restart"""
     store_used_bytes: _builtins.int
-    """by rows, live ones and those that wait to be deleted"""
+    """live data, and data that waits to be deleted"""
     store_capacity_bytes: _builtins.int
-    """appends are refused when the used bytes come to that"""
+    """appends are refused when the used bytes reach this"""
     store_disk_bytes: _builtins.int
-    """that the store's file takes of the disk"""
+    """the disk space that the store takes"""
     disk_free_bytes: _builtins.int
     """on the store's file system"""
     store_state: _common_pb2.StoreState.ValueType
     retention_paused: _builtins.bool
-    """nothing is dropped by time: this node's clock is not to be trusted (rule 30)"""
+    """retention by time is paused: this node's clock is not trusted (rule 30)"""
     store_checked_ms: _builtins.int
     """Unix time at which the last whole check of the store ended. 0: none has"""
     def __init__(
@@ -714,14 +716,14 @@ class ClientUsage(_message.Message):
     consumed_bytes: _builtins.int
     requests: _builtins.int
     busy_us: _builtins.int
-    """for which they have kept the node's event loop busy"""
+    """the time that they have taken on the node's event loop"""
     @_builtins.property
     def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """without ports, at most 20"""
 
     @_builtins.property
     def slowed_by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """names of the limits that they are above, such as producer_byte_rate"""
+        """the quotas that they exceed, such as producer_byte_rate"""
 
     def __init__(
         self,
@@ -757,7 +759,7 @@ class ListLogsRequest(_message.Message):
     """0: 100; at most 1000"""
     page_token: _builtins.str
     strays_only: _builtins.bool
-    """those that the metadata does not place on this node: kept, for an operator to judge"""
+    """only logs that are not assigned to this node; they are kept for an operator"""
     @_builtins.property
     def topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """none: all"""
@@ -808,7 +810,7 @@ Global___ListLogsResponse: _TypeAlias = ListLogsResponse  # noqa: Y015
 
 @_typing.final
 class LogInfo(_message.Message):
-    """A log as the node has it."""
+    """The state of one log on the node."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -842,9 +844,9 @@ class LogInfo(_message.Message):
     dirty_bytes: _builtins.int
     """of the batches at and after cleaned_offset"""
     kept_for: _builtins.str
-    """at the leader, for people: what keeps records that are older than finished_retention_time"""
+    """at the leader, a text on why records outlive finished_retention_time"""
     tier_bytes: _builtins.int
-    """Of the partition's tier. The other fields describe the disk alone, and the newest records may be in both."""
+    """The size of the partition's tier. The other fields describe only the local disk. The newest records may be in both."""
     def __init__(
         self,
         *,
@@ -1096,13 +1098,14 @@ class CheckDowntimeRequest(_message.Message):
     machine: _builtins.str
     """instead of node_id: all nodes of this machine at once"""
     reserve: _builtins.bool
-    """If nothing objects, no other node may go until this one has restarted and is in sync, or the time is over. Nor
-    does another request for this node get a yes. Without this, the call only looks.
+    """If there is no objection, reserves the downtime: no other node may go offline until this one has restarted and is
+    in sync, or the reservation expires. Other requests for the same node are refused too. Without this field, the call
+    only checks.
     """
     renew: _builtins.bool
-    """a reservation of this node is the caller's own, and no objection. With `reserve`, its time starts anew"""
+    """an existing reservation of this node is the caller's; `reserve` restarts its time"""
     request_id: _builtins.str
-    """unique, up to 255 characters: a repetition after a lost answer gets its yes again"""
+    """unique, up to 255 characters; makes a retry after a lost answer succeed"""
     def __init__(
         self,
         *,
@@ -1132,18 +1135,20 @@ class CheckDowntimeResponse(_message.Message):
     CAVEAT_FIELD_NUMBER: _builtins.int
     metadata_version: _builtins.int
     reserved_ms: _builtins.int
-    """Stop the node within this time. 0: nothing was reserved. Absent: the node that answers knows no reservations."""
+    """The node must be stopped within this time. 0: nothing was reserved. Absent: the answering node is too old for
+    reservations.
+    """
     caveat: _builtins.str
-    """in words, what older nodes keep `reserve` from promising"""
+    """a text on which guarantees of `reserve` older nodes prevent"""
     @_builtins.property
     def objections(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Why it should not go offline now, each in words: partitions that would be unavailable or refuse writes, voters, and
-        partitions that are moving. Empty: it may.
+        """The reasons why it should not go offline now: partitions that would be unavailable or refuse writes, voters, and
+        partitions that are moving. If there are none, it may.
         """
 
     @_builtins.property
     def single_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Partitions with a single replica, which are unavailable while the node is offline. They are no objection."""
+        """Partitions with a single replica, which are unavailable while the node is offline. They do not count as objections."""
 
     def __init__(
         self,

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class ClusterServiceStub(object):
-    """What the cluster is made of. Any node answers from its applied metadata.
+    """Describes and administers the cluster and its nodes. Any node answers, from the metadata that it has applied.
     """
 
     def __init__(self, channel):
@@ -118,19 +118,19 @@ class ClusterServiceStub(object):
 
 
 class ClusterServiceServicer(object):
-    """What the cluster is made of. Any node answers from its applied metadata.
+    """Describes and administers the cluster and its nodes. Any node answers, from the metadata that it has applied.
     """
 
     def GetMetadata(self, request, context):
-        """Brokers and topics: what a client needs to find leaders.
+        """Returns the brokers and topics, which a client needs to find leaders.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WatchMetadata(self, request, context):
-        """The same, at once and again after each change of more than the version, as whole states:
-        intermediate ones may be skipped.
+        """Streams the same metadata: at once, and again whenever more than its version changes. Each message is a complete
+        state, and intermediate states may be skipped.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -143,57 +143,59 @@ class ClusterServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def GetHealth(self, request, context):
-        """Is every partition served and fully replicated?
+        """Reports whether every partition is served and fully replicated.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetBrokerUsage(self, request, context):
-        """What the process of the node that is asked has used. It answers for itself only, also while it is not serving.
+        """Returns the resource usage of the called node's process. It works also while the node is not serving.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListClients(self, request, context):
-        """Who uses the node that is asked, and how much: measured while the call lasts.
+        """Lists the clients of the called node and their usage, which is measured during the call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListLogs(self, request, context):
-        """The logs that the node that is asked has in its store, those of partitions that are not placed on it included.
+        """Lists the logs in the called node's store, including those of partitions that are not assigned to it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CompactStore(self, request, context):
-        """Gives the store's free room back to the file system: the node that is asked leaves, copies its store, comes back and
-        catches up. Answered when it begins; refused where there is no room for the copy.
+        """Returns the store's free space to the file system. The called node goes offline, copies its store, comes back and
+        catches up. The call is answered when that begins, and is refused if there is no room for the copy.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CheckStore(self, request, context):
-        """The node that is asked reads the next part of its store. The last page waits until repairs were tried.
+        """Makes the called node check the next part of its store. The last page is returned after repairs were attempted.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GiveUpRecords(self, request, context):
-        """The partition's leader gives up the damaged records that no replica has. It goes on if the caller goes away.
+        """Makes the partition's leader give up the damaged records that no replica has. This continues if the caller
+        disconnects.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CheckDowntime(self, request, context):
-        """May a node, or a machine, go offline for a while, as for a restart? Not while another holds the reservation.
+        """Checks whether a node or a machine may go offline for a while, as for a restart. It may not while another one holds
+        the reservation.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -207,32 +209,35 @@ class ClusterServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RetireBroker(self, request, context):
-        """The node gets no leadership and no new partition until UndrainBroker, or until it is started again. Or, with
-        `unregister`: the cluster forgets it. Then it must have stopped, have no partitions, and be no voter.
+        """Drains a node: it gets no leadership and no new partition until UndrainBroker, or until it restarts. With
+        `unregister`, the cluster forgets the node instead. For that it must have stopped, have no partitions, and not be a
+        voter.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UndrainBroker(self, request, context):
-        """The node that is asked may get leaderships and new partitions again: it registers anew, and keeps running. Answered
-        when that is done. Moves of partitions go on. No effect if it is not draining; refused while it stops.
+        """Lets the called node get leaderships and new partitions again. It registers anew without restarting, and then
+        answers. Moves of partitions continue. The call has no effect if the node is not draining, and is refused while it
+        stops.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ChangeVoters(self, request, context):
-        """Makes a node a voter of the metadata consensus, or takes its vote. Answered when it begins: `voter_change` of the
-        metadata shows it until it is done. One node at a time; the opposite change of the same node turns back.
+        """Makes a node a voter of the metadata quorum, or removes its vote. The call is answered when the change begins, and
+        the metadata shows it in `voter_change` until it is done. Only one node changes at a time. Requesting the opposite
+        change for the same node reverts it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetCopyThrottle(self, request, context):
-        """How fast each node sends old records to nodes that get a partition, in place of copy_bytes_per_second in its file.
-        It applies to moves that have begun too, and stays until it is reset. Needs feature level 16.
+        """Sets how fast each node sends old records to nodes that get a partition, overriding copy_bytes_per_second in their
+        files. It also applies to moves in progress, and stays until it is reset. Needs feature level 16.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -330,7 +335,7 @@ def add_ClusterServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ClusterService(object):
-    """What the cluster is made of. Any node answers from its applied metadata.
+    """Describes and administers the cluster and its nodes. Any node answers, from the metadata that it has applied.
     """
 
     @staticmethod

@@ -27,107 +27,121 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class ClusterServiceStub:
-    """What the cluster is made of. Any node answers from its applied metadata."""
+    """Describes and administers the cluster and its nodes. Any node answers, from the metadata that it has applied."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ClusterServiceAsyncStub: ...
     GetMetadata: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.GetMetadataRequest, _cluster_service_pb2.GetMetadataResponse]
-    """Brokers and topics: what a client needs to find leaders."""
+    """Returns the brokers and topics, which a client needs to find leaders."""
     WatchMetadata: _grpc.UnaryStreamMultiCallable[_cluster_service_pb2.WatchMetadataRequest, _cluster_service_pb2.WatchMetadataResponse]
-    """The same, at once and again after each change of more than the version, as whole states:
-    intermediate ones may be skipped.
+    """Streams the same metadata: at once, and again whenever more than its version changes. Each message is a complete
+    state, and intermediate states may be skipped.
     """
     ListBrokers: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.ListBrokersRequest, _cluster_service_pb2.ListBrokersResponse]
     GetHealth: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.GetHealthRequest, _cluster_service_pb2.GetHealthResponse]
-    """Is every partition served and fully replicated?"""
+    """Reports whether every partition is served and fully replicated."""
     GetBrokerUsage: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.GetBrokerUsageRequest, _cluster_service_pb2.GetBrokerUsageResponse]
-    """What the process of the node that is asked has used. It answers for itself only, also while it is not serving."""
+    """Returns the resource usage of the called node's process. It works also while the node is not serving."""
     ListClients: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.ListClientsRequest, _cluster_service_pb2.ListClientsResponse]
-    """Who uses the node that is asked, and how much: measured while the call lasts."""
+    """Lists the clients of the called node and their usage, which is measured during the call."""
     ListLogs: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.ListLogsRequest, _cluster_service_pb2.ListLogsResponse]
-    """The logs that the node that is asked has in its store, those of partitions that are not placed on it included."""
+    """Lists the logs in the called node's store, including those of partitions that are not assigned to it."""
     CompactStore: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.CompactStoreRequest, _cluster_service_pb2.CompactStoreResponse]
-    """Gives the store's free room back to the file system: the node that is asked leaves, copies its store, comes back and
-    catches up. Answered when it begins; refused where there is no room for the copy.
+    """Returns the store's free space to the file system. The called node goes offline, copies its store, comes back and
+    catches up. The call is answered when that begins, and is refused if there is no room for the copy.
     """
     CheckStore: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.CheckStoreRequest, _cluster_service_pb2.CheckStoreResponse]
-    """The node that is asked reads the next part of its store. The last page waits until repairs were tried."""
+    """Makes the called node check the next part of its store. The last page is returned after repairs were attempted."""
     GiveUpRecords: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.GiveUpRecordsRequest, _cluster_service_pb2.GiveUpRecordsResponse]
-    """The partition's leader gives up the damaged records that no replica has. It goes on if the caller goes away."""
+    """Makes the partition's leader give up the damaged records that no replica has. This continues if the caller
+    disconnects.
+    """
     CheckDowntime: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.CheckDowntimeRequest, _cluster_service_pb2.CheckDowntimeResponse]
-    """May a node, or a machine, go offline for a while, as for a restart? Not while another holds the reservation."""
+    """Checks whether a node or a machine may go offline for a while, as for a restart. It may not while another one holds
+    the reservation.
+    """
     ReleaseDowntime: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.ReleaseDowntimeRequest, _cluster_service_pb2.ReleaseDowntimeResponse]
     """Ends the reservation that CheckDowntime has made for a node, or a machine, that will not stop after all."""
     RetireBroker: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.RetireBrokerRequest, _cluster_service_pb2.RetireBrokerResponse]
-    """The node gets no leadership and no new partition until UndrainBroker, or until it is started again. Or, with
-    `unregister`: the cluster forgets it. Then it must have stopped, have no partitions, and be no voter.
+    """Drains a node: it gets no leadership and no new partition until UndrainBroker, or until it restarts. With
+    `unregister`, the cluster forgets the node instead. For that it must have stopped, have no partitions, and not be a
+    voter.
     """
     UndrainBroker: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.UndrainBrokerRequest, _cluster_service_pb2.UndrainBrokerResponse]
-    """The node that is asked may get leaderships and new partitions again: it registers anew, and keeps running. Answered
-    when that is done. Moves of partitions go on. No effect if it is not draining; refused while it stops.
+    """Lets the called node get leaderships and new partitions again. It registers anew without restarting, and then
+    answers. Moves of partitions continue. The call has no effect if the node is not draining, and is refused while it
+    stops.
     """
     ChangeVoters: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.ChangeVotersRequest, _cluster_service_pb2.ChangeVotersResponse]
-    """Makes a node a voter of the metadata consensus, or takes its vote. Answered when it begins: `voter_change` of the
-    metadata shows it until it is done. One node at a time; the opposite change of the same node turns back.
+    """Makes a node a voter of the metadata quorum, or removes its vote. The call is answered when the change begins, and
+    the metadata shows it in `voter_change` until it is done. Only one node changes at a time. Requesting the opposite
+    change for the same node reverts it.
     """
     SetCopyThrottle: _grpc.UnaryUnaryMultiCallable[_cluster_service_pb2.SetCopyThrottleRequest, _cluster_service_pb2.SetCopyThrottleResponse]
-    """How fast each node sends old records to nodes that get a partition, in place of copy_bytes_per_second in its file.
-    It applies to moves that have begun too, and stays until it is reset. Needs feature level 16.
+    """Sets how fast each node sends old records to nodes that get a partition, overriding copy_bytes_per_second in their
+    files. It also applies to moves in progress, and stays until it is reset. Needs feature level 16.
     """
 
 @_typing.type_check_only
 class ClusterServiceAsyncStub(ClusterServiceStub):
-    """What the cluster is made of. Any node answers from its applied metadata."""
+    """Describes and administers the cluster and its nodes. Any node answers, from the metadata that it has applied."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetMetadata: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.GetMetadataRequest, _cluster_service_pb2.GetMetadataResponse]  # type: ignore[assignment]
-    """Brokers and topics: what a client needs to find leaders."""
+    """Returns the brokers and topics, which a client needs to find leaders."""
     WatchMetadata: _aio.UnaryStreamMultiCallable[_cluster_service_pb2.WatchMetadataRequest, _cluster_service_pb2.WatchMetadataResponse]  # type: ignore[assignment]
-    """The same, at once and again after each change of more than the version, as whole states:
-    intermediate ones may be skipped.
+    """Streams the same metadata: at once, and again whenever more than its version changes. Each message is a complete
+    state, and intermediate states may be skipped.
     """
     ListBrokers: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.ListBrokersRequest, _cluster_service_pb2.ListBrokersResponse]  # type: ignore[assignment]
     GetHealth: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.GetHealthRequest, _cluster_service_pb2.GetHealthResponse]  # type: ignore[assignment]
-    """Is every partition served and fully replicated?"""
+    """Reports whether every partition is served and fully replicated."""
     GetBrokerUsage: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.GetBrokerUsageRequest, _cluster_service_pb2.GetBrokerUsageResponse]  # type: ignore[assignment]
-    """What the process of the node that is asked has used. It answers for itself only, also while it is not serving."""
+    """Returns the resource usage of the called node's process. It works also while the node is not serving."""
     ListClients: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.ListClientsRequest, _cluster_service_pb2.ListClientsResponse]  # type: ignore[assignment]
-    """Who uses the node that is asked, and how much: measured while the call lasts."""
+    """Lists the clients of the called node and their usage, which is measured during the call."""
     ListLogs: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.ListLogsRequest, _cluster_service_pb2.ListLogsResponse]  # type: ignore[assignment]
-    """The logs that the node that is asked has in its store, those of partitions that are not placed on it included."""
+    """Lists the logs in the called node's store, including those of partitions that are not assigned to it."""
     CompactStore: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.CompactStoreRequest, _cluster_service_pb2.CompactStoreResponse]  # type: ignore[assignment]
-    """Gives the store's free room back to the file system: the node that is asked leaves, copies its store, comes back and
-    catches up. Answered when it begins; refused where there is no room for the copy.
+    """Returns the store's free space to the file system. The called node goes offline, copies its store, comes back and
+    catches up. The call is answered when that begins, and is refused if there is no room for the copy.
     """
     CheckStore: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.CheckStoreRequest, _cluster_service_pb2.CheckStoreResponse]  # type: ignore[assignment]
-    """The node that is asked reads the next part of its store. The last page waits until repairs were tried."""
+    """Makes the called node check the next part of its store. The last page is returned after repairs were attempted."""
     GiveUpRecords: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.GiveUpRecordsRequest, _cluster_service_pb2.GiveUpRecordsResponse]  # type: ignore[assignment]
-    """The partition's leader gives up the damaged records that no replica has. It goes on if the caller goes away."""
+    """Makes the partition's leader give up the damaged records that no replica has. This continues if the caller
+    disconnects.
+    """
     CheckDowntime: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.CheckDowntimeRequest, _cluster_service_pb2.CheckDowntimeResponse]  # type: ignore[assignment]
-    """May a node, or a machine, go offline for a while, as for a restart? Not while another holds the reservation."""
+    """Checks whether a node or a machine may go offline for a while, as for a restart. It may not while another one holds
+    the reservation.
+    """
     ReleaseDowntime: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.ReleaseDowntimeRequest, _cluster_service_pb2.ReleaseDowntimeResponse]  # type: ignore[assignment]
     """Ends the reservation that CheckDowntime has made for a node, or a machine, that will not stop after all."""
     RetireBroker: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.RetireBrokerRequest, _cluster_service_pb2.RetireBrokerResponse]  # type: ignore[assignment]
-    """The node gets no leadership and no new partition until UndrainBroker, or until it is started again. Or, with
-    `unregister`: the cluster forgets it. Then it must have stopped, have no partitions, and be no voter.
+    """Drains a node: it gets no leadership and no new partition until UndrainBroker, or until it restarts. With
+    `unregister`, the cluster forgets the node instead. For that it must have stopped, have no partitions, and not be a
+    voter.
     """
     UndrainBroker: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.UndrainBrokerRequest, _cluster_service_pb2.UndrainBrokerResponse]  # type: ignore[assignment]
-    """The node that is asked may get leaderships and new partitions again: it registers anew, and keeps running. Answered
-    when that is done. Moves of partitions go on. No effect if it is not draining; refused while it stops.
+    """Lets the called node get leaderships and new partitions again. It registers anew without restarting, and then
+    answers. Moves of partitions continue. The call has no effect if the node is not draining, and is refused while it
+    stops.
     """
     ChangeVoters: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.ChangeVotersRequest, _cluster_service_pb2.ChangeVotersResponse]  # type: ignore[assignment]
-    """Makes a node a voter of the metadata consensus, or takes its vote. Answered when it begins: `voter_change` of the
-    metadata shows it until it is done. One node at a time; the opposite change of the same node turns back.
+    """Makes a node a voter of the metadata quorum, or removes its vote. The call is answered when the change begins, and
+    the metadata shows it in `voter_change` until it is done. Only one node changes at a time. Requesting the opposite
+    change for the same node reverts it.
     """
     SetCopyThrottle: _aio.UnaryUnaryMultiCallable[_cluster_service_pb2.SetCopyThrottleRequest, _cluster_service_pb2.SetCopyThrottleResponse]  # type: ignore[assignment]
-    """How fast each node sends old records to nodes that get a partition, in place of copy_bytes_per_second in its file.
-    It applies to moves that have begun too, and stays until it is reset. Needs feature level 16.
+    """Sets how fast each node sends old records to nodes that get a partition, overriding copy_bytes_per_second in their
+    files. It also applies to moves in progress, and stays until it is reset. Needs feature level 16.
     """
 
 class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
-    """What the cluster is made of. Any node answers from its applied metadata."""
+    """Describes and administers the cluster and its nodes. Any node answers, from the metadata that it has applied."""
 
     @_abc_1.abstractmethod
     def GetMetadata(
@@ -135,7 +149,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.GetMetadataRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.GetMetadataResponse, _abc.Awaitable[_cluster_service_pb2.GetMetadataResponse]]:
-        """Brokers and topics: what a client needs to find leaders."""
+        """Returns the brokers and topics, which a client needs to find leaders."""
 
     @_abc_1.abstractmethod
     def WatchMetadata(
@@ -143,8 +157,8 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.WatchMetadataRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_service_pb2.WatchMetadataResponse], _abc.AsyncIterator[_cluster_service_pb2.WatchMetadataResponse]]:
-        """The same, at once and again after each change of more than the version, as whole states:
-        intermediate ones may be skipped.
+        """Streams the same metadata: at once, and again whenever more than its version changes. Each message is a complete
+        state, and intermediate states may be skipped.
         """
 
     @_abc_1.abstractmethod
@@ -160,7 +174,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.GetHealthRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.GetHealthResponse, _abc.Awaitable[_cluster_service_pb2.GetHealthResponse]]:
-        """Is every partition served and fully replicated?"""
+        """Reports whether every partition is served and fully replicated."""
 
     @_abc_1.abstractmethod
     def GetBrokerUsage(
@@ -168,7 +182,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.GetBrokerUsageRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.GetBrokerUsageResponse, _abc.Awaitable[_cluster_service_pb2.GetBrokerUsageResponse]]:
-        """What the process of the node that is asked has used. It answers for itself only, also while it is not serving."""
+        """Returns the resource usage of the called node's process. It works also while the node is not serving."""
 
     @_abc_1.abstractmethod
     def ListClients(
@@ -176,7 +190,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.ListClientsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.ListClientsResponse, _abc.Awaitable[_cluster_service_pb2.ListClientsResponse]]:
-        """Who uses the node that is asked, and how much: measured while the call lasts."""
+        """Lists the clients of the called node and their usage, which is measured during the call."""
 
     @_abc_1.abstractmethod
     def ListLogs(
@@ -184,7 +198,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.ListLogsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.ListLogsResponse, _abc.Awaitable[_cluster_service_pb2.ListLogsResponse]]:
-        """The logs that the node that is asked has in its store, those of partitions that are not placed on it included."""
+        """Lists the logs in the called node's store, including those of partitions that are not assigned to it."""
 
     @_abc_1.abstractmethod
     def CompactStore(
@@ -192,8 +206,8 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.CompactStoreRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.CompactStoreResponse, _abc.Awaitable[_cluster_service_pb2.CompactStoreResponse]]:
-        """Gives the store's free room back to the file system: the node that is asked leaves, copies its store, comes back and
-        catches up. Answered when it begins; refused where there is no room for the copy.
+        """Returns the store's free space to the file system. The called node goes offline, copies its store, comes back and
+        catches up. The call is answered when that begins, and is refused if there is no room for the copy.
         """
 
     @_abc_1.abstractmethod
@@ -202,7 +216,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.CheckStoreRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.CheckStoreResponse, _abc.Awaitable[_cluster_service_pb2.CheckStoreResponse]]:
-        """The node that is asked reads the next part of its store. The last page waits until repairs were tried."""
+        """Makes the called node check the next part of its store. The last page is returned after repairs were attempted."""
 
     @_abc_1.abstractmethod
     def GiveUpRecords(
@@ -210,7 +224,9 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.GiveUpRecordsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.GiveUpRecordsResponse, _abc.Awaitable[_cluster_service_pb2.GiveUpRecordsResponse]]:
-        """The partition's leader gives up the damaged records that no replica has. It goes on if the caller goes away."""
+        """Makes the partition's leader give up the damaged records that no replica has. This continues if the caller
+        disconnects.
+        """
 
     @_abc_1.abstractmethod
     def CheckDowntime(
@@ -218,7 +234,9 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.CheckDowntimeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.CheckDowntimeResponse, _abc.Awaitable[_cluster_service_pb2.CheckDowntimeResponse]]:
-        """May a node, or a machine, go offline for a while, as for a restart? Not while another holds the reservation."""
+        """Checks whether a node or a machine may go offline for a while, as for a restart. It may not while another one holds
+        the reservation.
+        """
 
     @_abc_1.abstractmethod
     def ReleaseDowntime(
@@ -234,8 +252,9 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.RetireBrokerRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.RetireBrokerResponse, _abc.Awaitable[_cluster_service_pb2.RetireBrokerResponse]]:
-        """The node gets no leadership and no new partition until UndrainBroker, or until it is started again. Or, with
-        `unregister`: the cluster forgets it. Then it must have stopped, have no partitions, and be no voter.
+        """Drains a node: it gets no leadership and no new partition until UndrainBroker, or until it restarts. With
+        `unregister`, the cluster forgets the node instead. For that it must have stopped, have no partitions, and not be a
+        voter.
         """
 
     @_abc_1.abstractmethod
@@ -244,8 +263,9 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.UndrainBrokerRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.UndrainBrokerResponse, _abc.Awaitable[_cluster_service_pb2.UndrainBrokerResponse]]:
-        """The node that is asked may get leaderships and new partitions again: it registers anew, and keeps running. Answered
-        when that is done. Moves of partitions go on. No effect if it is not draining; refused while it stops.
+        """Lets the called node get leaderships and new partitions again. It registers anew without restarting, and then
+        answers. Moves of partitions continue. The call has no effect if the node is not draining, and is refused while it
+        stops.
         """
 
     @_abc_1.abstractmethod
@@ -254,8 +274,9 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.ChangeVotersRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.ChangeVotersResponse, _abc.Awaitable[_cluster_service_pb2.ChangeVotersResponse]]:
-        """Makes a node a voter of the metadata consensus, or takes its vote. Answered when it begins: `voter_change` of the
-        metadata shows it until it is done. One node at a time; the opposite change of the same node turns back.
+        """Makes a node a voter of the metadata quorum, or removes its vote. The call is answered when the change begins, and
+        the metadata shows it in `voter_change` until it is done. Only one node changes at a time. Requesting the opposite
+        change for the same node reverts it.
         """
 
     @_abc_1.abstractmethod
@@ -264,8 +285,8 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_service_pb2.SetCopyThrottleRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_service_pb2.SetCopyThrottleResponse, _abc.Awaitable[_cluster_service_pb2.SetCopyThrottleResponse]]:
-        """How fast each node sends old records to nodes that get a partition, in place of copy_bytes_per_second in its file.
-        It applies to moves that have begun too, and stays until it is reset. Needs feature level 16.
+        """Sets how fast each node sends old records to nodes that get a partition, overriding copy_bytes_per_second in their
+        files. It also applies to moves in progress, and stays until it is reset. Needs feature level 16.
         """
 
 def add_ClusterServiceServicer_to_server(servicer: ClusterServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -61,7 +61,7 @@ class _DurabilityEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Durability
     """fsync before every acknowledgement"""
 
 class Durability(_Durability, metaclass=_DurabilityEnumTypeWrapper):
-    """How durable a node's appends are when it says so; ordered from weak to strong."""
+    """How durable a node's appends are when it acknowledges them, ordered from weak to strong."""
 
 DURABILITY_UNSPECIFIED: Durability.ValueType  # 0
 """refused"""
@@ -106,13 +106,13 @@ class _CleanupPolicyEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Cleanup
     CLEANUP_POLICY_UNSPECIFIED: _CleanupPolicy.ValueType  # 0
     """refused"""
     CLEANUP_POLICY_DELETE: _CleanupPolicy.ValueType  # 1
-    """the oldest go, by retention_time and retention_bytes"""
+    """old records are deleted by retention_time and retention_bytes"""
     CLEANUP_POLICY_COMPACT: _CleanupPolicy.ValueType  # 2
-    """of each key the latest stays"""
+    """the latest record of each key is kept"""
     CLEANUP_POLICY_COMPACT_AND_DELETE: _CleanupPolicy.ValueType  # 3
     """both"""
     CLEANUP_POLICY_NONE: _CleanupPolicy.ValueType  # 4
-    """all stay"""
+    """all records are kept"""
 
 class CleanupPolicy(_CleanupPolicy, metaclass=_CleanupPolicyEnumTypeWrapper):
     """What happens to old records of a topic."""
@@ -120,13 +120,13 @@ class CleanupPolicy(_CleanupPolicy, metaclass=_CleanupPolicyEnumTypeWrapper):
 CLEANUP_POLICY_UNSPECIFIED: CleanupPolicy.ValueType  # 0
 """refused"""
 CLEANUP_POLICY_DELETE: CleanupPolicy.ValueType  # 1
-"""the oldest go, by retention_time and retention_bytes"""
+"""old records are deleted by retention_time and retention_bytes"""
 CLEANUP_POLICY_COMPACT: CleanupPolicy.ValueType  # 2
-"""of each key the latest stays"""
+"""the latest record of each key is kept"""
 CLEANUP_POLICY_COMPACT_AND_DELETE: CleanupPolicy.ValueType  # 3
 """both"""
 CLEANUP_POLICY_NONE: CleanupPolicy.ValueType  # 4
-"""all stay"""
+"""all records are kept"""
 Global___CleanupPolicy: _TypeAlias = CleanupPolicy  # noqa: Y015
 
 class _TimestampType:
@@ -143,7 +143,7 @@ class _TimestampTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Timesta
     """the leader's, at append"""
 
 class TimestampType(_TimestampType, metaclass=_TimestampTypeEnumTypeWrapper):
-    """Whose clock a record's time is by."""
+    """Whose clock sets a record's timestamp."""
 
 TIMESTAMP_TYPE_UNSPECIFIED: TimestampType.ValueType  # 0
 """refused"""
@@ -165,7 +165,7 @@ class _StoreStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_StoreState
     STORE_STATE_NEARLY_FULL: _StoreState.ValueType  # 2
     """above the watermark"""
     STORE_STATE_FULL: _StoreState.ValueType  # 3
-    """appends are refused; the node leads nothing and is in no ISR where another can"""
+    """appends are refused; the node leaves leaderships and ISRs to others"""
 
 class StoreState(_StoreState, metaclass=_StoreStateEnumTypeWrapper):
     """How much of a node's store is used."""
@@ -176,12 +176,14 @@ STORE_STATE_OK: StoreState.ValueType  # 1
 STORE_STATE_NEARLY_FULL: StoreState.ValueType  # 2
 """above the watermark"""
 STORE_STATE_FULL: StoreState.ValueType  # 3
-"""appends are refused; the node leads nothing and is in no ISR where another can"""
+"""appends are refused; the node leaves leaderships and ISRs to others"""
 Global___StoreState: _TypeAlias = StoreState  # noqa: Y015
 
 @_typing.final
 class TopicPartition(_message.Message):
-    """A partition of a topic by the topic's identity: a topic deleted and created again is another topic."""
+    """A partition, identified by its topic's id. A topic that is deleted and created again has another
+    id.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 

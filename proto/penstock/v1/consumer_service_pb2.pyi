@@ -77,10 +77,10 @@ class ConsumeStart(_message.Message):
     max_response_bytes: _builtins.int
     """Upper bound of one response's size; 0: the node's default. One batch is sent whole even if it is larger."""
     takes_kafka_batches: _builtins.bool
-    """The client reads StoredBatch.kafka_batch. Otherwise the node converts such batches, which takes it more time."""
+    """Set this if the client can read StoredBatch.kafka_batch. Otherwise the node converts such batches, which is slower."""
     rack: _builtins.str
     """The client's rack. A node in this rack also serves the partitions that it follows. Whenever it cannot, it ends the
-    assignment with NOT_LEADER: go on at the leader then. docs/protocol/consuming.md.
+    assignment with NOT_LEADER: continue at the leader then. See docs/protocol/consuming.md.
     """
     def __init__(
         self,
@@ -100,7 +100,7 @@ Global___ConsumeStart: _TypeAlias = ConsumeStart  # noqa: Y015
 
 @_typing.final
 class ConsumeAssign(_message.Message):
-    """Starts, or moves (a seek is an assign anew), the reading of partitions."""
+    """Starts reading partitions. To seek, assign the partition again."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -131,15 +131,17 @@ class ConsumePosition(_message.Message):
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     LAST_FETCHED_EPOCH_FIELD_NUMBER: _builtins.int
     assignment_id: _builtins.int
-    """Chosen by the client, unique in the stream. Every response carries it, so what was sent before a seek is
-    recognized. Assigning a partition again ends its former assignment.
+    """Chosen by the client, unique in the stream. Every response carries it, so the client can recognize data from before
+    a seek. Assigning a partition again ends its former assignment.
     """
     topic_id: _builtins.bytes
     """16 bytes"""
     partition: _builtins.int
     fetch_offset: _builtins.int
     leader_epoch: _builtins.int
-    """The leadership the client knows (KIP-320); a lower one is refused, a higher one waited for."""
+    """The leader epoch that the client knows (KIP-320). A lower one than the node's is refused. For a higher one, the
+    node waits.
+    """
     last_fetched_epoch: _builtins.int
     """Leader epoch of the last record consumed: if the log diverges before fetch_offset, the answer is DIVERGED with
     the offset to go on from.
@@ -231,8 +233,8 @@ Global___ConsumeResume: _TypeAlias = ConsumeResume  # noqa: Y015
 
 @_typing.final
 class ConsumeCredit(_message.Message):
-    """Adds to what the server may send. A response is sent while both are above zero; each batch takes its records and
-    bytes off (the last one may overdraw).
+    """Adds to the credit that lets the server send. A response is sent while both counts are above zero. Each batch uses up
+    its records and bytes, and the last one may overdraw them.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -262,7 +264,7 @@ class ConsumeResponse(_message.Message):
     PARTITIONS_FIELD_NUMBER: _builtins.int
     THROTTLE_TIME_MS_FIELD_NUMBER: _builtins.int
     throttle_time_ms: _builtins.int
-    """Not 0: the client is above a limit, and the node sends nothing more on this stream for so long."""
+    """If not 0, the client has exceeded a quota, and the node sends nothing more on this stream for this long."""
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConsumedPartition]: ...
     def __init__(
@@ -303,7 +305,7 @@ class ConsumedPartition(_message.Message):
 
     @_builtins.property
     def error(self) -> _status_pb2.Status:
-        """Set: the assignment has ended, for this reason."""
+        """If set, the assignment has ended with this error."""
 
     def __init__(
         self,
@@ -484,7 +486,7 @@ class FoundOffset(_message.Message):
     offset: _builtins.int
     """For a timestamp past the last record: the log end (high watermark or last stable offset)."""
     timestamp_ms: _builtins.int
-    """Of the record at `offset`, where there is one and the query was by time or by offset."""
+    """The timestamp of the record at `offset`, if there is one and the query was by time or by offset."""
     leader_epoch: _builtins.int
     def __init__(
         self,
@@ -528,12 +530,12 @@ class SubscribeRequest(_message.Message):
     stream gets all records, and nothing is acknowledged.
     """
     latest: _builtins.bool
-    """Where to begin in partitions of which the group has acknowledged nothing, or in all without a group. At most one of
-    the two; none: at the earliest record.
+    """Where to begin in partitions for which the group has acknowledged nothing, or in all partitions if there is no
+    group. Set at most one of the two. The default is the earliest record.
     only records that are written from now on
     """
     until_end: _builtins.bool
-    """End the stream after the records that are there now, and in a group when they are acknowledged."""
+    """End the stream after the records that exist now. In a group, it ends when they are acknowledged."""
     isolation: _common_pb2.Isolation.ValueType
     """absent: READ_UNCOMMITTED"""
     text: _builtins.bool
@@ -541,7 +543,7 @@ class SubscribeRequest(_message.Message):
     max_records: _builtins.int
     """of one response; 0: 500"""
     max_unacknowledged: _builtins.int
-    """In a group: stop sending while so many records are not acknowledged. 0: 10000"""
+    """In a group, pause while this many records are unacknowledged. 0: 10000"""
     auto_acknowledge: _builtins.bool
     """In a group: the node acknowledges each response before it sends it. What is lost on the way is not sent again."""
     @_builtins.property
@@ -558,11 +560,11 @@ class SubscribeRequest(_message.Message):
 
     @_builtins.property
     def acknowledge_timeout(self) -> _duration_pb2.Duration:
-        """In a group: end the stream when a response is not acknowledged for so long. Absent: 5 min"""
+        """In a group, end the stream if a response stays unacknowledged for this long. Absent: 5 min"""
 
     @_builtins.property
     def keepalive_interval(self) -> _duration_pb2.Duration:
-        """Send an empty response when there was none for so long, so that no proxy ends the stream as idle. From 1 s to 12 h.
+        """Send an empty response after this long without one, so that no proxy ends the stream as idle. From 1 s to 12 h.
         Absent: never. Nodes before version 0.16 ignore it.
         """
 
@@ -627,7 +629,7 @@ class SubscribeResponse(_message.Message):
     RECORDS_FIELD_NUMBER: _builtins.int
     POSITION_FIELD_NUMBER: _builtins.int
     position: _builtins.str
-    """In a group: for Acknowledge. A response without records has none."""
+    """In a group, the value to pass to Acknowledge. A response without records has none."""
     @_builtins.property
     def records(self) -> _containers.RepeatedCompositeFieldContainer[Global___SubscribedRecord]:
         """At least one, except for SubscribeRequest.keepalive_interval. Those of a partition come in the order of their

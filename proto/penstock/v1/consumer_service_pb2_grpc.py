@@ -70,15 +70,15 @@ class ConsumerServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListOffsets(self, request, context):
-        """Offsets by position or time.
+        """Looks up offsets by position or time.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Subscribe(self, request, context):
-        """Reads plain records, for people and small clients. The node finds the leaders, and is the member of the group on the
-        client's behalf. Set no deadline, or one after which reading may end. docs/protocol/consuming.md.
+        """Reads plain records, for people and simple clients. The node finds the leaders, and joins the group on the client's
+        behalf. Set no deadline, unless reading may end then. See docs/protocol/consuming.md.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

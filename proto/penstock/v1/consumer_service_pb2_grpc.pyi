@@ -38,10 +38,10 @@ class ConsumerServiceStub:
     credit. The first request must be `start`. An error of one partition ends that assignment only; the stream lives on.
     """
     ListOffsets: _grpc.UnaryUnaryMultiCallable[_consumer_service_pb2.ListOffsetsRequest, _consumer_service_pb2.ListOffsetsResponse]
-    """Offsets by position or time."""
+    """Looks up offsets by position or time."""
     Subscribe: _grpc.UnaryStreamMultiCallable[_consumer_service_pb2.SubscribeRequest, _consumer_service_pb2.SubscribeResponse]
-    """Reads plain records, for people and small clients. The node finds the leaders, and is the member of the group on the
-    client's behalf. Set no deadline, or one after which reading may end. docs/protocol/consuming.md.
+    """Reads plain records, for people and simple clients. The node finds the leaders, and joins the group on the client's
+    behalf. Set no deadline, unless reading may end then. See docs/protocol/consuming.md.
     """
     Acknowledge: _grpc.UnaryUnaryMultiCallable[_consumer_service_pb2.AcknowledgeRequest, _consumer_service_pb2.AcknowledgeResponse]
     """Says that the records of a response are processed, so that the group does not get them again. Answered when that is
@@ -58,10 +58,10 @@ class ConsumerServiceAsyncStub(ConsumerServiceStub):
     credit. The first request must be `start`. An error of one partition ends that assignment only; the stream lives on.
     """
     ListOffsets: _aio.UnaryUnaryMultiCallable[_consumer_service_pb2.ListOffsetsRequest, _consumer_service_pb2.ListOffsetsResponse]  # type: ignore[assignment]
-    """Offsets by position or time."""
+    """Looks up offsets by position or time."""
     Subscribe: _aio.UnaryStreamMultiCallable[_consumer_service_pb2.SubscribeRequest, _consumer_service_pb2.SubscribeResponse]  # type: ignore[assignment]
-    """Reads plain records, for people and small clients. The node finds the leaders, and is the member of the group on the
-    client's behalf. Set no deadline, or one after which reading may end. docs/protocol/consuming.md.
+    """Reads plain records, for people and simple clients. The node finds the leaders, and joins the group on the client's
+    behalf. Set no deadline, unless reading may end then. See docs/protocol/consuming.md.
     """
     Acknowledge: _aio.UnaryUnaryMultiCallable[_consumer_service_pb2.AcknowledgeRequest, _consumer_service_pb2.AcknowledgeResponse]  # type: ignore[assignment]
     """Says that the records of a response are processed, so that the group does not get them again. Answered when that is
@@ -87,7 +87,7 @@ class ConsumerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _consumer_service_pb2.ListOffsetsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_consumer_service_pb2.ListOffsetsResponse, _abc.Awaitable[_consumer_service_pb2.ListOffsetsResponse]]:
-        """Offsets by position or time."""
+        """Looks up offsets by position or time."""
 
     @_abc_1.abstractmethod
     def Subscribe(
@@ -95,8 +95,8 @@ class ConsumerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _consumer_service_pb2.SubscribeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_consumer_service_pb2.SubscribeResponse], _abc.AsyncIterator[_consumer_service_pb2.SubscribeResponse]]:
-        """Reads plain records, for people and small clients. The node finds the leaders, and is the member of the group on the
-        client's behalf. Set no deadline, or one after which reading may end. docs/protocol/consuming.md.
+        """Reads plain records, for people and simple clients. The node finds the leaders, and joins the group on the client's
+        behalf. Set no deadline, unless reading may end then. See docs/protocol/consuming.md.
         """
 
     @_abc_1.abstractmethod

@@ -32,21 +32,21 @@ class _AssignorEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Assignor.Val
     ASSIGNOR_UNSPECIFIED: _Assignor.ValueType  # 0
     """refused"""
     ASSIGNOR_STICKY: _Assignor.ValueType  # 1
-    """evenly, and moving as little as that allows"""
+    """balanced, moving as few partitions as possible"""
     ASSIGNOR_RANGE: _Assignor.ValueType  # 2
-    """of each topic a run of neighbours: the same indexes of all topics to the same member"""
+    """a range of each topic; equal indexes of all topics go to one member"""
     ASSIGNOR_ROUND_ROBIN: _Assignor.ValueType  # 3
     """one after the other"""
 
 class Assignor(_Assignor, metaclass=_AssignorEnumTypeWrapper):
-    """How partitions are shared out."""
+    """The strategy that distributes partitions among the members."""
 
 ASSIGNOR_UNSPECIFIED: Assignor.ValueType  # 0
 """refused"""
 ASSIGNOR_STICKY: Assignor.ValueType  # 1
-"""evenly, and moving as little as that allows"""
+"""balanced, moving as few partitions as possible"""
 ASSIGNOR_RANGE: Assignor.ValueType  # 2
-"""of each topic a run of neighbours: the same indexes of all topics to the same member"""
+"""a range of each topic; equal indexes of all topics go to one member"""
 ASSIGNOR_ROUND_ROBIN: Assignor.ValueType  # 3
 """one after the other"""
 Global___Assignor: _TypeAlias = Assignor  # noqa: Y015
@@ -91,7 +91,7 @@ class _OffsetOriginEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_OffsetOr
     """a mirror, when the group moved"""
 
 class OffsetOrigin(_OffsetOrigin, metaclass=_OffsetOriginEnumTypeWrapper):
-    """Who has committed an offset. Nodes before version 0.14 do not tell."""
+    """Who has committed an offset. Nodes before version 0.14 do not report it."""
 
 OFFSET_ORIGIN_UNSPECIFIED: OffsetOrigin.ValueType  # 0
 OFFSET_ORIGIN_HERE: OffsetOrigin.ValueType  # 1
@@ -150,7 +150,7 @@ Global___JoinRequest: _TypeAlias = JoinRequest  # noqa: Y015
 
 @_typing.final
 class Subscription(_message.Message):
-    """Topics by name, by pattern, or both: what either selects."""
+    """Selects topics by name, by pattern, or both. With both, it selects their union."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -192,28 +192,32 @@ class JoinStart(_message.Message):
     GENERATION_FIELD_NUMBER: _builtins.int
     group_id: _builtins.str
     member_id: _builtins.str
-    """Chosen by the member, unique: a UUID, say. The same one on a new stream continues the membership."""
+    """A unique id that the member chooses, such as a UUID. A new stream with the same id continues the membership."""
     instance_id: _builtins.str
-    """A static member: who joins by the same instance_id takes over what the former one had, without a rebalance."""
+    """Makes the member static: a process that joins with the same instance_id takes over its partitions without a
+    rebalance.
+    """
     client_id: _builtins.str
     """for people"""
     assignor: Global___Assignor.ValueType
-    """the group uses the one that most members want; STICKY where none says"""
+    """the group uses the one that most members want; by default STICKY"""
     generation: _builtins.int
-    """That the member has last heard; 0: it joins anew. Above 0, a removed member is told so: UNKNOWN_MEMBER."""
+    """The last generation that the member has received, or 0 for a new member. If it is above 0 and the member was
+    removed, the error is UNKNOWN_MEMBER.
+    """
     @_builtins.property
     def subscription(self) -> Global___Subscription: ...
     @_builtins.property
     def session_timeout(self) -> _duration_pb2.Duration:
-        """silent for longer: removed. Default: 10 s"""
+        """a member that is silent for longer is removed. Default: 10 s"""
 
     @_builtins.property
     def rebalance_timeout(self) -> _duration_pb2.Duration:
-        """for giving up partitions. Default: 60 s"""
+        """the time to release revoked partitions. Default: 60 s"""
 
     @_builtins.property
     def max_poll_interval(self) -> _duration_pb2.Duration:
-        """`polls` unchanged for longer: removed. Absent: not watched"""
+        """a member whose `polls` stays the same for longer is removed. Absent: no limit"""
 
     def __init__(
         self,
@@ -265,14 +269,14 @@ Global___MemberHeartbeat: _TypeAlias = MemberHeartbeat  # noqa: Y015
 
 @_typing.final
 class ReleasePartitions(_message.Message):
-    """The member has finished with partitions that were to be given up, and has committed: it reads them no more."""
+    """Releases revoked partitions. The member has stopped reading them, and has committed their offsets."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     GENERATION_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
     generation: _builtins.int
-    """of the assignment that asked for it; what was granted in it or later is kept"""
+    """of the revoking assignment; partitions granted in it or later are kept"""
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.TopicPartition]: ...
     def __init__(
@@ -319,7 +323,7 @@ Global___MemberCommit: _TypeAlias = MemberCommit  # noqa: Y015
 
 @_typing.final
 class LeaveGroup(_message.Message):
-    """The member goes. Its partitions are free at once."""
+    """The member leaves the group. Its partitions are free at once."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -328,7 +332,7 @@ class LeaveGroup(_message.Message):
     reason: _builtins.str
     """for people"""
     returning: _builtins.bool
-    """A static member comes back: it keeps its partitions until its session ends."""
+    """Set by a static member that will come back. It keeps its partitions until its session ends."""
     def __init__(
         self,
         *,
@@ -353,7 +357,7 @@ class JoinResponse(_message.Message):
     COMMIT_RESULT_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def joined(self) -> Global___MemberJoined:
-        """the first"""
+        """always the first response"""
 
     @_builtins.property
     def heartbeat_ack(self) -> Global___HeartbeatAck: ...
@@ -400,7 +404,7 @@ class MemberJoined(_message.Message):
     def rebalance_timeout(self) -> _duration_pb2.Duration: ...
     @_builtins.property
     def heartbeat_interval(self) -> _duration_pb2.Duration:
-        """that the coordinator wishes"""
+        """the interval that the coordinator asks for"""
 
     def __init__(
         self,
@@ -441,7 +445,7 @@ Global___HeartbeatAck: _TypeAlias = HeartbeatAck  # noqa: Y015
 
 @_typing.final
 class Assignment(_message.Message):
-    """All that the member has, each time: what it has otherwise is lost."""
+    """The member's complete assignment. A partition that is not listed is lost."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -456,8 +460,9 @@ class Assignment(_message.Message):
 
     @_builtins.property
     def revoked(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.TopicPartition]:
-        """To give up: finish what is in hand, commit, and release them within `release_within` of the heartbeat that was
-        acknowledged last before this; else the member is removed.
+        """The partitions to give up. Finish the records in progress, commit, and release the partitions within
+        `release_within`, counted from the last heartbeat that was acknowledged before this message. Otherwise the member
+        is removed.
         """
 
     @_builtins.property
@@ -493,10 +498,10 @@ class AssignedPartition(_message.Message):
     topic: _builtins.str
     partition: _builtins.int
     granted_generation: _builtins.int
-    """in which the member got it; another one than before: begin anew at `committed`"""
+    """when the member got it; if this changes, restart at `committed`"""
     is_committing: _builtins.bool
-    """A commit of this member, or a transaction with its offsets, is not decided yet. Who begins anew asks for the offset
-    with FetchOffsets and `settled`. Who has the partition already reads on.
+    """A commit of this member, or a transaction with its offsets, is not decided yet. A member that starts reading the
+    partition must get the offset from FetchOffsets with `settled`. One that already reads it continues.
     """
     @_builtins.property
     def committed(self) -> Global___CommittedOffset:
@@ -719,7 +724,7 @@ class CommittedOffset(_message.Message):
     metadata: _builtins.str
     commit_time_ms: _builtins.int
     member_id: _builtins.str
-    """empty: by no member"""
+    """empty: not committed by a member"""
     generation: _builtins.int
     origin: Global___OffsetOrigin.ValueType
     def __init__(
@@ -754,10 +759,10 @@ class CommitOffsetsRequest(_message.Message):
     OFFSETS_FIELD_NUMBER: _builtins.int
     group_id: _builtins.str
     member_id: _builtins.str
-    """Empty: by no member, which works while the group has none."""
+    """Empty for a commit from outside the group, which is accepted only while the group has no members."""
     generation: _builtins.int
     sequence: _builtins.int
-    """Rises with each commit of the member: one that comes late is refused. 0: not checked."""
+    """Rises with each commit of the member, so that a delayed commit is refused. 0: not checked."""
     @_builtins.property
     def offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetCommit]: ...
     def __init__(
@@ -808,10 +813,10 @@ class FetchOffsetsRequest(_message.Message):
     SETTLED_FIELD_NUMBER: _builtins.int
     group_id: _builtins.str
     settled: _builtins.bool
-    """Wait until no transaction is undecided that has staged offsets for these partitions."""
+    """Wait until all transactions that have staged offsets for these partitions are decided."""
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.TopicPartition]:
-        """none: all that have one"""
+        """empty: all that have a committed offset"""
 
     def __init__(
         self,
@@ -849,7 +854,7 @@ class StageOffsetsRequest(_message.Message):
     """The transaction."""
     producer_epoch: _builtins.int
     names_group: _builtins.bool
-    """The producer names this group when it ends the transaction, as ProduceRequest.names_partitions says of partitions."""
+    """Set if the producer will list this group when it ends the transaction. See ProduceRequest.names_partitions."""
     @_builtins.property
     def offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetCommit]: ...
     def __init__(
@@ -1176,7 +1181,7 @@ class MemberPartition(_message.Message):
     topic: _builtins.str
     partition: _builtins.int
     owned: _builtins.bool
-    """else: it waits for its former owner"""
+    """false: its former owner has yet to release it"""
     revoked: _builtins.bool
     """owned, and to be given up"""
     def __init__(
@@ -1226,7 +1231,7 @@ class GroupPartition(_message.Message):
 
     @_builtins.property
     def lag_time(self) -> _duration_pb2.Duration:
-        """How long ago the next record to read was written; zero where the lag is."""
+        """How long ago the next record to read was written. It is zero if there is no lag."""
 
     @_builtins.property
     def error(self) -> _status_pb2.Status:
@@ -1299,10 +1304,10 @@ class ListGroupHistoryResponse(_message.Message):
     EVENTS_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     next_page_token: _builtins.str
-    """of what is older"""
+    """for the older events"""
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupEvent]:
-        """the latest before the token, the oldest first; at most page_size, perhaps none"""
+        """the latest events before the token, oldest first; 0 to page_size of them"""
 
     def __init__(
         self,
@@ -1367,7 +1372,7 @@ class OffsetsCommitted(_message.Message):
     offset: _builtins.int
     metadata: _builtins.str
     member_id: _builtins.str
-    """empty: by no member"""
+    """empty: not committed by a member"""
     client_id: _builtins.str
     generation: _builtins.int
     removed: _builtins.bool
@@ -1429,7 +1434,7 @@ class MemberShare(_message.Message):
     member_id: _builtins.str
     client_id: _builtins.str
     partitions: _builtins.int
-    """that it is to have"""
+    """the number in its target assignment"""
     def __init__(
         self,
         *,
@@ -1463,11 +1468,13 @@ class ResetOffsetsRequest(_message.Message):
     """of the first record with this time or a later one; the end where there is none"""
     offset: _builtins.int
     shift: _builtins.int
-    """by so many offsets, within the log"""
+    """by this many offsets, within the log"""
     validate_only: _builtins.bool
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Whose offsets: of all partitions of these topics, and of these partitions. None of both: of all that have one."""
+        """Which offsets to reset: those of all partitions of these topics, and those of these partitions. If both are empty,
+        all committed offsets are reset.
+        """
 
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.TopicPartition]: ...

@@ -26,9 +26,9 @@ if _version_not_supported:
 
 
 class GroupServiceStub(object):
-    """Consumer groups: who reads what, and how far. Each group has a coordinator: the leader of the group's partition of the
-    internal topic __offsets. Join and Heartbeat must go to it (NOT_COORDINATOR says where it is); every other call is
-    answered by any node, which asks the coordinator.
+    """Manages consumer groups: their members, assignments and committed offsets. Each group has a coordinator: the leader
+    of the group's partition of the internal topic __offsets. Join and Heartbeat must go to it (NOT_COORDINATOR says
+    where it is); every other call is answered by any node, which asks the coordinator.
     """
 
     def __init__(self, channel):
@@ -95,15 +95,16 @@ class GroupServiceStub(object):
 
 
 class GroupServiceServicer(object):
-    """Consumer groups: who reads what, and how far. Each group has a coordinator: the leader of the group's partition of the
-    internal topic __offsets. Join and Heartbeat must go to it (NOT_COORDINATOR says where it is); every other call is
-    answered by any node, which asks the coordinator.
+    """Manages consumer groups: their members, assignments and committed offsets. Each group has a coordinator: the leader
+    of the group's partition of the internal topic __offsets. Join and Heartbeat must go to it (NOT_COORDINATOR says
+    where it is); every other call is answered by any node, which asks the coordinator.
     """
 
     def Join(self, request_iterator, context):
-        """A member's stream, for as long as it lives. The first request must be `start`. The coordinator assigns partitions; it
-        ends the stream with an error when the member is removed, when a request makes no sense, or when it coordinates the
-        group no more. How a member behaves, and what it must stop by its own clock: docs/protocol/groups.md.
+        """A member's stream, which stays open while it is in the group. The first request must be `start`. The coordinator
+        assigns partitions. It ends the stream with an error when the member is removed, when a request is invalid, or when
+        it no longer coordinates the group. docs/protocol/groups.md says how a member must behave, and which deadlines it
+        must enforce by its own clock.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -123,7 +124,7 @@ class GroupServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CommitOffsets(self, request, context):
-        """Answered when the offsets are durable on every in-sync replica of __offsets.
+        """Commits offsets. It is answered when they are durable on every in-sync replica of __offsets.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -155,7 +156,7 @@ class GroupServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListGroupHistory(self, request, context):
-        """Who committed what and when, and each rebalance with its cause, as far back as __offsets has it.
+        """Lists the group's commits, and its rebalances with their causes, as far back as __offsets has them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -242,9 +243,9 @@ def add_GroupServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class GroupService(object):
-    """Consumer groups: who reads what, and how far. Each group has a coordinator: the leader of the group's partition of the
-    internal topic __offsets. Join and Heartbeat must go to it (NOT_COORDINATOR says where it is); every other call is
-    answered by any node, which asks the coordinator.
+    """Manages consumer groups: their members, assignments and committed offsets. Each group has a coordinator: the leader
+    of the group's partition of the internal topic __offsets. Join and Heartbeat must go to it (NOT_COORDINATOR says
+    where it is); every other call is answered by any node, which asks the coordinator.
     """
 
     @staticmethod

@@ -27,9 +27,9 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class GroupServiceStub:
-    """Consumer groups: who reads what, and how far. Each group has a coordinator: the leader of the group's partition of the
-    internal topic __offsets. Join and Heartbeat must go to it (NOT_COORDINATOR says where it is); every other call is
-    answered by any node, which asks the coordinator.
+    """Manages consumer groups: their members, assignments and committed offsets. Each group has a coordinator: the leader
+    of the group's partition of the internal topic __offsets. Join and Heartbeat must go to it (NOT_COORDINATOR says
+    where it is); every other call is answered by any node, which asks the coordinator.
     """
 
     @_typing.overload
@@ -37,22 +37,23 @@ class GroupServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> GroupServiceAsyncStub: ...
     Join: _grpc.StreamStreamMultiCallable[_group_service_pb2.JoinRequest, _group_service_pb2.JoinResponse]
-    """A member's stream, for as long as it lives. The first request must be `start`. The coordinator assigns partitions; it
-    ends the stream with an error when the member is removed, when a request makes no sense, or when it coordinates the
-    group no more. How a member behaves, and what it must stop by its own clock: docs/protocol/groups.md.
+    """A member's stream, which stays open while it is in the group. The first request must be `start`. The coordinator
+    assigns partitions. It ends the stream with an error when the member is removed, when a request is invalid, or when
+    it no longer coordinates the group. docs/protocol/groups.md says how a member must behave, and which deadlines it
+    must enforce by its own clock.
     """
     Heartbeat: _grpc.UnaryUnaryMultiCallable[_group_service_pb2.HeartbeatRequest, _group_service_pb2.HeartbeatResponse]
     """A heartbeat outside the stream, for a member whose stream's thread is busy."""
     FindCoordinator: _grpc.UnaryUnaryMultiCallable[_group_service_pb2.FindCoordinatorRequest, _group_service_pb2.FindCoordinatorResponse]
     CommitOffsets: _grpc.UnaryUnaryMultiCallable[_group_service_pb2.CommitOffsetsRequest, _group_service_pb2.CommitOffsetsResponse]
-    """Answered when the offsets are durable on every in-sync replica of __offsets."""
+    """Commits offsets. It is answered when they are durable on every in-sync replica of __offsets."""
     FetchOffsets: _grpc.UnaryUnaryMultiCallable[_group_service_pb2.FetchOffsetsRequest, _group_service_pb2.FetchOffsetsResponse]
     StageOffsets: _grpc.UnaryUnaryMultiCallable[_group_service_pb2.StageOffsetsRequest, _group_service_pb2.StageOffsetsResponse]
     """Makes offsets a part of a transaction: they are committed with it, or not at all."""
     ListGroups: _grpc.UnaryUnaryMultiCallable[_group_service_pb2.ListGroupsRequest, _group_service_pb2.ListGroupsResponse]
     DescribeGroup: _grpc.UnaryUnaryMultiCallable[_group_service_pb2.DescribeGroupRequest, _group_service_pb2.DescribeGroupResponse]
     ListGroupHistory: _grpc.UnaryUnaryMultiCallable[_group_service_pb2.ListGroupHistoryRequest, _group_service_pb2.ListGroupHistoryResponse]
-    """Who committed what and when, and each rebalance with its cause, as far back as __offsets has it."""
+    """Lists the group's commits, and its rebalances with their causes, as far back as __offsets has them."""
     ResetOffsets: _grpc.UnaryUnaryMultiCallable[_group_service_pb2.ResetOffsetsRequest, _group_service_pb2.ResetOffsetsResponse]
     """Moves the committed offsets of a group without members."""
     DeleteGroup: _grpc.UnaryUnaryMultiCallable[_group_service_pb2.DeleteGroupRequest, _group_service_pb2.DeleteGroupResponse]
@@ -60,38 +61,39 @@ class GroupServiceStub:
 
 @_typing.type_check_only
 class GroupServiceAsyncStub(GroupServiceStub):
-    """Consumer groups: who reads what, and how far. Each group has a coordinator: the leader of the group's partition of the
-    internal topic __offsets. Join and Heartbeat must go to it (NOT_COORDINATOR says where it is); every other call is
-    answered by any node, which asks the coordinator.
+    """Manages consumer groups: their members, assignments and committed offsets. Each group has a coordinator: the leader
+    of the group's partition of the internal topic __offsets. Join and Heartbeat must go to it (NOT_COORDINATOR says
+    where it is); every other call is answered by any node, which asks the coordinator.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Join: _aio.StreamStreamMultiCallable[_group_service_pb2.JoinRequest, _group_service_pb2.JoinResponse]  # type: ignore[assignment]
-    """A member's stream, for as long as it lives. The first request must be `start`. The coordinator assigns partitions; it
-    ends the stream with an error when the member is removed, when a request makes no sense, or when it coordinates the
-    group no more. How a member behaves, and what it must stop by its own clock: docs/protocol/groups.md.
+    """A member's stream, which stays open while it is in the group. The first request must be `start`. The coordinator
+    assigns partitions. It ends the stream with an error when the member is removed, when a request is invalid, or when
+    it no longer coordinates the group. docs/protocol/groups.md says how a member must behave, and which deadlines it
+    must enforce by its own clock.
     """
     Heartbeat: _aio.UnaryUnaryMultiCallable[_group_service_pb2.HeartbeatRequest, _group_service_pb2.HeartbeatResponse]  # type: ignore[assignment]
     """A heartbeat outside the stream, for a member whose stream's thread is busy."""
     FindCoordinator: _aio.UnaryUnaryMultiCallable[_group_service_pb2.FindCoordinatorRequest, _group_service_pb2.FindCoordinatorResponse]  # type: ignore[assignment]
     CommitOffsets: _aio.UnaryUnaryMultiCallable[_group_service_pb2.CommitOffsetsRequest, _group_service_pb2.CommitOffsetsResponse]  # type: ignore[assignment]
-    """Answered when the offsets are durable on every in-sync replica of __offsets."""
+    """Commits offsets. It is answered when they are durable on every in-sync replica of __offsets."""
     FetchOffsets: _aio.UnaryUnaryMultiCallable[_group_service_pb2.FetchOffsetsRequest, _group_service_pb2.FetchOffsetsResponse]  # type: ignore[assignment]
     StageOffsets: _aio.UnaryUnaryMultiCallable[_group_service_pb2.StageOffsetsRequest, _group_service_pb2.StageOffsetsResponse]  # type: ignore[assignment]
     """Makes offsets a part of a transaction: they are committed with it, or not at all."""
     ListGroups: _aio.UnaryUnaryMultiCallable[_group_service_pb2.ListGroupsRequest, _group_service_pb2.ListGroupsResponse]  # type: ignore[assignment]
     DescribeGroup: _aio.UnaryUnaryMultiCallable[_group_service_pb2.DescribeGroupRequest, _group_service_pb2.DescribeGroupResponse]  # type: ignore[assignment]
     ListGroupHistory: _aio.UnaryUnaryMultiCallable[_group_service_pb2.ListGroupHistoryRequest, _group_service_pb2.ListGroupHistoryResponse]  # type: ignore[assignment]
-    """Who committed what and when, and each rebalance with its cause, as far back as __offsets has it."""
+    """Lists the group's commits, and its rebalances with their causes, as far back as __offsets has them."""
     ResetOffsets: _aio.UnaryUnaryMultiCallable[_group_service_pb2.ResetOffsetsRequest, _group_service_pb2.ResetOffsetsResponse]  # type: ignore[assignment]
     """Moves the committed offsets of a group without members."""
     DeleteGroup: _aio.UnaryUnaryMultiCallable[_group_service_pb2.DeleteGroupRequest, _group_service_pb2.DeleteGroupResponse]  # type: ignore[assignment]
     """Deletes a group without members, and its offsets."""
 
 class GroupServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Consumer groups: who reads what, and how far. Each group has a coordinator: the leader of the group's partition of the
-    internal topic __offsets. Join and Heartbeat must go to it (NOT_COORDINATOR says where it is); every other call is
-    answered by any node, which asks the coordinator.
+    """Manages consumer groups: their members, assignments and committed offsets. Each group has a coordinator: the leader
+    of the group's partition of the internal topic __offsets. Join and Heartbeat must go to it (NOT_COORDINATOR says
+    where it is); every other call is answered by any node, which asks the coordinator.
     """
 
     @_abc_1.abstractmethod
@@ -100,9 +102,10 @@ class GroupServiceServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_group_service_pb2.JoinRequest],
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_group_service_pb2.JoinResponse], _abc.AsyncIterator[_group_service_pb2.JoinResponse]]:
-        """A member's stream, for as long as it lives. The first request must be `start`. The coordinator assigns partitions; it
-        ends the stream with an error when the member is removed, when a request makes no sense, or when it coordinates the
-        group no more. How a member behaves, and what it must stop by its own clock: docs/protocol/groups.md.
+        """A member's stream, which stays open while it is in the group. The first request must be `start`. The coordinator
+        assigns partitions. It ends the stream with an error when the member is removed, when a request is invalid, or when
+        it no longer coordinates the group. docs/protocol/groups.md says how a member must behave, and which deadlines it
+        must enforce by its own clock.
         """
 
     @_abc_1.abstractmethod
@@ -126,7 +129,7 @@ class GroupServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _group_service_pb2.CommitOffsetsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_group_service_pb2.CommitOffsetsResponse, _abc.Awaitable[_group_service_pb2.CommitOffsetsResponse]]:
-        """Answered when the offsets are durable on every in-sync replica of __offsets."""
+        """Commits offsets. It is answered when they are durable on every in-sync replica of __offsets."""
 
     @_abc_1.abstractmethod
     def FetchOffsets(
@@ -163,7 +166,7 @@ class GroupServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _group_service_pb2.ListGroupHistoryRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_group_service_pb2.ListGroupHistoryResponse, _abc.Awaitable[_group_service_pb2.ListGroupHistoryResponse]]:
-        """Who committed what and when, and each rebalance with its cause, as far back as __offsets has it."""
+        """Lists the group's commits, and its rebalances with their causes, as far back as __offsets has them."""
 
     @_abc_1.abstractmethod
     def ResetOffsets(

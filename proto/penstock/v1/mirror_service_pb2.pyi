@@ -74,7 +74,7 @@ class _MirrorStatusEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MirrorSt
     """a promotion runs, or was interrupted"""
 
 class MirrorStatus(_MirrorStatus, metaclass=_MirrorStatusEnumTypeWrapper):
-    """Of several, the last one in this list counts."""
+    """If several statuses apply, the last one in this list is reported."""
 
 MIRROR_STATUS_UNSPECIFIED: MirrorStatus.ValueType  # 0
 MIRROR_STATUS_FOLLOWING: MirrorStatus.ValueType  # 1
@@ -134,8 +134,9 @@ class CopiedBatches(_message.Message):
     """After the append, the log's start moves up to this offset, or to its end if that is lower."""
     @_builtins.property
     def batches(self) -> _containers.RepeatedCompositeFieldContainer[_record_pb2.StoredBatch]:
-        """The first begins at the end of the log, and each other one where the one before ends; else EXPECTED_OFFSET_MISMATCH.
-        Without producer ids and markers. They get this cluster's leader epochs. None: this only asks for the end.
+        """The batches must continue the log without gaps, or the error is EXPECTED_OFFSET_MISMATCH. They must have no
+        producer ids and no markers, and they get this cluster's leader epochs. Without batches, the call only returns the
+        end offset.
         """
 
     def __init__(
@@ -185,14 +186,14 @@ class CopiedBatchesResult(_message.Message):
     END_OFFSET_FIELD_NUMBER: _builtins.int
     LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
     end_offset: _builtins.int
-    """With batches: where the last one ends. Without: where the log ends, at a moment when all of it is committed, and no
-    in-sync replica has more.
+    """The end offset of the last batch. If the request had none, it is the log's end at a moment when the whole log is
+    committed and no in-sync replica has more.
     """
     log_start_offset: _builtins.int
     """durable on every in-sync replica"""
     @_builtins.property
     def error(self) -> _status_pb2.Status:
-        """Set: the other fields are not. Some of the batches may have been appended."""
+        """If set, the other fields are not, and some of the batches may have been appended."""
 
     def __init__(
         self,
@@ -221,7 +222,9 @@ class CopyOffsetsRequest(_message.Message):
     MIN_METADATA_VERSION_FIELD_NUMBER: _builtins.int
     group_id: _builtins.str
     final: _builtins.bool
-    """The group moves: these offsets also replace earlier final ones, and only final ones replace them."""
+    """Set when the group moves to this cluster. Final offsets also replace earlier final ones, and only final ones can
+    replace them.
+    """
     min_metadata_version: _builtins.int
     @_builtins.property
     def offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___CopiedOffset]:
@@ -245,7 +248,7 @@ Global___CopyOffsetsRequest: _TypeAlias = CopyOffsetsRequest  # noqa: Y015
 
 @_typing.final
 class CopiedOffset(_message.Message):
-    """It has no leader epoch, because those of the source mean nothing here."""
+    """A copied offset has no leader epoch, because the source's epochs mean nothing in this cluster."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -439,7 +442,7 @@ Global___MirrorStateResult: _TypeAlias = MirrorStateResult  # noqa: Y015
 
 @_typing.final
 class MirrorPartitionState(_message.Message):
-    """What a cluster keeps of a mirrored partition, until the topic is promoted or deleted."""
+    """The state that a cluster keeps for a mirrored partition, until the topic is promoted or deleted."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -448,11 +451,11 @@ class MirrorPartitionState(_message.Message):
     SKIPPED_BELOW_FIELD_NUMBER: _builtins.int
     PROGRESS_FIELD_NUMBER: _builtins.int
     source_epoch: _builtins.int
-    """The highest leader epoch of the source of which batches may be here. The higher one stays."""
+    """The highest source leader epoch whose batches may have been copied. An update can only raise it."""
     may_lack_tombstones: _builtins.bool
-    """The source may have removed tombstones before they were copied. True stays."""
+    """The source may have removed tombstones before they were copied. Once true, it stays true."""
     skipped_below: _builtins.int
-    """Records below this offset were deleted at the source before they were copied. The higher one stays."""
+    """Records below this offset were deleted at the source before they were copied. An update can only raise it."""
     @_builtins.property
     def progress(self) -> Global___MirrorProgress:
         """Replaces the stored one, if it is set."""
@@ -499,15 +502,17 @@ class MirrorProgress(_message.Message):
     """The start of the source's log and its high watermark, when it last answered."""
     source_end_offset: _builtins.int
     behind_ms: _builtins.int
-    """All that the source had committed so long before the report is here. Before `has_caught_up`: since the copy began."""
+    """Everything that the source had committed this long before the report is copied. Until `has_caught_up`, it is the
+    time since the copy began.
+    """
     has_caught_up: _builtins.bool
-    """once"""
+    """at least once"""
     interval_ms: _builtins.int
     """until the next report"""
     stop_cause: Global___MirrorStopCause.ValueType
     """unspecified: the partition is not stopped"""
     problem: _builtins.str
-    """Why it is stopped, and the next step; or else what delays it. At most 1,000 characters."""
+    """Why the partition is stopped and what to do next, or else what delays it. At most 1,000 characters."""
     age_ms: _builtins.int
     """in answers: since the report arrived"""
     left_out: _builtins.str
@@ -515,7 +520,7 @@ class MirrorProgress(_message.Message):
     offsets_behind_ms: _builtins.int
     """As behind_ms, for the offsets of groups and the progress of queues. Absent: they are not copied."""
     offsets_have_caught_up: _builtins.bool
-    """once"""
+    """at least once"""
     def __init__(
         self,
         *,
@@ -625,7 +630,7 @@ class MirroredTopic(_message.Message):
     behind_records: _builtins.int
     """Offsets that the source had at the last reports, and that are not here. Aborted and compacted records count too."""
     behind_ms: _builtins.int
-    """Of the partition that is furthest behind, with the age of its report."""
+    """The lag of the partition that is furthest behind, including the age of its report."""
     partition_count: _builtins.int
     stopped_partitions: _builtins.int
     problem: _builtins.str

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class MirrorServiceStub(object):
-    """What a mirror needs of the cluster that it copies to: docs/protocol/mirrors.md.
+    """The calls that a mirror makes to its target cluster: see docs/protocol/mirrors.md.
 
     Each write names the token of the topic's setting `mirror`. A node that knows another token, or none, refuses it with
     MIRROR_FENCED. One that has not applied `min_metadata_version` yet waits for it, or answers METADATA_BEHIND.
@@ -61,14 +61,14 @@ class MirrorServiceStub(object):
 
 
 class MirrorServiceServicer(object):
-    """What a mirror needs of the cluster that it copies to: docs/protocol/mirrors.md.
+    """The calls that a mirror makes to its target cluster: see docs/protocol/mirrors.md.
 
     Each write names the token of the topic's setting `mirror`. A node that knows another token, or none, refuses it with
     MIRROR_FENCED. One that has not applied `min_metadata_version` yet waits for it, or answers METADATA_BEHIND.
     """
 
     def CopyBatches(self, request, context):
-        """Appends batches at the offsets that they have, and moves the starts of logs. Answered by the partitions' leader.
+        """Appends batches at their original offsets, and moves log starts. Answered by the partitions' leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -82,7 +82,7 @@ class MirrorServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def UpdateMirrorState(self, request, context):
-        """Stores what a mirror must remember of partitions, and how far it is. Any node answers. It may be repeated.
+        """Stores a mirror's state and progress for partitions. Any node answers. It may be repeated.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -127,7 +127,7 @@ def add_MirrorServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class MirrorService(object):
-    """What a mirror needs of the cluster that it copies to: docs/protocol/mirrors.md.
+    """The calls that a mirror makes to its target cluster: see docs/protocol/mirrors.md.
 
     Each write names the token of the topic's setting `mirror`. A node that knows another token, or none, refuses it with
     MIRROR_FENCED. One that has not applied `min_metadata_version` yet waits for it, or answers METADATA_BEHIND.

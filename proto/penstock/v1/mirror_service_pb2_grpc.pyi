@@ -27,7 +27,7 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class MirrorServiceStub:
-    """What a mirror needs of the cluster that it copies to: docs/protocol/mirrors.md.
+    """The calls that a mirror makes to its target cluster: see docs/protocol/mirrors.md.
 
     Each write names the token of the topic's setting `mirror`. A node that knows another token, or none, refuses it with
     MIRROR_FENCED. One that has not applied `min_metadata_version` yet waits for it, or answers METADATA_BEHIND.
@@ -38,17 +38,17 @@ class MirrorServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> MirrorServiceAsyncStub: ...
     CopyBatches: _grpc.UnaryUnaryMultiCallable[_mirror_service_pb2.CopyBatchesRequest, _mirror_service_pb2.CopyBatchesResponse]
-    """Appends batches at the offsets that they have, and moves the starts of logs. Answered by the partitions' leader."""
+    """Appends batches at their original offsets, and moves log starts. Answered by the partitions' leader."""
     CopyOffsets: _grpc.UnaryUnaryMultiCallable[_mirror_service_pb2.CopyOffsetsRequest, _mirror_service_pb2.CopyOffsetsResponse]
     """Sets committed offsets of a group, also while it has members, and creates the group if needed. Any node answers."""
     UpdateMirrorState: _grpc.UnaryUnaryMultiCallable[_mirror_service_pb2.UpdateMirrorStateRequest, _mirror_service_pb2.UpdateMirrorStateResponse]
-    """Stores what a mirror must remember of partitions, and how far it is. Any node answers. It may be repeated."""
+    """Stores a mirror's state and progress for partitions. Any node answers. It may be repeated."""
     ListMirrors: _grpc.UnaryUnaryMultiCallable[_mirror_service_pb2.ListMirrorsRequest, _mirror_service_pb2.ListMirrorsResponse]
     """Lists the mirrored topics that the caller may describe, and how far behind they are. Any node answers."""
 
 @_typing.type_check_only
 class MirrorServiceAsyncStub(MirrorServiceStub):
-    """What a mirror needs of the cluster that it copies to: docs/protocol/mirrors.md.
+    """The calls that a mirror makes to its target cluster: see docs/protocol/mirrors.md.
 
     Each write names the token of the topic's setting `mirror`. A node that knows another token, or none, refuses it with
     MIRROR_FENCED. One that has not applied `min_metadata_version` yet waits for it, or answers METADATA_BEHIND.
@@ -56,16 +56,16 @@ class MirrorServiceAsyncStub(MirrorServiceStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     CopyBatches: _aio.UnaryUnaryMultiCallable[_mirror_service_pb2.CopyBatchesRequest, _mirror_service_pb2.CopyBatchesResponse]  # type: ignore[assignment]
-    """Appends batches at the offsets that they have, and moves the starts of logs. Answered by the partitions' leader."""
+    """Appends batches at their original offsets, and moves log starts. Answered by the partitions' leader."""
     CopyOffsets: _aio.UnaryUnaryMultiCallable[_mirror_service_pb2.CopyOffsetsRequest, _mirror_service_pb2.CopyOffsetsResponse]  # type: ignore[assignment]
     """Sets committed offsets of a group, also while it has members, and creates the group if needed. Any node answers."""
     UpdateMirrorState: _aio.UnaryUnaryMultiCallable[_mirror_service_pb2.UpdateMirrorStateRequest, _mirror_service_pb2.UpdateMirrorStateResponse]  # type: ignore[assignment]
-    """Stores what a mirror must remember of partitions, and how far it is. Any node answers. It may be repeated."""
+    """Stores a mirror's state and progress for partitions. Any node answers. It may be repeated."""
     ListMirrors: _aio.UnaryUnaryMultiCallable[_mirror_service_pb2.ListMirrorsRequest, _mirror_service_pb2.ListMirrorsResponse]  # type: ignore[assignment]
     """Lists the mirrored topics that the caller may describe, and how far behind they are. Any node answers."""
 
 class MirrorServiceServicer(metaclass=_abc_1.ABCMeta):
-    """What a mirror needs of the cluster that it copies to: docs/protocol/mirrors.md.
+    """The calls that a mirror makes to its target cluster: see docs/protocol/mirrors.md.
 
     Each write names the token of the topic's setting `mirror`. A node that knows another token, or none, refuses it with
     MIRROR_FENCED. One that has not applied `min_metadata_version` yet waits for it, or answers METADATA_BEHIND.
@@ -77,7 +77,7 @@ class MirrorServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _mirror_service_pb2.CopyBatchesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_mirror_service_pb2.CopyBatchesResponse, _abc.Awaitable[_mirror_service_pb2.CopyBatchesResponse]]:
-        """Appends batches at the offsets that they have, and moves the starts of logs. Answered by the partitions' leader."""
+        """Appends batches at their original offsets, and moves log starts. Answered by the partitions' leader."""
 
     @_abc_1.abstractmethod
     def CopyOffsets(
@@ -93,7 +93,7 @@ class MirrorServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _mirror_service_pb2.UpdateMirrorStateRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_mirror_service_pb2.UpdateMirrorStateResponse, _abc.Awaitable[_mirror_service_pb2.UpdateMirrorStateResponse]]:
-        """Stores what a mirror must remember of partitions, and how far it is. Any node answers. It may be repeated."""
+        """Stores a mirror's state and progress for partitions. Any node answers. It may be repeated."""
 
     @_abc_1.abstractmethod
     def ListMirrors(

@@ -70,8 +70,8 @@ class ProduceRequest(_message.Message):
     NAMES_PARTITIONS_FIELD_NUMBER: _builtins.int
     acks: _common_pb2.Acks.ValueType
     names_partitions: _builtins.bool
-    """The producer names the partitions of each transaction when it ends it (EndTransaction). Without it, the leader
-    registers its partition before it acknowledges a transactional batch, which takes longer.
+    """Set if the producer lists the partitions of each transaction in EndTransaction. Otherwise the leader registers its
+    partition with the coordinator before it acknowledges a transactional batch, which takes longer.
     """
     @_builtins.property
     def timeout(self) -> _duration_pb2.Duration:
@@ -111,9 +111,9 @@ class PartitionBatch(_message.Message):
     """16 bytes"""
     partition: _builtins.int
     expected_offset: _builtins.int
-    """Append only if the log end is here, else EXPECTED_OFFSET_MISMATCH."""
+    """Append only if the log ends at this offset. Otherwise the error is EXPECTED_OFFSET_MISMATCH."""
     leader_epoch: _builtins.int
-    """The leadership the client knows; a lower one than the leader's is refused."""
+    """The leader epoch that the client knows. A lower one than the leader's is refused."""
     @_builtins.property
     def batch(self) -> _record_pb2.RecordBatch: ...
     def __init__(
@@ -150,12 +150,12 @@ class ProduceResponse(_message.Message):
     QUOTA_FIELD_NUMBER: _builtins.int
     QUEUE_TIME_MS_FIELD_NUMBER: _builtins.int
     throttle_time_ms: _builtins.int
-    """Not 0: the client is above a limit, and the node reads nothing more from this stream for so long."""
+    """If not 0, the client has exceeded a quota, and the node reads nothing more from this stream for this long."""
     quota: _builtins.str
-    """With it: the name of that limit, as producer_byte_rate. Nodes before version 0.5 do not set it."""
+    """The name of that quota, such as producer_byte_rate. Nodes before version 0.5 do not set it."""
     queue_time_ms: _builtins.int
-    """Not 0: the node is overloaded, and expects a large request to wait about so long for its turn. Keep no more records
-    waiting than were acknowledged lately, or they will expire. Nodes before version 0.10 do not set it.
+    """If not 0, the node is overloaded, and expects a large request to wait about this long. Buffer no more records than
+    were acknowledged recently, or they will expire. Nodes before version 0.10 do not set it.
     """
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___BatchResult]: ...
@@ -216,7 +216,7 @@ class BatchAppended(_message.Message):
     DUPLICATE_FIELD_NUMBER: _builtins.int
     base_offset: _builtins.int
     leader_epoch: _builtins.int
-    """Of the leader that answers. A duplicate's records may have been appended in an earlier one."""
+    """The epoch of the leader that answers. A duplicate's records may have been appended in an earlier one."""
     append_time_ms: _builtins.int
     log_start_offset: _builtins.int
     durability: _common_pb2.Durability.ValueType
@@ -252,11 +252,13 @@ class PublishRequest(_message.Message):
     EXPECTED_OFFSET_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     partition: _builtins.int
-    """Absent: by the hash of each record's key; records without key go to one partition of the server's choice."""
+    """If absent, the hash of each record's key chooses the partition. Records without a key go to one partition that the
+    server chooses.
+    """
     request_id: _builtins.str
     """Makes the call safe to repeat: the same id within the node's window appends nothing a second time."""
     expected_offset: _builtins.int
-    """Append only if the log end is here. Needs `partition`."""
+    """Append only if the log ends at this offset. Needs `partition`."""
     @_builtins.property
     def records(self) -> _containers.RepeatedCompositeFieldContainer[Global___PublishRecord]: ...
     def __init__(
@@ -297,7 +299,7 @@ class PublishRecord(_message.Message):
     key: _builtins.bytes
     value: _builtins.bytes
     timestamp_ms: _builtins.int
-    """Signed ms since the Unix epoch; absent: the server's now."""
+    """Signed ms since the Unix epoch; absent: the server's current time."""
     key_text: _builtins.str
     """Instead of key, value and timestamp_ms, for requests that people write in JSON."""
     value_text: _builtins.str

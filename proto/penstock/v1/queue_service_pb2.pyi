@@ -94,7 +94,7 @@ class _QueueStartEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_QueueStart
 class QueueStart(_QueueStart, metaclass=_QueueStartEnumTypeWrapper):
     """---- settings
 
-    Where a queue begins in a topic whose name it meets for the first time.
+    Where a queue starts in a topic whose name it sees for the first time.
     """
 
 QUEUE_START_UNSPECIFIED: QueueStart.ValueType  # 0
@@ -129,11 +129,13 @@ class TakeRequest(_message.Message):
     text: _builtins.bool
     """Send keys and values that are UTF-8 as text, which is easier to read in JSON."""
     queue_id: _builtins.int
-    """As an earlier answer has named it. If that queue was deleted, the answer is UNKNOWN_QUEUE, and none is created.
-    0: whichever queue has the name.
+    """The id from an earlier response. If that queue was deleted, the error is UNKNOWN_QUEUE, and no queue is created. 0
+    means whichever queue has the name.
     """
     busy: _builtins.bool
-    """The worker runs other jobs, and wants no suspect beside them. If one is next, the answer has no jobs, and `suspect`."""
+    """Set if the worker is running other jobs, and so wants no suspect (a job that may crash its worker). If a suspect is
+    next, the response has no jobs, and `suspect` is set.
+    """
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """at least one"""
@@ -150,7 +152,7 @@ class TakeRequest(_message.Message):
 
     @_builtins.property
     def settlements(self) -> _containers.RepeatedCompositeFieldContainer[Global___Settlement]:
-        """Made before jobs are taken; this saves a call. With settlements, the call does not wait for jobs."""
+        """Settlements to apply before jobs are taken, which saves a call. With settlements, the call does not wait for jobs."""
 
     def __init__(
         self,
@@ -187,11 +189,13 @@ class TakeResponse(_message.Message):
     MAX_DELIVERIES_FIELD_NUMBER: _builtins.int
     HAS_DEAD_LETTER_TOPIC_FIELD_NUMBER: _builtins.int
     suspect: _builtins.bool
-    """The only job may be what kills workers: run it alone. Without a job: take it when `busy` is no longer true."""
+    """The only job in this response may have crashed workers before: run it alone. If there is no job, such a job is
+    next: take it with `busy` false.
+    """
     queue_id: _builtins.int
-    """for later calls. A queue that is made again has another"""
+    """for later calls; a queue that is created again has another id"""
     max_deliveries: _builtins.int
-    """the queue's setting: a job with so many deliveries is in its last. 0: an older node"""
+    """the queue's setting: the delivery with this number is the last. 0: an older node"""
     has_dead_letter_topic: _builtins.bool
     @_builtins.property
     def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Job]:
@@ -427,7 +431,7 @@ Global___FindQueueCoordinatorResponse: _TypeAlias = FindQueueCoordinatorResponse
 
 @_typing.final
 class QueueSettings(_message.Message):
-    """Absent when a queue is created: the default. Absent when it is altered: as it is."""
+    """An absent field gets the default when a queue is created, and keeps its value when the queue is altered."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -439,18 +443,20 @@ class QueueSettings(_message.Message):
     START_DURATION_FIELD_NUMBER: _builtins.int
     MAX_OPEN_FIELD_NUMBER: _builtins.int
     max_deliveries: _builtins.int
-    """1 to 10000; 5"""
+    """1 to 10000; default: 5"""
     dead_letter_topic: _builtins.str
     """It must exist, and neither be compacted nor check schemas. Empty: jobs that are given up are counted and logged."""
     ordered: _builtins.bool
     """A job waits until those before it in its partition with the same key are settled. It cannot be altered."""
     start: Global___QueueStart.ValueType
-    """EARLIEST"""
+    """default: EARLIEST"""
     max_open: _builtins.int
-    """With so many jobs leased, put back, delayed or waiting for their key, no further ones are begun. To 1000000; 100000."""
+    """No further jobs are started while this many are leased, put back, delayed or waiting for their key. At most
+    1000000; default: 100000.
+    """
     @_builtins.property
     def lease(self) -> _duration_pb2.Duration:
-        """1 s to 12 h; 30 s"""
+        """1 s to 12 h; default: 30 s"""
 
     @_builtins.property
     def start_duration(self) -> _duration_pb2.Duration: ...
@@ -653,7 +659,7 @@ Global___DeleteQueueResponse: _TypeAlias = DeleteQueueResponse  # noqa: Y015
 class QueueCounts(_message.Message):
     """---- looking
 
-    Jobs of a queue, or of one of its partitions.
+    Counts of the jobs of a queue, or of one of its partitions.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -673,9 +679,9 @@ class QueueCounts(_message.Message):
     waiting: _builtins.int
     """All that are neither leased nor given up. Records that were not read yet are counted by their offsets."""
     put_back: _builtins.int
-    """of the waiting: they were delivered before"""
+    """waiting jobs that were delivered before"""
     delayed: _builtins.int
-    """of the waiting: they are known not to be due"""
+    """waiting jobs that are known not to be due"""
     leased: _builtins.int
     dying: _builtins.int
     """given up, and their dead letters are not written yet"""
@@ -761,7 +767,7 @@ class QueueSummary(_message.Message):
 
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """for people; each follows the words "the queue" """
+        """texts that continue the words "the queue" """
 
     def __init__(
         self,
@@ -874,7 +880,7 @@ class DescribeQueueResponse(_message.Message):
 
     @_builtins.property
     def workers(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueueWorker]:
-        """by name: who holds jobs, waits for some, or has called within 10 s"""
+        """by name: those that hold jobs, wait for some, or have called within 10 s"""
 
     def __init__(
         self,
@@ -1123,8 +1129,8 @@ class PurgeQueueRequest(_message.Message):
     validate_only: _builtins.bool
     @_builtins.property
     def below(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueueOffset]:
-        """Jobs below these offsets go. With validate_only and none: below the present ends of all partitions, which the
-        response names. So a repeated call spares newer jobs.
+        """Jobs below these offsets are dropped. With validate_only and no offsets, the current ends of all partitions are
+        used, and the response lists them. Passing those makes a repeated call spare newer jobs.
         """
 
     def __init__(
@@ -1181,11 +1187,11 @@ class ResetQueueRequest(_message.Message):
     timestamp_ms: _builtins.int
     """of the first record with this time or a later one; the end where there is none"""
     forget: _builtins.bool
-    """the queue is as if it had never met the topics"""
+    """the queue forgets that it has ever read the topics"""
     validate_only: _builtins.bool
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Whole topics, also ones that the queue has not met. None, and no offsets: all of its topics."""
+        """Whole topics, including ones that the queue has not read yet. Without topics and offsets, all its topics are reset."""
 
     @_builtins.property
     def earliest(self) -> _consumer_service_pb2.EarliestOffset: ...
@@ -1305,7 +1311,7 @@ class ChangeJobsRequest(_message.Message):
     action: _builtins.str
     """drop, retry or release"""
     worker: _builtins.str
-    """a leased job is changed only if this worker holds it. If it lives, it is told LOST or GONE"""
+    """a leased job is changed only if this worker holds it; the worker then gets LOST or GONE"""
     validate_only: _builtins.bool
     @_builtins.property
     def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueueOffset]:
@@ -1588,7 +1594,7 @@ Global___QueuePartitionState: _TypeAlias = QueuePartitionState  # noqa: Y015
 
 @_typing.final
 class RetiredLetters(_message.Message):
-    """The dead letters of a record can no longer be retried, if they are below an offset of the dead-letter topic."""
+    """Marks that a record's dead letters below an offset of the dead-letter topic can no longer be retried."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1599,7 +1605,7 @@ class RetiredLetters(_message.Message):
     offset: _builtins.int
     """of the record"""
     onward: _builtins.bool
-    """those of all later records too"""
+    """also applies to all later records"""
     letter_partition: _builtins.int
     below: _builtins.int
     def __init__(

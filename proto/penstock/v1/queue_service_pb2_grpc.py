@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class QueueServiceStub(object):
-    """Works off the records of topics as jobs: each is leased to one worker at a time, and settled on its own. Any node
-    answers; the queue's coordinator answers fastest. docs/protocol/queues.md.
+    """Delivers the records of topics as jobs: each is leased to one worker at a time, and settled on its own. Any node
+    answers; the queue's coordinator answers fastest. See docs/protocol/queues.md.
     """
 
     def __init__(self, channel):
@@ -119,8 +119,8 @@ class QueueServiceStub(object):
 
 
 class QueueServiceServicer(object):
-    """Works off the records of topics as jobs: each is leased to one worker at a time, and settled on its own. Any node
-    answers; the queue's coordinator answers fastest. docs/protocol/queues.md.
+    """Delivers the records of topics as jobs: each is leased to one worker at a time, and settled on its own. Any node
+    answers; the queue's coordinator answers fastest. See docs/protocol/queues.md.
     """
 
     def Take(self, request, context):
@@ -131,7 +131,7 @@ class QueueServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Settle(self, request, context):
-        """Says what became of jobs. Answered when that is durable. It may be repeated.
+        """Reports the outcome of jobs. Answered when that is durable. It may be repeated.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -156,7 +156,8 @@ class QueueServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def DeleteQueue(self, request, context):
-        """Deletes a queue with all that it knows. Its topics stay. A Take without queue_id creates it again, at their start.
+        """Deletes a queue and all its state, but not its topics. A Take without queue_id creates it again, at the start of
+        the topics.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -175,7 +176,7 @@ class QueueServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListLeases(self, request, context):
-        """Which worker holds what.
+        """Lists which worker holds which jobs.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -190,14 +191,15 @@ class QueueServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ResetQueue(self, request, context):
-        """Starts anew at other offsets. QUEUE_IN_USE while the queue has workers, leases or unwritten dead letters.
+        """Restarts the queue at other offsets. It fails with QUEUE_IN_USE while the queue has workers, leases or unwritten
+        dead letters.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RetryJobs(self, request, context):
-        """Opens the jobs again whose dead letters were not retried yet. Nothing is published.
+        """Reopens the jobs whose dead letters were not retried yet. No record is published.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -211,7 +213,8 @@ class QueueServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ReadQueueState(self, request, context):
-        """For backups: how far the queue is, and its open jobs, without leases. Read it before the ends of the logs are noted.
+        """For backups: returns the queue's position and its open jobs, without leases. Call it before reading the end offsets
+        of the logs.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -225,7 +228,8 @@ class QueueServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CopyQueueState(self, request, context):
-        """For mirrors: the same for mirrored topics, of which the queue then gives no jobs until they are promoted.
+        """For mirrors: like RestoreQueueState, but for mirrored topics. The queue delivers no jobs from them until they are
+        promoted.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -323,8 +327,8 @@ def add_QueueServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class QueueService(object):
-    """Works off the records of topics as jobs: each is leased to one worker at a time, and settled on its own. Any node
-    answers; the queue's coordinator answers fastest. docs/protocol/queues.md.
+    """Delivers the records of topics as jobs: each is leased to one worker at a time, and settled on its own. Any node
+    answers; the queue's coordinator answers fastest. See docs/protocol/queues.md.
     """
 
     @staticmethod

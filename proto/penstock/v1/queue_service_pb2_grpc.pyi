@@ -27,8 +27,8 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class QueueServiceStub:
-    """Works off the records of topics as jobs: each is leased to one worker at a time, and settled on its own. Any node
-    answers; the queue's coordinator answers fastest. docs/protocol/queues.md.
+    """Delivers the records of topics as jobs: each is leased to one worker at a time, and settled on its own. Any node
+    answers; the queue's coordinator answers fastest. See docs/protocol/queues.md.
     """
 
     @_typing.overload
@@ -38,73 +38,89 @@ class QueueServiceStub:
     Take: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.TakeRequest, _queue_service_pb2.TakeResponse]
     """Leases jobs. Answered when the leases are durable. The first call creates the queue, with the default settings."""
     Settle: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.SettleRequest, _queue_service_pb2.SettleResponse]
-    """Says what became of jobs. Answered when that is durable. It may be repeated."""
+    """Reports the outcome of jobs. Answered when that is durable. It may be repeated."""
     FindQueueCoordinator: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.FindQueueCoordinatorRequest, _queue_service_pb2.FindQueueCoordinatorResponse]
     CreateQueue: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.CreateQueueRequest, _queue_service_pb2.CreateQueueResponse]
     AlterQueue: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.AlterQueueRequest, _queue_service_pb2.AlterQueueResponse]
     DeleteQueue: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.DeleteQueueRequest, _queue_service_pb2.DeleteQueueResponse]
-    """Deletes a queue with all that it knows. Its topics stay. A Take without queue_id creates it again, at their start."""
+    """Deletes a queue and all its state, but not its topics. A Take without queue_id creates it again, at the start of
+    the topics.
+    """
     ListQueues: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.ListQueuesRequest, _queue_service_pb2.ListQueuesResponse]
     DescribeQueue: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.DescribeQueueRequest, _queue_service_pb2.DescribeQueueResponse]
     ListLeases: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.ListLeasesRequest, _queue_service_pb2.ListLeasesResponse]
-    """Which worker holds what."""
+    """Lists which worker holds which jobs."""
     PurgeQueue: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.PurgeQueueRequest, _queue_service_pb2.PurgeQueueResponse]
     """Drops waiting jobs. Leased ones may still be settled, but do not come again. The records stay in their topics,
     unless those have a finished_retention_time.
     """
     ResetQueue: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.ResetQueueRequest, _queue_service_pb2.ResetQueueResponse]
-    """Starts anew at other offsets. QUEUE_IN_USE while the queue has workers, leases or unwritten dead letters."""
+    """Restarts the queue at other offsets. It fails with QUEUE_IN_USE while the queue has workers, leases or unwritten
+    dead letters.
+    """
     RetryJobs: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.RetryJobsRequest, _queue_service_pb2.RetryJobsResponse]
-    """Opens the jobs again whose dead letters were not retried yet. Nothing is published."""
+    """Reopens the jobs whose dead letters were not retried yet. No record is published."""
     ChangeJobs: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.ChangeJobsRequest, _queue_service_pb2.ChangeJobsResponse]
     """Drops or retries single jobs, or ends their leases, all in one step."""
     ReadQueueState: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.ReadQueueStateRequest, _queue_service_pb2.ReadQueueStateResponse]
-    """For backups: how far the queue is, and its open jobs, without leases. Read it before the ends of the logs are noted."""
+    """For backups: returns the queue's position and its open jobs, without leases. Call it before reading the end offsets
+    of the logs.
+    """
     RestoreQueueState: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.RestoreQueueStateRequest, _queue_service_pb2.RestoreQueueStateResponse]
     """Takes what ReadQueueState has returned, page by page and in order. QUEUE_IN_USE as for ResetQueue."""
     CopyQueueState: _grpc.UnaryUnaryMultiCallable[_queue_service_pb2.CopyQueueStateRequest, _queue_service_pb2.CopyQueueStateResponse]
-    """For mirrors: the same for mirrored topics, of which the queue then gives no jobs until they are promoted."""
+    """For mirrors: like RestoreQueueState, but for mirrored topics. The queue delivers no jobs from them until they are
+    promoted.
+    """
 
 @_typing.type_check_only
 class QueueServiceAsyncStub(QueueServiceStub):
-    """Works off the records of topics as jobs: each is leased to one worker at a time, and settled on its own. Any node
-    answers; the queue's coordinator answers fastest. docs/protocol/queues.md.
+    """Delivers the records of topics as jobs: each is leased to one worker at a time, and settled on its own. Any node
+    answers; the queue's coordinator answers fastest. See docs/protocol/queues.md.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Take: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.TakeRequest, _queue_service_pb2.TakeResponse]  # type: ignore[assignment]
     """Leases jobs. Answered when the leases are durable. The first call creates the queue, with the default settings."""
     Settle: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.SettleRequest, _queue_service_pb2.SettleResponse]  # type: ignore[assignment]
-    """Says what became of jobs. Answered when that is durable. It may be repeated."""
+    """Reports the outcome of jobs. Answered when that is durable. It may be repeated."""
     FindQueueCoordinator: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.FindQueueCoordinatorRequest, _queue_service_pb2.FindQueueCoordinatorResponse]  # type: ignore[assignment]
     CreateQueue: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.CreateQueueRequest, _queue_service_pb2.CreateQueueResponse]  # type: ignore[assignment]
     AlterQueue: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.AlterQueueRequest, _queue_service_pb2.AlterQueueResponse]  # type: ignore[assignment]
     DeleteQueue: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.DeleteQueueRequest, _queue_service_pb2.DeleteQueueResponse]  # type: ignore[assignment]
-    """Deletes a queue with all that it knows. Its topics stay. A Take without queue_id creates it again, at their start."""
+    """Deletes a queue and all its state, but not its topics. A Take without queue_id creates it again, at the start of
+    the topics.
+    """
     ListQueues: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.ListQueuesRequest, _queue_service_pb2.ListQueuesResponse]  # type: ignore[assignment]
     DescribeQueue: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.DescribeQueueRequest, _queue_service_pb2.DescribeQueueResponse]  # type: ignore[assignment]
     ListLeases: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.ListLeasesRequest, _queue_service_pb2.ListLeasesResponse]  # type: ignore[assignment]
-    """Which worker holds what."""
+    """Lists which worker holds which jobs."""
     PurgeQueue: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.PurgeQueueRequest, _queue_service_pb2.PurgeQueueResponse]  # type: ignore[assignment]
     """Drops waiting jobs. Leased ones may still be settled, but do not come again. The records stay in their topics,
     unless those have a finished_retention_time.
     """
     ResetQueue: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.ResetQueueRequest, _queue_service_pb2.ResetQueueResponse]  # type: ignore[assignment]
-    """Starts anew at other offsets. QUEUE_IN_USE while the queue has workers, leases or unwritten dead letters."""
+    """Restarts the queue at other offsets. It fails with QUEUE_IN_USE while the queue has workers, leases or unwritten
+    dead letters.
+    """
     RetryJobs: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.RetryJobsRequest, _queue_service_pb2.RetryJobsResponse]  # type: ignore[assignment]
-    """Opens the jobs again whose dead letters were not retried yet. Nothing is published."""
+    """Reopens the jobs whose dead letters were not retried yet. No record is published."""
     ChangeJobs: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.ChangeJobsRequest, _queue_service_pb2.ChangeJobsResponse]  # type: ignore[assignment]
     """Drops or retries single jobs, or ends their leases, all in one step."""
     ReadQueueState: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.ReadQueueStateRequest, _queue_service_pb2.ReadQueueStateResponse]  # type: ignore[assignment]
-    """For backups: how far the queue is, and its open jobs, without leases. Read it before the ends of the logs are noted."""
+    """For backups: returns the queue's position and its open jobs, without leases. Call it before reading the end offsets
+    of the logs.
+    """
     RestoreQueueState: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.RestoreQueueStateRequest, _queue_service_pb2.RestoreQueueStateResponse]  # type: ignore[assignment]
     """Takes what ReadQueueState has returned, page by page and in order. QUEUE_IN_USE as for ResetQueue."""
     CopyQueueState: _aio.UnaryUnaryMultiCallable[_queue_service_pb2.CopyQueueStateRequest, _queue_service_pb2.CopyQueueStateResponse]  # type: ignore[assignment]
-    """For mirrors: the same for mirrored topics, of which the queue then gives no jobs until they are promoted."""
+    """For mirrors: like RestoreQueueState, but for mirrored topics. The queue delivers no jobs from them until they are
+    promoted.
+    """
 
 class QueueServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Works off the records of topics as jobs: each is leased to one worker at a time, and settled on its own. Any node
-    answers; the queue's coordinator answers fastest. docs/protocol/queues.md.
+    """Delivers the records of topics as jobs: each is leased to one worker at a time, and settled on its own. Any node
+    answers; the queue's coordinator answers fastest. See docs/protocol/queues.md.
     """
 
     @_abc_1.abstractmethod
@@ -121,7 +137,7 @@ class QueueServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _queue_service_pb2.SettleRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_queue_service_pb2.SettleResponse, _abc.Awaitable[_queue_service_pb2.SettleResponse]]:
-        """Says what became of jobs. Answered when that is durable. It may be repeated."""
+        """Reports the outcome of jobs. Answered when that is durable. It may be repeated."""
 
     @_abc_1.abstractmethod
     def FindQueueCoordinator(
@@ -150,7 +166,9 @@ class QueueServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _queue_service_pb2.DeleteQueueRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_queue_service_pb2.DeleteQueueResponse, _abc.Awaitable[_queue_service_pb2.DeleteQueueResponse]]:
-        """Deletes a queue with all that it knows. Its topics stay. A Take without queue_id creates it again, at their start."""
+        """Deletes a queue and all its state, but not its topics. A Take without queue_id creates it again, at the start of
+        the topics.
+        """
 
     @_abc_1.abstractmethod
     def ListQueues(
@@ -172,7 +190,7 @@ class QueueServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _queue_service_pb2.ListLeasesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_queue_service_pb2.ListLeasesResponse, _abc.Awaitable[_queue_service_pb2.ListLeasesResponse]]:
-        """Which worker holds what."""
+        """Lists which worker holds which jobs."""
 
     @_abc_1.abstractmethod
     def PurgeQueue(
@@ -190,7 +208,9 @@ class QueueServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _queue_service_pb2.ResetQueueRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_queue_service_pb2.ResetQueueResponse, _abc.Awaitable[_queue_service_pb2.ResetQueueResponse]]:
-        """Starts anew at other offsets. QUEUE_IN_USE while the queue has workers, leases or unwritten dead letters."""
+        """Restarts the queue at other offsets. It fails with QUEUE_IN_USE while the queue has workers, leases or unwritten
+        dead letters.
+        """
 
     @_abc_1.abstractmethod
     def RetryJobs(
@@ -198,7 +218,7 @@ class QueueServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _queue_service_pb2.RetryJobsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_queue_service_pb2.RetryJobsResponse, _abc.Awaitable[_queue_service_pb2.RetryJobsResponse]]:
-        """Opens the jobs again whose dead letters were not retried yet. Nothing is published."""
+        """Reopens the jobs whose dead letters were not retried yet. No record is published."""
 
     @_abc_1.abstractmethod
     def ChangeJobs(
@@ -214,7 +234,9 @@ class QueueServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _queue_service_pb2.ReadQueueStateRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_queue_service_pb2.ReadQueueStateResponse, _abc.Awaitable[_queue_service_pb2.ReadQueueStateResponse]]:
-        """For backups: how far the queue is, and its open jobs, without leases. Read it before the ends of the logs are noted."""
+        """For backups: returns the queue's position and its open jobs, without leases. Call it before reading the end offsets
+        of the logs.
+        """
 
     @_abc_1.abstractmethod
     def RestoreQueueState(
@@ -230,6 +252,8 @@ class QueueServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _queue_service_pb2.CopyQueueStateRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_queue_service_pb2.CopyQueueStateResponse, _abc.Awaitable[_queue_service_pb2.CopyQueueStateResponse]]:
-        """For mirrors: the same for mirrored topics, of which the queue then gives no jobs until they are promoted."""
+        """For mirrors: like RestoreQueueState, but for mirrored topics. The queue delivers no jobs from them until they are
+        promoted.
+        """
 
 def add_QueueServiceServicer_to_server(servicer: QueueServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -20,8 +20,8 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class QuotaEntity(_message.Message):
-    """Whose limits they are: a user's, a client's, those of a client of a user, or an address's. A field that is set but
-    empty stands for everybody who has no limits of their own.
+    """The entity that a quota applies to: a user, a client id, a client id of one user, or an address. A field that is
+    set but empty is the default, for each name without a quota of its own.
     """
 
     DESCRIPTOR: _descriptor.Descriptor

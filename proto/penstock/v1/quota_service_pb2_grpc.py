@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class QuotaServiceStub(object):
-    """Limits of users, clients and addresses, as in Kafka: docs/security.md. Each node keeps them for itself. Any node
-    answers.
+    """Manages the quotas of users, clients and addresses, as in Kafka: see docs/security.md. Each node enforces them
+    separately. Any node answers.
     """
 
     def __init__(self, channel):
@@ -49,8 +49,8 @@ class QuotaServiceStub(object):
 
 
 class QuotaServiceServicer(object):
-    """Limits of users, clients and addresses, as in Kafka: docs/security.md. Each node keeps them for itself. Any node
-    answers.
+    """Manages the quotas of users, clients and addresses, as in Kafka: see docs/security.md. Each node enforces them
+    separately. Any node answers.
     """
 
     def ListQuotas(self, request, context):
@@ -60,7 +60,7 @@ class QuotaServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def AlterQuotas(self, request, context):
-        """Sets and removes limits: all that the request names, or none. It may be repeated.
+        """Sets and removes quotas, atomically. It may be repeated.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -88,8 +88,8 @@ def add_QuotaServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class QuotaService(object):
-    """Limits of users, clients and addresses, as in Kafka: docs/security.md. Each node keeps them for itself. Any node
-    answers.
+    """Manages the quotas of users, clients and addresses, as in Kafka: see docs/security.md. Each node enforces them
+    separately. Any node answers.
     """
 
     @staticmethod

@@ -27,8 +27,8 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class QuotaServiceStub:
-    """Limits of users, clients and addresses, as in Kafka: docs/security.md. Each node keeps them for itself. Any node
-    answers.
+    """Manages the quotas of users, clients and addresses, as in Kafka: see docs/security.md. Each node enforces them
+    separately. Any node answers.
     """
 
     @_typing.overload
@@ -37,22 +37,22 @@ class QuotaServiceStub:
     def __new__(cls, channel: _aio.Channel) -> QuotaServiceAsyncStub: ...
     ListQuotas: _grpc.UnaryUnaryMultiCallable[_quota_service_pb2.ListQuotasRequest, _quota_service_pb2.ListQuotasResponse]
     AlterQuotas: _grpc.UnaryUnaryMultiCallable[_quota_service_pb2.AlterQuotasRequest, _quota_service_pb2.AlterQuotasResponse]
-    """Sets and removes limits: all that the request names, or none. It may be repeated."""
+    """Sets and removes quotas, atomically. It may be repeated."""
 
 @_typing.type_check_only
 class QuotaServiceAsyncStub(QuotaServiceStub):
-    """Limits of users, clients and addresses, as in Kafka: docs/security.md. Each node keeps them for itself. Any node
-    answers.
+    """Manages the quotas of users, clients and addresses, as in Kafka: see docs/security.md. Each node enforces them
+    separately. Any node answers.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     ListQuotas: _aio.UnaryUnaryMultiCallable[_quota_service_pb2.ListQuotasRequest, _quota_service_pb2.ListQuotasResponse]  # type: ignore[assignment]
     AlterQuotas: _aio.UnaryUnaryMultiCallable[_quota_service_pb2.AlterQuotasRequest, _quota_service_pb2.AlterQuotasResponse]  # type: ignore[assignment]
-    """Sets and removes limits: all that the request names, or none. It may be repeated."""
+    """Sets and removes quotas, atomically. It may be repeated."""
 
 class QuotaServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Limits of users, clients and addresses, as in Kafka: docs/security.md. Each node keeps them for itself. Any node
-    answers.
+    """Manages the quotas of users, clients and addresses, as in Kafka: see docs/security.md. Each node enforces them
+    separately. Any node answers.
     """
 
     @_abc_1.abstractmethod
@@ -68,6 +68,6 @@ class QuotaServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _quota_service_pb2.AlterQuotasRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_quota_service_pb2.AlterQuotasResponse, _abc.Awaitable[_quota_service_pb2.AlterQuotasResponse]]:
-        """Sets and removes limits: all that the request names, or none. It may be repeated."""
+        """Sets and removes quotas, atomically. It may be repeated."""
 
 def add_QuotaServiceServicer_to_server(servicer: QuotaServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

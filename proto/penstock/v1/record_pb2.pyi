@@ -160,7 +160,9 @@ class RecordBatch(_message.Message):
     RECORDS_SIZE_FIELD_NUMBER: _builtins.int
     RECORDS_FIELD_NUMBER: _builtins.int
     crc32c: _builtins.int
-    """CRC-32C over the canonical header and `records`, see docs/protocol.md. The producer's; compaction gives a batch that it rewrites another."""
+    """CRC-32C over the canonical header and `records`, see docs/protocol.md. The producer computes it. A batch that
+    compaction rewrites gets a new one.
+    """
     compression: Global___Compression.ValueType
     record_count: _builtins.int
     """Number of records; 1 to the broker's limit. Compaction may leave 0."""
@@ -216,7 +218,7 @@ Global___RecordBatch: _TypeAlias = RecordBatch  # noqa: Y015
 
 @_typing.final
 class StoredBatch(_message.Message):
-    """A batch with its place in the log."""
+    """A batch with its position in the log."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -236,8 +238,8 @@ class StoredBatch(_message.Message):
     timestamp_type: _common_pb2.TimestampType.ValueType
     """APPEND: the time of each record is append_time_ms. Unset: CREATE."""
     kafka_batch: _builtins.bytes
-    """Instead of `batch`, where a Kafka client has produced it and ConsumeStart.takes_kafka_batches is set: Kafka's record
-    batch (magic 2) from its magic byte on, so without its first 16 bytes. See docs/protocol.md.
+    """Set instead of `batch` if a Kafka client has produced the batch and ConsumeStart.takes_kafka_batches is set. It is
+    Kafka's record batch (magic 2) from its magic byte on, so without its first 16 bytes. See docs/protocol.md.
     """
     @_builtins.property
     def batch(self) -> Global___RecordBatch: ...

@@ -57,8 +57,8 @@ class _CompatibilityEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Compati
     COMPATIBILITY_FULL_TRANSITIVE: _Compatibility.ValueType  # 7
 
 class Compatibility(_Compatibility, metaclass=_CompatibilityEnumTypeWrapper):
-    """Which changes a new version may make. BACKWARD: the new version reads what the latest one wrote. FORWARD: the latest one
-    reads what the new version writes. FULL: both. TRANSITIVE: so with all versions, not the latest alone.
+    """Which changes a new version may make. BACKWARD: the new version reads what the latest one wrote. FORWARD: the latest
+    one reads what the new version writes. FULL: both. TRANSITIVE: the same for all versions, not only the latest.
     """
 
 COMPATIBILITY_UNSPECIFIED: Compatibility.ValueType  # 0
@@ -598,7 +598,7 @@ class DeleteSchemasRequest(_message.Message):
     version: _builtins.int
     """0: all"""
     permanent: _builtins.bool
-    """For good. Only what has been deleted before."""
+    """Deletes permanently. The versions must have been soft-deleted before."""
     def __init__(
         self,
         *,
@@ -784,8 +784,8 @@ class ImportSchemasRequest(_message.Message):
     LOCK_AGAIN_FIELD_NUMBER: _builtins.int
     LAST_VERSIONS_FIELD_NUMBER: _builtins.int
     lock: _builtins.bool
-    """First of all, lock the registry: it takes no other new versions than those of this call. After ReleaseSchemas this has an
-    effect only with a higher release_epoch than the registry's: the source has taken over from it since.
+    """Locks the registry first, so that it accepts new versions only through this call. After ReleaseSchemas, this has an
+    effect only if release_epoch is higher than the registry's, which shows that the source has taken over since.
     """
     release_epoch: _builtins.int
     """of the source"""
@@ -796,17 +796,22 @@ class ImportSchemasRequest(_message.Message):
     """as `lock`, whatever the epochs are"""
     @_builtins.property
     def versions(self) -> _containers.RepeatedCompositeFieldContainer[Global___SchemaVersion]:
-        """Each after those to which it refers. A deletion of a version that is here already is followed only while the registry is
-        locked. Only then, too, a version replaces one that was imported with another id; that id stays readable.
+        """Each version comes after those that it refers to. A deletion of a version that is here already is followed only
+        while the registry is locked. Only then, too, a version replaces one that was imported with another id; that id
+        stays readable.
         """
 
     @_builtins.property
     def compatibility(self) -> _containers.ScalarMap[_builtins.str, Global___Compatibility.ValueType]:
-        """By subject; the empty name is the cluster. Unless the registry is locked, only subjects that are new here get theirs."""
+        """By subject; the empty name is the cluster. Unless the registry is locked, the setting is applied only to subjects
+        that are new here.
+        """
 
     @_builtins.property
     def last_versions(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
-        """By subject: the source's highest version. When a version is replaced, the imported ones above this leave with it."""
+        """The source's highest version of each subject. When a version is replaced, the imported versions above this are
+        removed with it.
+        """
 
     def __init__(
         self,

@@ -55,7 +55,7 @@ class TopicConfig(_message.Message):
     """In-sync replicas that an acks=ALL append needs. Default: 2 where the replication factor is 3 or more, else 1."""
     cleanup_policy: _common_pb2.CleanupPolicy.ValueType
     retention_bytes: _builtins.int
-    """The oldest batches are dropped while those behind them hold this much or more; 0: unlimited."""
+    """The oldest batches are dropped as long as the remaining ones have at least this size; 0: unlimited."""
     max_batch_bytes: _builtins.int
     """Largest serialized batch."""
     timestamp_type: _common_pb2.TimestampType.ValueType
@@ -67,17 +67,22 @@ class TopicConfig(_message.Message):
     """Keys, or values, must be written with a schema of the subject `<topic>-key`, or `<topic>-value`. Default: no."""
     value_schema_validation: _builtins.bool
     restoring: _builtins.str
-    """The backup from which the topic is being restored; empty: none. Until then it takes records from RestoreBatches alone,
-    and nothing of it is deleted or compacted.
+    """The backup from which the topic is being restored; empty: none. While this is set, the topic accepts records only
+    from RestoreBatches, and nothing in it is deleted or compacted.
     """
     mirror: _builtins.str
-    """Where the topic is copied from, and the token of the process that may do so (docs/protocol/mirrors.md); empty: it is not
-    mirrored. Until then it takes records from MirrorService alone, and retention does not apply. Only a new topic can get it.
+    """Where the topic is copied from, and the token of the process that may do so (docs/protocol/mirrors.md); empty: it
+    is not mirrored. While this is set, the topic accepts records only from MirrorService, and retention does not
+    apply. Only a new topic can get it.
     """
     remote_storage: _builtins.bool
-    """Backups to the location of the nodes become the topic's tier, from which leaders read what has left their disks."""
+    """Enables tiered storage: backups to the nodes' tier.location become the topic's tier, from which leaders read the
+    records that have left their disks.
+    """
     local_retention_bytes: _builtins.int
-    """With remote_storage: the same for all but so many bytes of each partition; 0: no limit."""
+    """With remote_storage: the oldest records beyond this size of a partition leave the disks once the tier has them; 0:
+    no limit.
+    """
     @_builtins.property
     def retention_time(self) -> _duration_pb2.Duration:
         """Records older than this may be dropped; absent: kept for ever."""
@@ -96,18 +101,21 @@ class TopicConfig(_message.Message):
 
     @_builtins.property
     def timestamp_before_max(self) -> _duration_pb2.Duration:
-        """Batches whose first timestamp is further in the past are refused; absent: none. Not where timestamp_type is APPEND."""
+        """Batches whose first timestamp is further in the past are refused; absent: no limit. Ignored if timestamp_type is
+        APPEND.
+        """
 
     @_builtins.property
     def timestamp_after_max(self) -> _duration_pb2.Duration:
-        """Batches whose largest timestamp is further in the future are refused. Default: 1 h. Not where timestamp_type is
+        """Batches whose largest timestamp is further in the future are refused. Default: 1 h. Ignored if timestamp_type is
         APPEND.
         """
 
     @_builtins.property
     def explicit(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Settings that count as set, by name, also where they have their default: Kafka's tools show the difference. Remembered
-        from feature level 10 on. As `name=value`, settings of Kafka that have no effect here.
+        """The names of the settings that were set explicitly, even to their default, because Kafka's tools show the
+        difference. They are stored from feature level 10 on. Kafka's settings that have no effect here are listed as
+        `name=value`.
         """
 
     @_builtins.property
@@ -303,13 +311,13 @@ class CreateTopicRequest(_message.Message):
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     partitions: _builtins.int
-    """0: 1."""
+    """0 means 1."""
     replication_factor: _builtins.int
-    """0: 3, or the number of nodes where there are fewer. At least min_insync_replicas nodes must be up; replicas on nodes
-    that are down are filled when these are back, and are not in the ISR until then.
+    """0 means 3, or the number of nodes if there are fewer. At least min_insync_replicas nodes must be up; replicas on
+    nodes that are down are filled when these are back, and are not in the ISR until then.
     """
     request_id: _builtins.str
-    """The same id again answers with the first call's topic."""
+    """Makes the call safe to repeat: a call with the same id returns the topic that the first one created."""
     validate_only: _builtins.bool
     @_builtins.property
     def config(self) -> Global___TopicConfig: ...
@@ -499,7 +507,9 @@ class AlterTopicRequest(_message.Message):
     name: _builtins.str
     validate_only: _builtins.bool
     expected_mirror: _builtins.str
-    """Not empty: the change is refused with MIRROR_FENCED unless the setting `mirror` is this. Needed to change that setting."""
+    """If this is not empty, the change is refused with MIRROR_FENCED unless it equals the setting `mirror`. It is
+    required to change that setting.
+    """
     @_builtins.property
     def config(self) -> Global___TopicConfig: ...
     @_builtins.property
@@ -563,7 +573,7 @@ class AddPartitionsRequest(_message.Message):
     """As in AlterTopicRequest. Needed while the topic is mirrored."""
     @_builtins.property
     def assignments(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaAssignment]:
-        """The nodes of each added partition. Empty: the controller places them. So do versions before feature level 12."""
+        """The nodes of each added partition. If this is empty, or below feature level 12, the controller places them."""
 
     def __init__(
         self,
@@ -699,9 +709,9 @@ class PartitionTrim(_message.Message):
     before_timestamp_ms: _builtins.int
     """the offset of the first record at or after this time, else the high watermark"""
     everything: _builtins.bool
-    """up to the high watermark; true"""
+    """up to the high watermark; must be true"""
     leader_epoch: _builtins.int
-    """refused where the partition is in another"""
+    """refused if the partition has another leader epoch"""
     def __init__(
         self,
         *,
@@ -910,7 +920,7 @@ class ElectPreferredLeadersResponse(_message.Message):
     metadata_version: _builtins.int
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___PreferredLeaderResult]:
-        """In the order asked; if none were named: of those that had another leader."""
+        """In the order of the request. If it named no partitions, the results are for those that had another leader."""
 
     def __init__(
         self,

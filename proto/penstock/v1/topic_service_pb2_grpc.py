@@ -130,7 +130,7 @@ class TopicServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ReassignPartitions(self, request, context):
-        """Moves partitions to other nodes while they are used, or turns such moves back. Answered when they have begun: the
+        """Moves partitions to other nodes while they are in use, or cancels such moves. Answered when they have begun: the
         metadata shows `target` until they are complete. Internal topics can be moved too.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

@@ -42,7 +42,7 @@ class TopicServiceStub:
     TrimPartitions: _grpc.UnaryUnaryMultiCallable[_topic_service_pb2.TrimPartitionsRequest, _topic_service_pb2.TrimPartitionsResponse]
     """Deletes the oldest records of partitions. Answered by the leaders: each for those that it leads."""
     ReassignPartitions: _grpc.UnaryUnaryMultiCallable[_topic_service_pb2.ReassignPartitionsRequest, _topic_service_pb2.ReassignPartitionsResponse]
-    """Moves partitions to other nodes while they are used, or turns such moves back. Answered when they have begun: the
+    """Moves partitions to other nodes while they are in use, or cancels such moves. Answered when they have begun: the
     metadata shows `target` until they are complete. Internal topics can be moved too.
     """
     ElectPreferredLeaders: _grpc.UnaryUnaryMultiCallable[_topic_service_pb2.ElectPreferredLeadersRequest, _topic_service_pb2.ElectPreferredLeadersResponse]
@@ -62,7 +62,7 @@ class TopicServiceAsyncStub(TopicServiceStub):
     TrimPartitions: _aio.UnaryUnaryMultiCallable[_topic_service_pb2.TrimPartitionsRequest, _topic_service_pb2.TrimPartitionsResponse]  # type: ignore[assignment]
     """Deletes the oldest records of partitions. Answered by the leaders: each for those that it leads."""
     ReassignPartitions: _aio.UnaryUnaryMultiCallable[_topic_service_pb2.ReassignPartitionsRequest, _topic_service_pb2.ReassignPartitionsResponse]  # type: ignore[assignment]
-    """Moves partitions to other nodes while they are used, or turns such moves back. Answered when they have begun: the
+    """Moves partitions to other nodes while they are in use, or cancels such moves. Answered when they have begun: the
     metadata shows `target` until they are complete. Internal topics can be moved too.
     """
     ElectPreferredLeaders: _aio.UnaryUnaryMultiCallable[_topic_service_pb2.ElectPreferredLeadersRequest, _topic_service_pb2.ElectPreferredLeadersResponse]  # type: ignore[assignment]
@@ -127,7 +127,7 @@ class TopicServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _topic_service_pb2.ReassignPartitionsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_topic_service_pb2.ReassignPartitionsResponse, _abc.Awaitable[_topic_service_pb2.ReassignPartitionsResponse]]:
-        """Moves partitions to other nodes while they are used, or turns such moves back. Answered when they have begun: the
+        """Moves partitions to other nodes while they are in use, or cancels such moves. Answered when they have begun: the
         metadata shows `target` until they are complete. Internal topics can be moved too.
         """
 

@@ -151,8 +151,8 @@ class EndTransactionRequest(_message.Message):
     """The metadata in which the client has seen these topics. Needed with `partitions`."""
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.TopicPartition]:
-        """Where something of the transaction was sent to, acknowledged or not. Needed only of what was sent with
-        names_partitions or names_group; the servers know the others.
+        """The partitions to which anything of the transaction was sent, acknowledged or not. Only what was sent with
+        names_partitions or names_group must be listed; the servers know the rest.
         """
 
     @_builtins.property
@@ -188,7 +188,7 @@ class EndTransactionResponse(_message.Message):
     """For the next transaction."""
     producer_epoch: _builtins.int
     visible: _builtins.bool
-    """All partitions show the outcome. False: the outcome is final, but some partition cannot show it yet."""
+    """Whether all partitions show the outcome to readers. If false, the outcome is still final."""
     coordinator: _builtins.int
     """as in InitTransactionsResponse"""
     def __init__(
@@ -297,17 +297,17 @@ class TransactionSummary(_message.Message):
     """partitions and groups"""
     @_builtins.property
     def duration(self) -> _duration_pb2.Duration:
-        """Since when it has been open; absent without an open transaction."""
+        """How long it has been open; absent without an open transaction."""
 
     @_builtins.property
     def timeout(self) -> _duration_pb2.Duration: ...
     @_builtins.property
     def ending(self) -> _duration_pb2.Duration:
-        """Since when it has been COMMITTING or ABORTING."""
+        """How long it has been COMMITTING or ABORTING."""
 
     @_builtins.property
     def unfinished(self) -> _containers.RepeatedCompositeFieldContainer[Global___TransactionParticipant]:
-        """Which do not show the outcome yet; at most 10."""
+        """The participants that do not show the outcome yet; at most 10."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-r"""Finds lines, or what another delimiter separates, and the entries in them. Pure.
+r"""Splits the input at line ends, or at another delimiter, and makes an entry of each piece. Pure.
 
 A line ends with \n, \r\n or \r.
 """

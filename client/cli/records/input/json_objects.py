@@ -1,7 +1,7 @@
 """Reads JSON: each object is an entry. They are the elements of one array, or stand one after another. Pure.
 
-An object stays the text that it was, so numbers keep all digits; only if it has several lines, they become one. Memory
-is needed for the longest object, not for the array.
+An object keeps its original text, so numbers keep all their digits. The only change is that several lines are joined
+into one. Memory is needed for the longest object, not for the whole array.
 """
 
 import codecs

@@ -37,7 +37,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let order = PublishRequest { topic: "orders".into(), records: vec![record], request_id, ..Default::default() };
     repeat(async || in_time(producer.publish(order.clone())).await.map(drop)).await?;
 
-    // What was not acknowledged comes again, so note how far each partition is done.
+    // Unacknowledged records are delivered again, so remember the next offset of each partition.
     let mut next_offsets = HashMap::new();
     let request = SubscribeRequest {
         topics: vec!["orders".into()], group: "billing".into(), text: true, until_end: true,

@@ -1,8 +1,8 @@
 """Derives the next change of a group: members, targets and owned partitions. Pure.
 
-One change contains everything that can be done now. A decision must stay valid while its outcome is unknown. It does: a
-member that is being removed stays so, a released partition stays released, and both refuse commits. So a repeated
-decision, or an old one that arrives late, does no harm.
+One change contains everything that can be done now. A decision must stay valid while its outcome is unknown. That
+holds, because the removal of a member is final, a released partition stays released, and both refuse commits. So a
+repeated decision, or an old one that arrives late, does no harm.
 """
 
 from collections.abc import Container, Mapping

@@ -1,6 +1,7 @@
 """Restricts a member's pattern subscription to the matching topics that its user may read.
 
-The group's metadata then has their names instead of the pattern, because it does not know the users of members.
+The group's metadata then has their names instead of the pattern, because the group does not know which user each member
+is.
 """
 
 from collections.abc import Iterable

@@ -1,7 +1,7 @@
 """Offsets that a mirror copies into a group (rules 65, 66).
 
-They are handled like commits without a member. What they may replace is decided when their batch is built, so in the
-order of the log. Loop thread only.
+They are handled like commits without a member. Whether one may replace a stored offset is decided when its batch is
+built, and therefore in log order. Loop thread only.
 """
 
 from collections.abc import Callable, Mapping, Sequence

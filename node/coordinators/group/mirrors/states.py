@@ -1,7 +1,7 @@
 """The states of all mirrored partitions, at the coordinator of MIRRORS_KEY: updates, reads and deletion.
 
-Invariants: the token is checked and an update is merged when its batch is built, so in the order of the log. Every
-answer to an update follows a committed write, so a coordinator that was replaced gives none. Loop thread only.
+Invariants: the token is checked and an update is merged when its batch is built, and therefore in log order. Every
+answer to an update follows a committed write, so a coordinator that was replaced cannot answer. Loop thread only.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
-"""What becomes of offsets that transactions stage in a group (rules 37, 39). Pure.
+"""Decides the fate of offsets that a transaction has staged (committed provisionally) in a group (rules 37, 39). Pure.
 
-The group's log says all that these decisions need, so each coordinator of the group decides alike.
+The decisions depend only on the group's log, so every coordinator of the group makes the same ones.
 """
 
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence

@@ -70,13 +70,13 @@ from penstock.protocol.limits import MAX_GROUP_MEMBERS
 
 MEMBER_ID_REQUIRED_SINCE = 4
 NO_GENERATION = 0
-"""The generation that tells a member that the coordinator has changed while it joined. The group may have it already,
-so it must keep its id, which some clients forget after an error (KafkaJS): then nobody would read its partitions for a
-session timeout. Its SyncGroup gets NOT_COORDINATOR or REBALANCE_IN_PROGRESS, so that it joins again. See also
-`_before_admission`."""
+"""The generation in the JoinGroup response if the coordinator changed during the join. An error is not sent instead,
+because some clients (KafkaJS) forget their member id after one. The group may already contain that id, and then nobody
+would read its partitions for a session timeout. The member's SyncGroup gets NOT_COORDINATOR or REBALANCE_IN_PROGRESS,
+so that it joins again. See also `_before_admission`."""
 _GIVEN, _UNASSIGNED = StateKey[str](), StateKey[str]()
-"""Keys in a connection's state, for a non-member that still claims partitions. They hold its id once it has been told
-that id, and once its SyncGroup is due, respectively."""
+"""Keys in a connection's state, for a client that is not a member but still claims partitions. `_GIVEN` holds the
+member id that it was just told. `_UNASSIGNED` holds that id while its next SyncGroup must get an empty assignment."""
 MEMBERS_SINCE = 3
 """From this version on, LeaveGroup names several members."""
 
@@ -141,11 +141,11 @@ def _before_admission(
     A new member is told its id first, so that a lost answer leaves no member behind (KIP-394). A static one needs that
     only if it has dropped its id and still names partitions.
 
-    No process is admitted while it claims partitions: others may have read on, or own them now. After UNKNOWN_MEMBER_ID
-    it would repeat the claim for ever. Java's client and librdkafka drop them when they are told a new id. A client
-    that still claims them (franz-go, kafka-python) gets a rebalance of its own, outside the group, that assigns it
-    nothing (KIP-429). It joins again when it has revoked them, or after its next heartbeat. Its commits are refused
-    meanwhile.
+    No process is admitted while it claims partitions: other members may have consumed further, or own them now. If it
+    got UNKNOWN_MEMBER_ID, it would repeat the claim for ever. Java's client and librdkafka drop them when they are told
+    a new id. A client that still claims them (franz-go, kafka-python) gets a rebalance of its own, outside the group,
+    that assigns it nothing (KIP-429). It joins again when it has revoked them, or after its next heartbeat. Its commits
+    are refused meanwhile.
     """
     state, protocol = context.connection.state, _consumer_protocol(request)
     if is_member and state.pop(_GIVEN) != request.member_id:
@@ -187,7 +187,8 @@ async def _dispatch(request: JoinGroupRequest, context: RequestContext, *, is_me
 def _check_in_turn(request: JoinGroupRequest, context: RequestContext) -> None:
     """Raise COORDINATOR_LOADING if the request may be late (rule 46).
 
-    A late join would give up the partitions assigned since. With another member id, it would replace a static member.
+    A delayed JoinGroup would release the partitions that were assigned since it was sent. If it has another member id,
+    it would replace a static member.
     """
     group_id, member_id, instance_id = request.group_id, request.member_id, request.group_instance_id
     coordinator, members = coordinator_at(context, group_id), members_at(context, group_id)

@@ -1,8 +1,9 @@
 """Fetch: committed batches for Kafka's consumers, as they are stored.
 
-A request waits until there is enough, its time is over, or another request comes behind it on the connection. Batches
-that gRPC producers wrote are converted once (`batch_formats`). Nothing is sent of aborted transactions, so a client is
-never told of any. A consumer that names its rack may be sent to a follower there, and back (`fetch_redirects`).
+A request waits until there is enough data, its wait time is over, or another request comes behind it on the connection.
+Batches that gRPC producers wrote are converted once (`batch_formats`). Batches of aborted transactions are filtered out
+here, so the response never lists any. A consumer that names its rack may be sent to a follower there, and back
+(`fetch_redirects`).
 """
 
 import asyncio

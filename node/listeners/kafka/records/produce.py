@@ -2,8 +2,8 @@
 
 A request's batches are appended before `handle` returns, so that those of the next request follow them. Three cases
 take longer, and then the connection's next request waits. A batch for a compacted topic is read in a thread if it is
-large or the loop is busy. For producers that keep their epoch, the coordinator is asked (see sequences.py). With access
-control, it is also asked once for each producer who owns it (see coordinators/transaction).
+large or the loop is busy. For transactional producers without KIP-890, which keep their epoch, the coordinator is asked
+(see sequences.py). With access control, it is also asked once who owns each producer id (see coordinators/transaction).
 """
 
 import asyncio

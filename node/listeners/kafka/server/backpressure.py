@@ -15,12 +15,14 @@ from penstock.node.network.in_flight_limit import QUEUE_S, SMALL_BYTES, InFlight
 from penstock.node.process.clock import loop_s
 
 # ---- the memory for the requests of all clients (ADR 45)
-# When the pool is full, the node stops reading connections that wait for a response. But a half-received request never
-# frees memory, so the other connections may finish theirs from a reserve as large as the limit. Each reserves all that
-# its request still needs at once; one that needs more than the reserve runs alone. Waiting connections resume in FIFO
-# order, one per turn of the loop, so that each has read before the next is considered. A request that needs no memory
-# skips the queue. When the queue stands still, slow requests make way for others, but not for each other. Nothing is
-# reserved while complete requests alone exceed the limit, or long-waiting ones would have no bound.
+# When the pool is full, the node stops reading from connections that wait for a response, since that response will free
+# memory. A half-received request frees nothing until it is complete, so the other connections may finish theirs from a
+# reserve, which is as large as the limit. A connection reserves all that its request still needs at once. A request
+# that is larger than the reserve gets it alone. Waiting connections resume in FIFO order, one per turn of the event
+# loop, so that each has read before the next is considered. A request that needs no more memory skips the queue. If the
+# queue stalls, connections that send slowly are closed in favor of a fast one, but never in favor of another slow one.
+# Nothing is reserved while complete requests alone exceed the limit; otherwise requests that wait long for their
+# response could take unbounded memory.
 
 STALLED_S = 10.0
 """How long a connection that is silent or slow may keep others waiting in a full node."""
@@ -77,7 +79,7 @@ class RequestMemoryPool(Generic[R]):
         return self.used > self.limit
 
     def is_clogged(self) -> bool:
-        """Return whether complete requests exceed limit plus reserve, which only their parsed items can cause."""
+        """Return whether complete requests exceed limit plus reserve. Only their growth by parsing can cause that."""
         return self.used - self.arriving > 2 * self._most_whole
 
     def count(self, size: int) -> None:
@@ -121,7 +123,8 @@ class RequestMemoryPool(Generic[R]):
     def overdue(self, now_s: float) -> list[R]:
         """If the queue has stalled for STALLED_S, put a connection that is not slow first. Return those to close.
 
-        They are the fewest slow connections that free enough of the reserve for it; none, if all of them would not.
+        Those are the fewest slow connections whose reservations make room for it. If closing all of them would not be
+        enough, none is returned.
         """
         waiter = next((reader for reader in self._stuck if not reader.is_slow), None)
         if waiter is None or now_s - max(self._stuck[waiter], self._moved_s) <= STALLED_S:
@@ -233,9 +236,9 @@ class ProduceAdmission:
 
 
 # ---- the time that requests have waited, unread, in the operating systems' buffers
-# A client's timeout starts when it hands a request to its socket. While the node reads, that is about when the request
-# arrives. After a pause in reading, it may be as early as the start of the pause, until the node has caught up, or has
-# read more than those buffers hold.
+# A client's timeout starts when it writes a request to its socket. While the node keeps reading, that is about when the
+# request arrives. After a pause in reading, a request may have been sent as early as the start of the pause. This holds
+# until the node has caught up, or has read more than the socket buffers can hold.
 
 BUFFERED_BYTES = 16 << 20
 """What the socket buffers at both ends hold with Linux's defaults, plus a request that the client is writing."""

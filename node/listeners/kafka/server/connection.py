@@ -6,8 +6,9 @@ also waits for its turn in a busy node (backpressure.py), and any request for it
 while too much is unanswered, here or in the whole node, or while the client does not take its responses. Anything but a
 Kafka request ends the connection, and a gRPC connection is passed on.
 
-A request is parsed only when the loop has time for it (ADR 45). A client that must log in first, a *stranger*, has one
-request at a time. Reading never stops for it, because TLS would read ahead unseen: it loses its connection instead.
+A request is parsed only when the loop has time for it (ADR 45). A client that has yet to log in is called a *stranger*,
+and may have one request at a time. Reading is never paused for a stranger, because TLS would keep buffering its data
+unaccounted. Its connection is closed instead.
 """
 
 import asyncio

@@ -24,7 +24,7 @@ class AwaitAppliedRequest(_message.Message):
     TOPIC_ID_FIELD_NUMBER: _builtins.int
     metadata_version: _builtins.int
     topic_id: _builtins.bytes
-    """Empty: leaderships do not matter."""
+    """If this is empty, the call does not wait for leaderships."""
     def __init__(
         self,
         *,

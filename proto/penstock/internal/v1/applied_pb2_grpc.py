@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class AppliedServiceStub(object):
-    """Tells another node how far this one is with the metadata.
+    """Lets a node wait until another node has applied a version of the metadata.
     """
 
     def __init__(self, channel):
@@ -43,11 +43,11 @@ class AppliedServiceStub(object):
 
 
 class AppliedServiceServicer(object):
-    """Tells another node how far this one is with the metadata.
+    """Lets a node wait until another node has applied a version of the metadata.
     """
 
     def AwaitApplied(self, request, context):
-        """Answers when this node has applied the version, and leads what it is to lead of the topic, and not before.
+        """Answers only when this node has applied the version, and has taken up its leaderships in the topic.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -70,7 +70,7 @@ def add_AppliedServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class AppliedService(object):
-    """Tells another node how far this one is with the metadata.
+    """Lets a node wait until another node has applied a version of the metadata.
     """
 
     @staticmethod

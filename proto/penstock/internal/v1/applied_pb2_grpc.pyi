@@ -27,25 +27,25 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class AppliedServiceStub:
-    """Tells another node how far this one is with the metadata."""
+    """Lets a node wait until another node has applied a version of the metadata."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> AppliedServiceAsyncStub: ...
     AwaitApplied: _grpc.UnaryUnaryMultiCallable[_applied_pb2.AwaitAppliedRequest, _applied_pb2.AwaitAppliedResponse]
-    """Answers when this node has applied the version, and leads what it is to lead of the topic, and not before."""
+    """Answers only when this node has applied the version, and has taken up its leaderships in the topic."""
 
 @_typing.type_check_only
 class AppliedServiceAsyncStub(AppliedServiceStub):
-    """Tells another node how far this one is with the metadata."""
+    """Lets a node wait until another node has applied a version of the metadata."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     AwaitApplied: _aio.UnaryUnaryMultiCallable[_applied_pb2.AwaitAppliedRequest, _applied_pb2.AwaitAppliedResponse]  # type: ignore[assignment]
-    """Answers when this node has applied the version, and leads what it is to lead of the topic, and not before."""
+    """Answers only when this node has applied the version, and has taken up its leaderships in the topic."""
 
 class AppliedServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Tells another node how far this one is with the metadata."""
+    """Lets a node wait until another node has applied a version of the metadata."""
 
     @_abc_1.abstractmethod
     def AwaitApplied(
@@ -53,6 +53,6 @@ class AppliedServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _applied_pb2.AwaitAppliedRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_applied_pb2.AwaitAppliedResponse, _abc.Awaitable[_applied_pb2.AwaitAppliedResponse]]:
-        """Answers when this node has applied the version, and leads what it is to lead of the topic, and not before."""
+        """Answers only when this node has applied the version, and has taken up its leaderships in the topic."""
 
 def add_AppliedServiceServicer_to_server(servicer: AppliedServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -20,10 +20,11 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class RecordSetColumns(_message.Message):
-    """The fields of a serialized penstock.v1.RecordSet as columns: `records` is singular here, so a parser merges all of
-    them into one message, whose repeated fields hold what the records have, one after the other. A field that every
-    record has, or none, is read at once; one that only some have (a zero is not written) must be asked of each record.
-    Never written. tests/client/consumer/test_fetched.py holds this and the RecordSet together.
+    """A second way to parse a serialized penstock.v1.RecordSet, which yields its fields as columns. `records` is singular
+    here, so a parser merges all records into one message, whose repeated fields then list the records' values in
+    order. A field that every record has, or none has, is read in one step. A field that only some have (a zero is not
+    written) must be read record by record. This message is never written. tests/client/consumer/test_fetched.py checks
+    that it matches RecordSet.
     """
 
     DESCRIPTOR: _descriptor.Descriptor

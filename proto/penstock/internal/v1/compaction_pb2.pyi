@@ -20,8 +20,9 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class CompactionRequest(_message.Message):
-    """Between a node and the process that plans compactions for it: a request in, frames out up to an end or a failure, and
-    so on. Each message follows its length (4 bytes, big-endian). The process reads the store; the node writes.
+    """The protocol between a node and the process that plans its compactions. The node sends a request, and the process
+    answers with frames up to an end or a failure; then the next request may follow. Each message is prefixed with its
+    length (4 bytes, big-endian). The process only reads the store; the node writes the result.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -45,7 +46,7 @@ class CompactionRequest(_message.Message):
     delete_retention_ms: _builtins.int
     min_lag_ms: _builtins.int
     passed_offset: _builtins.int
-    """every replica has what is below it"""
+    """every replica has the records below this offset"""
     max_key_bytes: _builtins.int
     """memory for keys"""
     retention_ms: _builtins.int
@@ -103,7 +104,7 @@ Global___CompactionFrame: _TypeAlias = CompactionFrame  # noqa: Y015
 
 @_typing.final
 class CompactionStep(_message.Message):
-    """Batches to be put in the place of others."""
+    """Batches that replace a range of the log."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -238,13 +239,13 @@ class CompactionFailure(_message.Message):
     MESSAGE_FIELD_NUMBER: _builtins.int
     BLOCK_FIELD_NUMBER: _builtins.int
     damaged: _builtins.bool
-    """the store is: the node must end"""
+    """the store is damaged: the node must end"""
     stale: _builtins.bool
     """the log changed meanwhile: to be tried again later"""
     message: _builtins.str
     @_builtins.property
     def block(self) -> Global___DamagedBlock:
-        """only these batches are: they are to be repaired"""
+        """only these batches are damaged, and must be repaired"""
 
     def __init__(
         self,

@@ -76,9 +76,9 @@ class RestoreSight(_message.Message):
     backup: _builtins.str
     """the setting `restoring` of its topics"""
     quiet_ms: _builtins.int
-    """for so long, at least, the restore has sent this node nothing"""
+    """the restore has sent this node nothing for at least this long"""
     has_sent: _builtins.bool
-    """it did send something then"""
+    """the restore did send something before that"""
     def __init__(
         self,
         *,

@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class ConditionsServiceStub(object):
-    """Tells another node what only this one can know of its health: of its disk, load, clock, certificates and files.
+    """Reports the part of a node's health that only the node itself knows: its disk, load, clock, certificates and
+    files.
     """
 
     def __init__(self, channel):
@@ -43,7 +44,8 @@ class ConditionsServiceStub(object):
 
 
 class ConditionsServiceServicer(object):
-    """Tells another node what only this one can know of its health: of its disk, load, clock, certificates and files.
+    """Reports the part of a node's health that only the node itself knows: its disk, load, clock, certificates and
+    files.
     """
 
     def ListConditions(self, request, context):
@@ -69,7 +71,8 @@ def add_ConditionsServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ConditionsService(object):
-    """Tells another node what only this one can know of its health: of its disk, load, clock, certificates and files.
+    """Reports the part of a node's health that only the node itself knows: its disk, load, clock, certificates and
+    files.
     """
 
     @staticmethod

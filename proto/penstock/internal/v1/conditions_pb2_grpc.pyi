@@ -27,7 +27,9 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class ConditionsServiceStub:
-    """Tells another node what only this one can know of its health: of its disk, load, clock, certificates and files."""
+    """Reports the part of a node's health that only the node itself knows: its disk, load, clock, certificates and
+    files.
+    """
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -37,13 +39,17 @@ class ConditionsServiceStub:
 
 @_typing.type_check_only
 class ConditionsServiceAsyncStub(ConditionsServiceStub):
-    """Tells another node what only this one can know of its health: of its disk, load, clock, certificates and files."""
+    """Reports the part of a node's health that only the node itself knows: its disk, load, clock, certificates and
+    files.
+    """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     ListConditions: _aio.UnaryUnaryMultiCallable[_conditions_pb2.ListConditionsRequest, _conditions_pb2.ListConditionsResponse]  # type: ignore[assignment]
 
 class ConditionsServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Tells another node what only this one can know of its health: of its disk, load, clock, certificates and files."""
+    """Reports the part of a node's health that only the node itself knows: its disk, load, clock, certificates and
+    files.
+    """
 
     @_abc_1.abstractmethod
     def ListConditions(

@@ -55,9 +55,9 @@ class GetConsoleResponse(_message.Message):
     user: _builtins.str
     """empty: the caller has not said who it is"""
     access_control: _builtins.bool
-    """Whether users have rights, and so a reason to log in."""
+    """Whether access control is on, so that there is a reason to log in."""
     may_create_topics: _builtins.bool
-    """with some name"""
+    """at least with some names"""
     has_session: _builtins.bool
     """The caller has logged in here, so it can log out."""
     may_describe_cluster: _builtins.bool
@@ -353,7 +353,7 @@ Global___MeasureTopicsResponse: _TypeAlias = MeasureTopicsResponse  # noqa: Y015
 
 @_typing.final
 class TopicMeasure(_message.Message):
-    """By partition. -1: its leader does not answer."""
+    """Each list has one offset for each partition. -1 means that its leader does not answer."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -444,7 +444,7 @@ class NodeMeasure(_message.Message):
 
     @_builtins.property
     def figures(self) -> _figures_pb2.GetFiguresResponse:
-        """absent: it has told none. `usage` is only for who may describe the cluster"""
+        """absent: it has not answered. `usage` needs DESCRIBE on the cluster"""
 
     def __init__(
         self,
@@ -637,7 +637,9 @@ Global___DescribeNodeResponse: _TypeAlias = DescribeNodeResponse  # noqa: Y015
 
 @_typing.final
 class NodeLinks(_message.Message):
-    """Why calls to another node fail, and those from it. Empty: they work. Absent: unknown."""
+    """Why calls to and from another node fail. An empty text means that they work, and an absent one that this is
+    unknown.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -671,7 +673,7 @@ Global___NodeLinks: _TypeAlias = NodeLinks  # noqa: Y015
 
 @_typing.final
 class TopicShare(_message.Message):
-    """What a node has of a topic."""
+    """A node's share of a topic."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -766,7 +768,7 @@ class ReadRecordsRequest(_message.Message):
     """records in the response; 0: 50; at most 500"""
     @_builtins.property
     def spans(self) -> _containers.RepeatedCompositeFieldContainer[Global___RecordSpan]:
-        """What is left to read, from the previous response. Then the next three fields have no meaning."""
+        """The ranges that remain to be read, from the previous response. If set, the next three fields are ignored."""
 
     @_builtins.property
     def partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
@@ -833,7 +835,7 @@ class RecordFilter(_message.Message):
     KEY_FIELD_NUMBER: _builtins.int
     TEXT_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
-    """exactly"""
+    """the key must be exactly this"""
     text: _builtins.bytes
     """in key, value or headers; ASCII letters match in both cases"""
     def __init__(
@@ -854,7 +856,7 @@ Global___RecordFilter: _TypeAlias = RecordFilter  # noqa: Y015
 
 @_typing.final
 class RecordSpan(_message.Message):
-    """Offsets of a partition, without `end`."""
+    """A range of offsets in a partition. `end` is exclusive."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -892,7 +894,7 @@ class ReadRecordsResponse(_message.Message):
     searched_records: _builtins.int
     searched_bytes: _builtins.int
     passed_offsets: _builtins.int
-    """by which the spans have become shorter"""
+    """how many offsets this call has covered"""
     @_builtins.property
     def records(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShownRecord]:
         """about in the order of time"""

@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class ConsoleServiceStub(object):
-    """What the web console asks of its node, besides methods of the public API. Both are served to it as JSON by HTTP, and
-    only to it: this is no API for programs.
+    """The calls that the web console makes to its node, besides methods of the public API. Both kinds are served as JSON
+    over HTTP, and only to the console: this is not an API for programs.
     """
 
     def __init__(self, channel):
@@ -99,12 +99,12 @@ class ConsoleServiceStub(object):
 
 
 class ConsoleServiceServicer(object):
-    """What the web console asks of its node, besides methods of the public API. Both are served to it as JSON by HTTP, and
-    only to it: this is no API for programs.
+    """The calls that the web console makes to its node, besides methods of the public API. Both kinds are served as JSON
+    over HTTP, and only to the console: this is not an API for programs.
     """
 
     def GetConsole(self, request, context):
-        """Who the caller is, and where.
+        """Returns who the caller is, and which node and cluster it has reached.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -124,28 +124,28 @@ class ConsoleServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListOwnRights(self, request, context):
-        """What the caller may do with a resource, so that the console offers nothing else.
+        """Returns what the caller may do with a resource, so that the console offers nothing else.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SummarizeTopics(self, request, context):
-        """Topics in a form that is short also for thousands of partitions.
+        """Lists topics in a form that stays short even for thousands of partitions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def MeasureTopics(self, request, context):
-        """Where the logs of topics begin and end now, by their leaders.
+        """Returns the start and end offsets of the topics' partitions, as their leaders report them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def MeasureNodes(self, request, context):
-        """The nodes as this one knows them, with what each has measured. Answered also without a controller.
+        """Returns the nodes that this one knows, with the statistics of each. It works without a controller too.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -173,7 +173,7 @@ class ConsoleServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ReadRecords(self, request, context):
-        """Searches a part of a topic's records, and says what is left.
+        """Searches a part of a topic's records, and returns the ranges that remain to be searched.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -258,8 +258,8 @@ def add_ConsoleServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ConsoleService(object):
-    """What the web console asks of its node, besides methods of the public API. Both are served to it as JSON by HTTP, and
-    only to it: this is no API for programs.
+    """The calls that the web console makes to its node, besides methods of the public API. Both kinds are served as JSON
+    over HTTP, and only to the console: this is not an API for programs.
     """
 
     @staticmethod

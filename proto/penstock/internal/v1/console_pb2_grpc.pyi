@@ -27,8 +27,8 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class ConsoleServiceStub:
-    """What the web console asks of its node, besides methods of the public API. Both are served to it as JSON by HTTP, and
-    only to it: this is no API for programs.
+    """The calls that the web console makes to its node, besides methods of the public API. Both kinds are served as JSON
+    over HTTP, and only to the console: this is not an API for programs.
     """
 
     @_typing.overload
@@ -36,18 +36,18 @@ class ConsoleServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ConsoleServiceAsyncStub: ...
     GetConsole: _grpc.UnaryUnaryMultiCallable[_console_pb2.GetConsoleRequest, _console_pb2.GetConsoleResponse]
-    """Who the caller is, and where."""
+    """Returns who the caller is, and which node and cluster it has reached."""
     Login: _grpc.UnaryUnaryMultiCallable[_console_pb2.LoginRequest, _console_pb2.LoginResponse]
     """Begins a session. Its id goes to the browser in a cookie, not in the response."""
     Logout: _grpc.UnaryUnaryMultiCallable[_console_pb2.LogoutRequest, _console_pb2.LogoutResponse]
     ListOwnRights: _grpc.UnaryUnaryMultiCallable[_console_pb2.ListOwnRightsRequest, _console_pb2.ListOwnRightsResponse]
-    """What the caller may do with a resource, so that the console offers nothing else."""
+    """Returns what the caller may do with a resource, so that the console offers nothing else."""
     SummarizeTopics: _grpc.UnaryUnaryMultiCallable[_console_pb2.SummarizeTopicsRequest, _console_pb2.SummarizeTopicsResponse]
-    """Topics in a form that is short also for thousands of partitions."""
+    """Lists topics in a form that stays short even for thousands of partitions."""
     MeasureTopics: _grpc.UnaryUnaryMultiCallable[_console_pb2.MeasureTopicsRequest, _console_pb2.MeasureTopicsResponse]
-    """Where the logs of topics begin and end now, by their leaders."""
+    """Returns the start and end offsets of the topics' partitions, as their leaders report them."""
     MeasureNodes: _grpc.UnaryUnaryMultiCallable[_console_pb2.MeasureNodesRequest, _console_pb2.MeasureNodesResponse]
-    """The nodes as this one knows them, with what each has measured. Answered also without a controller."""
+    """Returns the nodes that this one knows, with the statistics of each. It works without a controller too."""
     MeasureSizes: _grpc.UnaryUnaryMultiCallable[_console_pb2.MeasureSizesRequest, _console_pb2.MeasureSizesResponse]
     """The bytes in each topic."""
     ListTopicGroups: _grpc.UnaryUnaryMultiCallable[_console_pb2.ListTopicGroupsRequest, _console_pb2.ListTopicGroupsResponse]
@@ -55,30 +55,30 @@ class ConsoleServiceStub:
     DescribeNode: _grpc.UnaryUnaryMultiCallable[_console_pb2.DescribeNodeRequest, _console_pb2.DescribeNodeResponse]
     """A node's links, replicas and moves."""
     ReadRecords: _grpc.UnaryUnaryMultiCallable[_console_pb2.ReadRecordsRequest, _console_pb2.ReadRecordsResponse]
-    """Searches a part of a topic's records, and says what is left."""
+    """Searches a part of a topic's records, and returns the ranges that remain to be searched."""
     GetRecord: _grpc.UnaryUnaryMultiCallable[_console_pb2.GetRecordRequest, _console_pb2.GetRecordResponse]
     """A record with its whole key and value."""
 
 @_typing.type_check_only
 class ConsoleServiceAsyncStub(ConsoleServiceStub):
-    """What the web console asks of its node, besides methods of the public API. Both are served to it as JSON by HTTP, and
-    only to it: this is no API for programs.
+    """The calls that the web console makes to its node, besides methods of the public API. Both kinds are served as JSON
+    over HTTP, and only to the console: this is not an API for programs.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetConsole: _aio.UnaryUnaryMultiCallable[_console_pb2.GetConsoleRequest, _console_pb2.GetConsoleResponse]  # type: ignore[assignment]
-    """Who the caller is, and where."""
+    """Returns who the caller is, and which node and cluster it has reached."""
     Login: _aio.UnaryUnaryMultiCallable[_console_pb2.LoginRequest, _console_pb2.LoginResponse]  # type: ignore[assignment]
     """Begins a session. Its id goes to the browser in a cookie, not in the response."""
     Logout: _aio.UnaryUnaryMultiCallable[_console_pb2.LogoutRequest, _console_pb2.LogoutResponse]  # type: ignore[assignment]
     ListOwnRights: _aio.UnaryUnaryMultiCallable[_console_pb2.ListOwnRightsRequest, _console_pb2.ListOwnRightsResponse]  # type: ignore[assignment]
-    """What the caller may do with a resource, so that the console offers nothing else."""
+    """Returns what the caller may do with a resource, so that the console offers nothing else."""
     SummarizeTopics: _aio.UnaryUnaryMultiCallable[_console_pb2.SummarizeTopicsRequest, _console_pb2.SummarizeTopicsResponse]  # type: ignore[assignment]
-    """Topics in a form that is short also for thousands of partitions."""
+    """Lists topics in a form that stays short even for thousands of partitions."""
     MeasureTopics: _aio.UnaryUnaryMultiCallable[_console_pb2.MeasureTopicsRequest, _console_pb2.MeasureTopicsResponse]  # type: ignore[assignment]
-    """Where the logs of topics begin and end now, by their leaders."""
+    """Returns the start and end offsets of the topics' partitions, as their leaders report them."""
     MeasureNodes: _aio.UnaryUnaryMultiCallable[_console_pb2.MeasureNodesRequest, _console_pb2.MeasureNodesResponse]  # type: ignore[assignment]
-    """The nodes as this one knows them, with what each has measured. Answered also without a controller."""
+    """Returns the nodes that this one knows, with the statistics of each. It works without a controller too."""
     MeasureSizes: _aio.UnaryUnaryMultiCallable[_console_pb2.MeasureSizesRequest, _console_pb2.MeasureSizesResponse]  # type: ignore[assignment]
     """The bytes in each topic."""
     ListTopicGroups: _aio.UnaryUnaryMultiCallable[_console_pb2.ListTopicGroupsRequest, _console_pb2.ListTopicGroupsResponse]  # type: ignore[assignment]
@@ -86,13 +86,13 @@ class ConsoleServiceAsyncStub(ConsoleServiceStub):
     DescribeNode: _aio.UnaryUnaryMultiCallable[_console_pb2.DescribeNodeRequest, _console_pb2.DescribeNodeResponse]  # type: ignore[assignment]
     """A node's links, replicas and moves."""
     ReadRecords: _aio.UnaryUnaryMultiCallable[_console_pb2.ReadRecordsRequest, _console_pb2.ReadRecordsResponse]  # type: ignore[assignment]
-    """Searches a part of a topic's records, and says what is left."""
+    """Searches a part of a topic's records, and returns the ranges that remain to be searched."""
     GetRecord: _aio.UnaryUnaryMultiCallable[_console_pb2.GetRecordRequest, _console_pb2.GetRecordResponse]  # type: ignore[assignment]
     """A record with its whole key and value."""
 
 class ConsoleServiceServicer(metaclass=_abc_1.ABCMeta):
-    """What the web console asks of its node, besides methods of the public API. Both are served to it as JSON by HTTP, and
-    only to it: this is no API for programs.
+    """The calls that the web console makes to its node, besides methods of the public API. Both kinds are served as JSON
+    over HTTP, and only to the console: this is not an API for programs.
     """
 
     @_abc_1.abstractmethod
@@ -101,7 +101,7 @@ class ConsoleServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _console_pb2.GetConsoleRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_console_pb2.GetConsoleResponse, _abc.Awaitable[_console_pb2.GetConsoleResponse]]:
-        """Who the caller is, and where."""
+        """Returns who the caller is, and which node and cluster it has reached."""
 
     @_abc_1.abstractmethod
     def Login(
@@ -124,7 +124,7 @@ class ConsoleServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _console_pb2.ListOwnRightsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_console_pb2.ListOwnRightsResponse, _abc.Awaitable[_console_pb2.ListOwnRightsResponse]]:
-        """What the caller may do with a resource, so that the console offers nothing else."""
+        """Returns what the caller may do with a resource, so that the console offers nothing else."""
 
     @_abc_1.abstractmethod
     def SummarizeTopics(
@@ -132,7 +132,7 @@ class ConsoleServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _console_pb2.SummarizeTopicsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_console_pb2.SummarizeTopicsResponse, _abc.Awaitable[_console_pb2.SummarizeTopicsResponse]]:
-        """Topics in a form that is short also for thousands of partitions."""
+        """Lists topics in a form that stays short even for thousands of partitions."""
 
     @_abc_1.abstractmethod
     def MeasureTopics(
@@ -140,7 +140,7 @@ class ConsoleServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _console_pb2.MeasureTopicsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_console_pb2.MeasureTopicsResponse, _abc.Awaitable[_console_pb2.MeasureTopicsResponse]]:
-        """Where the logs of topics begin and end now, by their leaders."""
+        """Returns the start and end offsets of the topics' partitions, as their leaders report them."""
 
     @_abc_1.abstractmethod
     def MeasureNodes(
@@ -148,7 +148,7 @@ class ConsoleServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _console_pb2.MeasureNodesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_console_pb2.MeasureNodesResponse, _abc.Awaitable[_console_pb2.MeasureNodesResponse]]:
-        """The nodes as this one knows them, with what each has measured. Answered also without a controller."""
+        """Returns the nodes that this one knows, with the statistics of each. It works without a controller too."""
 
     @_abc_1.abstractmethod
     def MeasureSizes(
@@ -180,7 +180,7 @@ class ConsoleServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _console_pb2.ReadRecordsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_console_pb2.ReadRecordsResponse, _abc.Awaitable[_console_pb2.ReadRecordsResponse]]:
-        """Searches a part of a topic's records, and says what is left."""
+        """Searches a part of a topic's records, and returns the ranges that remain to be searched."""
 
     @_abc_1.abstractmethod
     def GetRecord(

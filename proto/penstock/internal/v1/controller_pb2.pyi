@@ -262,7 +262,7 @@ class RequireLevelResponse(_message.Message):
 
     METADATA_VERSION_FIELD_NUMBER: _builtins.int
     metadata_version: _builtins.int
-    """one that has the level"""
+    """a version that includes the level"""
     def __init__(
         self,
         *,
@@ -284,8 +284,8 @@ class RegisterRequest(_message.Message):
     PREVIOUS_NODE_EPOCH_FIELD_NUMBER: _builtins.int
     WALL_TIME_MS_FIELD_NUMBER: _builtins.int
     previous_node_epoch: _builtins.int
-    """The node's latest registration that it knows of, 0: none. If it is not the present one, the request may be late: it
-    has no effect. Absent: a version that does not say this.
+    """The epoch of the node's latest registration that it knows of, or 0. If that is not the current one, the request may
+    be a delayed one, and has no effect. Older versions do not set this field.
     """
     wall_time_ms: _builtins.int
     """as in HeartbeatRequest"""
@@ -322,14 +322,14 @@ class RegisterResponse(_message.Message):
     node_epoch: _builtins.int
     kept_places: _builtins.bool
     present_node_epoch: _builtins.int
-    """Set: the node was not registered, because this is its present registration (0: none) and the request named another.
-    It may register again and name this one.
+    """Set if the node was not registered, because the request named another epoch than this current one (0: none). The
+    node may try again with this epoch.
     """
     wall_time_ms: _builtins.int
     """As in HeartbeatResponse."""
     clocks_disagree: _builtins.bool
     clocks_pending: _builtins.bool
-    """The time is not known yet, although the cluster has other nodes: they may tell it at any moment."""
+    """The cluster's time is not known yet, but other nodes may report their clocks at any moment."""
     median_high_ms: _builtins.int
     """as in HeartbeatResponse"""
     def __init__(
@@ -401,13 +401,15 @@ class HeartbeatResponse(_message.Message):
     metadata_version: _builtins.int
     """of the controller"""
     leaderships: _builtins.int
-    """that could still move to another node; counted while draining"""
+    """leaderships that could still move away; counted while draining"""
     wall_time_ms: _builtins.int
-    """what most nodes' clocks say: their median; 0: not known"""
+    """the median of the nodes' clocks; 0: not known"""
     clocks_disagree: _builtins.bool
-    """no majority of them is near that median: it does not tell whose clock is off"""
+    """no majority is near that median, so no clock can be called wrong"""
     median_high_ms: _builtins.int
-    """The later of two clocks in the middle, to stamp with. Older versions would take it for agreed in wall_time_ms."""
+    """The upper median of the clocks, for use in timestamps. It is a separate field because older versions would treat it
+    as agreed if it were in wall_time_ms.
+    """
     def __init__(
         self,
         *,
@@ -525,7 +527,7 @@ Global___AlterPartitionsRequest: _TypeAlias = AlterPartitionsRequest  # noqa: Y0
 
 @_typing.final
 class Resignation(_message.Message):
-    """The leader wants another leadership: after a failed commit of a pushed batch (rule 26), or because it cannot write."""
+    """The leader asks for a new election: after a failed commit of a pushed batch (rule 26), or because it cannot write."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -539,7 +541,7 @@ class Resignation(_message.Message):
     leader: _builtins.int
     leader_epoch: _builtins.int
     leave_isr: _builtins.bool
-    """It also gives up its place in the ISR (for the ELR, where that is due)."""
+    """The leader also leaves the ISR, and enters the ELR if it qualifies."""
     def __init__(
         self,
         *,
@@ -731,7 +733,7 @@ class ChangeVotersResponse(_message.Message):
 
     METADATA_VERSION_FIELD_NUMBER: _builtins.int
     metadata_version: _builtins.int
-    """includes the wish, not its completion"""
+    """includes the request, but not its completion"""
     def __init__(
         self,
         *,
@@ -799,7 +801,7 @@ class ReserveRestartRequest(_message.Message):
     def node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
     def damaged(self) -> _containers.RepeatedCompositeFieldContainer[Global___DamagedReplica]:
-        """as the health of the asking node has them"""
+        """as the calling node's health report lists them"""
 
     def __init__(
         self,
@@ -852,7 +854,7 @@ class ReserveRestartResponse(_message.Message):
     """includes the reservation"""
     @_builtins.property
     def objections(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """empty: it is reserved"""
+        """empty: the reservation was made"""
 
     def __init__(
         self,

@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class ControllerServiceStub(object):
-    """What nodes ask of the controller, on its peer listener. A node that is not the controller refuses with NO_CONTROLLER.
+    """The calls from nodes to the controller, on its peer listener. A node that is not the controller refuses with
+    NO_CONTROLLER.
     """
 
     def __init__(self, channel):
@@ -158,7 +159,8 @@ class ControllerServiceStub(object):
 
 
 class ControllerServiceServicer(object):
-    """What nodes ask of the controller, on its peer listener. A node that is not the controller refuses with NO_CONTROLLER.
+    """The calls from nodes to the controller, on its peer listener. A node that is not the controller refuses with
+    NO_CONTROLLER.
     """
 
     def Register(self, request, context):
@@ -181,7 +183,7 @@ class ControllerServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ReportUnreachable(self, request, context):
-        """A node was found to refuse connections; the controller sees for itself.
+        """Reports that a node refuses connections. The controller verifies that itself.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -200,7 +202,7 @@ class ControllerServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RetireNode(self, request, context):
-        """Takes leaderships from a node that is to leave, or forgets one that has left.
+        """Moves leaderships away from a node that is to leave, or unregisters one that has left.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -220,7 +222,7 @@ class ControllerServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ReserveRestart(self, request, context):
-        """Checks whether nodes may go offline, and if so, lets no others go until they are back.
+        """Checks whether nodes may go offline. If so, no other node is allowed to until they are back.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -450,7 +452,8 @@ def add_ControllerServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ControllerService(object):
-    """What nodes ask of the controller, on its peer listener. A node that is not the controller refuses with NO_CONTROLLER.
+    """The calls from nodes to the controller, on its peer listener. A node that is not the controller refuses with
+    NO_CONTROLLER.
     """
 
     @staticmethod

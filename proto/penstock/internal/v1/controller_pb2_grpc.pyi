@@ -27,7 +27,9 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class ControllerServiceStub:
-    """What nodes ask of the controller, on its peer listener. A node that is not the controller refuses with NO_CONTROLLER."""
+    """The calls from nodes to the controller, on its peer listener. A node that is not the controller refuses with
+    NO_CONTROLLER.
+    """
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -38,16 +40,16 @@ class ControllerServiceStub:
     Leave: _grpc.UnaryUnaryMultiCallable[_controller_pb2.LeaveRequest, _controller_pb2.LeaveResponse]
     """The node has stopped serving: fence it now."""
     ReportUnreachable: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ReportUnreachableRequest, _controller_pb2.ReportUnreachableResponse]
-    """A node was found to refuse connections; the controller sees for itself."""
+    """Reports that a node refuses connections. The controller verifies that itself."""
     AlterPartitions: _grpc.UnaryUnaryMultiCallable[_controller_pb2.AlterPartitionsRequest, _controller_pb2.AlterPartitionsResponse]
     ReassignPartitions: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ReassignPartitionsRequest, _controller_pb2.ReassignPartitionsResponse]
     RetireNode: _grpc.UnaryUnaryMultiCallable[_controller_pb2.RetireNodeRequest, _controller_pb2.RetireNodeResponse]
-    """Takes leaderships from a node that is to leave, or forgets one that has left."""
+    """Moves leaderships away from a node that is to leave, or unregisters one that has left."""
     ChangeVoters: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ChangeVotersRequest, _controller_pb2.ChangeVotersResponse]
     """Begins to make a node a voter, or an observer."""
     ThrottleCopies: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ThrottleCopiesRequest, _controller_pb2.ThrottleCopiesResponse]
     ReserveRestart: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ReserveRestartRequest, _controller_pb2.ReserveRestartResponse]
-    """Checks whether nodes may go offline, and if so, lets no others go until they are back."""
+    """Checks whether nodes may go offline. If so, no other node is allowed to until they are back."""
     ReleaseRestart: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ReleaseRestartRequest, _controller_pb2.ReleaseRestartResponse]
     ElectPreferredLeaders: _grpc.UnaryUnaryMultiCallable[_controller_pb2.ElectPreferredLeadersRequest, _controller_pb2.ElectPreferredLeadersResponse]
     """Makes preferred leaders lead, if they are in sync."""
@@ -73,7 +75,9 @@ class ControllerServiceStub:
 
 @_typing.type_check_only
 class ControllerServiceAsyncStub(ControllerServiceStub):
-    """What nodes ask of the controller, on its peer listener. A node that is not the controller refuses with NO_CONTROLLER."""
+    """The calls from nodes to the controller, on its peer listener. A node that is not the controller refuses with
+    NO_CONTROLLER.
+    """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Register: _aio.UnaryUnaryMultiCallable[_controller_pb2.RegisterRequest, _controller_pb2.RegisterResponse]  # type: ignore[assignment]
@@ -81,16 +85,16 @@ class ControllerServiceAsyncStub(ControllerServiceStub):
     Leave: _aio.UnaryUnaryMultiCallable[_controller_pb2.LeaveRequest, _controller_pb2.LeaveResponse]  # type: ignore[assignment]
     """The node has stopped serving: fence it now."""
     ReportUnreachable: _aio.UnaryUnaryMultiCallable[_controller_pb2.ReportUnreachableRequest, _controller_pb2.ReportUnreachableResponse]  # type: ignore[assignment]
-    """A node was found to refuse connections; the controller sees for itself."""
+    """Reports that a node refuses connections. The controller verifies that itself."""
     AlterPartitions: _aio.UnaryUnaryMultiCallable[_controller_pb2.AlterPartitionsRequest, _controller_pb2.AlterPartitionsResponse]  # type: ignore[assignment]
     ReassignPartitions: _aio.UnaryUnaryMultiCallable[_controller_pb2.ReassignPartitionsRequest, _controller_pb2.ReassignPartitionsResponse]  # type: ignore[assignment]
     RetireNode: _aio.UnaryUnaryMultiCallable[_controller_pb2.RetireNodeRequest, _controller_pb2.RetireNodeResponse]  # type: ignore[assignment]
-    """Takes leaderships from a node that is to leave, or forgets one that has left."""
+    """Moves leaderships away from a node that is to leave, or unregisters one that has left."""
     ChangeVoters: _aio.UnaryUnaryMultiCallable[_controller_pb2.ChangeVotersRequest, _controller_pb2.ChangeVotersResponse]  # type: ignore[assignment]
     """Begins to make a node a voter, or an observer."""
     ThrottleCopies: _aio.UnaryUnaryMultiCallable[_controller_pb2.ThrottleCopiesRequest, _controller_pb2.ThrottleCopiesResponse]  # type: ignore[assignment]
     ReserveRestart: _aio.UnaryUnaryMultiCallable[_controller_pb2.ReserveRestartRequest, _controller_pb2.ReserveRestartResponse]  # type: ignore[assignment]
-    """Checks whether nodes may go offline, and if so, lets no others go until they are back."""
+    """Checks whether nodes may go offline. If so, no other node is allowed to until they are back."""
     ReleaseRestart: _aio.UnaryUnaryMultiCallable[_controller_pb2.ReleaseRestartRequest, _controller_pb2.ReleaseRestartResponse]  # type: ignore[assignment]
     ElectPreferredLeaders: _aio.UnaryUnaryMultiCallable[_controller_pb2.ElectPreferredLeadersRequest, _controller_pb2.ElectPreferredLeadersResponse]  # type: ignore[assignment]
     """Makes preferred leaders lead, if they are in sync."""
@@ -115,7 +119,9 @@ class ControllerServiceAsyncStub(ControllerServiceStub):
     """Replaces the pointers of tiers; asked by the leader of their partitions."""
 
 class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
-    """What nodes ask of the controller, on its peer listener. A node that is not the controller refuses with NO_CONTROLLER."""
+    """The calls from nodes to the controller, on its peer listener. A node that is not the controller refuses with
+    NO_CONTROLLER.
+    """
 
     @_abc_1.abstractmethod
     def Register(
@@ -145,7 +151,7 @@ class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _controller_pb2.ReportUnreachableRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_controller_pb2.ReportUnreachableResponse, _abc.Awaitable[_controller_pb2.ReportUnreachableResponse]]:
-        """A node was found to refuse connections; the controller sees for itself."""
+        """Reports that a node refuses connections. The controller verifies that itself."""
 
     @_abc_1.abstractmethod
     def AlterPartitions(
@@ -167,7 +173,7 @@ class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _controller_pb2.RetireNodeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_controller_pb2.RetireNodeResponse, _abc.Awaitable[_controller_pb2.RetireNodeResponse]]:
-        """Takes leaderships from a node that is to leave, or forgets one that has left."""
+        """Moves leaderships away from a node that is to leave, or unregisters one that has left."""
 
     @_abc_1.abstractmethod
     def ChangeVoters(
@@ -190,7 +196,7 @@ class ControllerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _controller_pb2.ReserveRestartRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_controller_pb2.ReserveRestartResponse, _abc.Awaitable[_controller_pb2.ReserveRestartResponse]]:
-        """Checks whether nodes may go offline, and if so, lets no others go until they are back."""
+        """Checks whether nodes may go offline. If so, no other node is allowed to until they are back."""
 
     @_abc_1.abstractmethod
     def ReleaseRestart(

@@ -23,9 +23,9 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class ProduceRequest(_message.Message):
-    """Twins of the messages of penstock.v1 that hold a RecordBatch: the same field numbers, names and types, but the batch
-    declared as bytes (the same wire form), so that a server moves it without reading it. tests/node/partitions/replication/test_twins.py
-    holds both sides together.
+    """Twins of those messages of penstock.v1 that hold a RecordBatch. They have the same field numbers, names and types,
+    but declare the batch as bytes (the same wire form), so that a server moves it without reading it.
+    tests/node/partitions/replication/test_twins.py checks that both sides match.
 
     Twin of penstock.v1.ProduceRequest.
     """

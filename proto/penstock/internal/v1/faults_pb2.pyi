@@ -57,7 +57,7 @@ Global___ListCoordinatorFaultsResponse: _TypeAlias = ListCoordinatorFaultsRespon
 
 @_typing.final
 class CoordinatorFaults(_message.Message):
-    """How often the coordinator of a partition has failed of late."""
+    """How often the coordinator of a partition has failed recently."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

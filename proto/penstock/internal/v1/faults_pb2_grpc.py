@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class FaultsServiceStub(object):
-    """Only nodes up to 0.12 serve this. Newer ones tell failed coordinators with their conditions.
+    """Only nodes up to 0.12 serve this. Newer ones report failed coordinators through
+    ConditionsService.
     """
 
     def __init__(self, channel):
@@ -43,7 +44,8 @@ class FaultsServiceStub(object):
 
 
 class FaultsServiceServicer(object):
-    """Only nodes up to 0.12 serve this. Newer ones tell failed coordinators with their conditions.
+    """Only nodes up to 0.12 serve this. Newer ones report failed coordinators through
+    ConditionsService.
     """
 
     def ListCoordinatorFaults(self, request, context):
@@ -69,7 +71,8 @@ def add_FaultsServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class FaultsService(object):
-    """Only nodes up to 0.12 serve this. Newer ones tell failed coordinators with their conditions.
+    """Only nodes up to 0.12 serve this. Newer ones report failed coordinators through
+    ConditionsService.
     """
 
     @staticmethod

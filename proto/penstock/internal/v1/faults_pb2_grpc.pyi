@@ -27,7 +27,9 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class FaultsServiceStub:
-    """Only nodes up to 0.12 serve this. Newer ones tell failed coordinators with their conditions."""
+    """Only nodes up to 0.12 serve this. Newer ones report failed coordinators through
+    ConditionsService.
+    """
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -37,13 +39,17 @@ class FaultsServiceStub:
 
 @_typing.type_check_only
 class FaultsServiceAsyncStub(FaultsServiceStub):
-    """Only nodes up to 0.12 serve this. Newer ones tell failed coordinators with their conditions."""
+    """Only nodes up to 0.12 serve this. Newer ones report failed coordinators through
+    ConditionsService.
+    """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     ListCoordinatorFaults: _aio.UnaryUnaryMultiCallable[_faults_pb2.ListCoordinatorFaultsRequest, _faults_pb2.ListCoordinatorFaultsResponse]  # type: ignore[assignment]
 
 class FaultsServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Only nodes up to 0.12 serve this. Newer ones tell failed coordinators with their conditions."""
+    """Only nodes up to 0.12 serve this. Newer ones report failed coordinators through
+    ConditionsService.
+    """
 
     @_abc_1.abstractmethod
     def ListCoordinatorFaults(

@@ -30,7 +30,7 @@ class GetFiguresRequest(_message.Message):
     SIZES_OF_FIELD_NUMBER: _builtins.int
     GROUPS_OF_FIELD_NUMBER: _builtins.int
     traffic_of_all: _builtins.bool
-    """instead: of all topics but the internal ones"""
+    """instead, the traffic of all topics but the internal ones"""
     groups_of: _builtins.bytes
     @_builtins.property
     def traffic_of(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
@@ -77,7 +77,7 @@ class GetFiguresResponse(_message.Message):
     def sizes(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogSizes]: ...
     @_builtins.property
     def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """that it coordinates, and that have committed offsets in the topic"""
+        """the groups it coordinates that have offsets in the topic"""
 
     def __init__(
         self,
@@ -99,7 +99,7 @@ Global___GetFiguresResponse: _TypeAlias = GetFiguresResponse  # noqa: Y015
 
 @_typing.final
 class TrafficStep(_message.Message):
-    """Rates in a second."""
+    """Rates per second."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class FiguresServiceStub(object):
-    """Tells the node that serves the console what only this one can measure. The asking node checks the user's rights.
+    """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions.
     """
 
     def __init__(self, channel):
@@ -43,7 +43,7 @@ class FiguresServiceStub(object):
 
 
 class FiguresServiceServicer(object):
-    """Tells the node that serves the console what only this one can measure. The asking node checks the user's rights.
+    """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions.
     """
 
     def GetFigures(self, request, context):
@@ -69,7 +69,7 @@ def add_FiguresServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class FiguresService(object):
-    """Tells the node that serves the console what only this one can measure. The asking node checks the user's rights.
+    """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions.
     """
 
     @staticmethod

@@ -27,7 +27,7 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class FiguresServiceStub:
-    """Tells the node that serves the console what only this one can measure. The asking node checks the user's rights."""
+    """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -37,13 +37,13 @@ class FiguresServiceStub:
 
 @_typing.type_check_only
 class FiguresServiceAsyncStub(FiguresServiceStub):
-    """Tells the node that serves the console what only this one can measure. The asking node checks the user's rights."""
+    """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetFigures: _aio.UnaryUnaryMultiCallable[_figures_pb2.GetFiguresRequest, _figures_pb2.GetFiguresResponse]  # type: ignore[assignment]
 
 class FiguresServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Tells the node that serves the console what only this one can measure. The asking node checks the user's rights."""
+    """Reports a node's own statistics to the node that serves the console. The calling node checks the user's permissions."""
 
     @_abc_1.abstractmethod
     def GetFigures(

@@ -27,7 +27,7 @@ class ForwardPublishRequest(_message.Message):
     PUBLISH_FIELD_NUMBER: _builtins.int
     TOPIC_ID_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.bytes
-    """The topic as the sender sees it: its name may have been given to another one since."""
+    """The topic that the sender means. Its name may belong to another topic by now."""
     @_builtins.property
     def publish(self) -> _producer_service_pb2.PublishRequest: ...
     def __init__(

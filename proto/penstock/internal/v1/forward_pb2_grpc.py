@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class ForwardServiceStub(object):
-    """Passes on to the leader what a client asked of another node.
+    """Forwards a client's request from the node that received it to the partition's leader.
     """
 
     def __init__(self, channel):
@@ -48,18 +48,19 @@ class ForwardServiceStub(object):
 
 
 class ForwardServiceServicer(object):
-    """Passes on to the leader what a client asked of another node.
+    """Forwards a client's request from the node that received it to the partition's leader.
     """
 
     def ForwardPublish(self, request, context):
-        """`publish.partition` is set.
+        """Appends records at the leader. `publish.partition` must be set.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ForwardRead(self, request, context):
-        """Committed batches, from the one that has `offset` on. Those that consumers do not get are empty.
+        """Returns committed batches, starting with the one that contains `offset`. Batches that consumers
+        must not see are returned empty.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -87,7 +88,7 @@ def add_ForwardServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ForwardService(object):
-    """Passes on to the leader what a client asked of another node.
+    """Forwards a client's request from the node that received it to the partition's leader.
     """
 
     @staticmethod

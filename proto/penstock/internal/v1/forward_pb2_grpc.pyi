@@ -27,29 +27,33 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class ForwardServiceStub:
-    """Passes on to the leader what a client asked of another node."""
+    """Forwards a client's request from the node that received it to the partition's leader."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ForwardServiceAsyncStub: ...
     ForwardPublish: _grpc.UnaryUnaryMultiCallable[_forward_pb2.ForwardPublishRequest, _forward_pb2.ForwardPublishResponse]
-    """`publish.partition` is set."""
+    """Appends records at the leader. `publish.partition` must be set."""
     ForwardRead: _grpc.UnaryUnaryMultiCallable[_forward_pb2.ForwardReadRequest, _forward_pb2.ForwardReadResponse]
-    """Committed batches, from the one that has `offset` on. Those that consumers do not get are empty."""
+    """Returns committed batches, starting with the one that contains `offset`. Batches that consumers
+    must not see are returned empty.
+    """
 
 @_typing.type_check_only
 class ForwardServiceAsyncStub(ForwardServiceStub):
-    """Passes on to the leader what a client asked of another node."""
+    """Forwards a client's request from the node that received it to the partition's leader."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     ForwardPublish: _aio.UnaryUnaryMultiCallable[_forward_pb2.ForwardPublishRequest, _forward_pb2.ForwardPublishResponse]  # type: ignore[assignment]
-    """`publish.partition` is set."""
+    """Appends records at the leader. `publish.partition` must be set."""
     ForwardRead: _aio.UnaryUnaryMultiCallable[_forward_pb2.ForwardReadRequest, _forward_pb2.ForwardReadResponse]  # type: ignore[assignment]
-    """Committed batches, from the one that has `offset` on. Those that consumers do not get are empty."""
+    """Returns committed batches, starting with the one that contains `offset`. Batches that consumers
+    must not see are returned empty.
+    """
 
 class ForwardServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Passes on to the leader what a client asked of another node."""
+    """Forwards a client's request from the node that received it to the partition's leader."""
 
     @_abc_1.abstractmethod
     def ForwardPublish(
@@ -57,7 +61,7 @@ class ForwardServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _forward_pb2.ForwardPublishRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_forward_pb2.ForwardPublishResponse, _abc.Awaitable[_forward_pb2.ForwardPublishResponse]]:
-        """`publish.partition` is set."""
+        """Appends records at the leader. `publish.partition` must be set."""
 
     @_abc_1.abstractmethod
     def ForwardRead(
@@ -65,6 +69,8 @@ class ForwardServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _forward_pb2.ForwardReadRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_forward_pb2.ForwardReadResponse, _abc.Awaitable[_forward_pb2.ForwardReadResponse]]:
-        """Committed batches, from the one that has `offset` on. Those that consumers do not get are empty."""
+        """Returns committed batches, starting with the one that contains `offset`. Batches that consumers
+        must not see are returned empty.
+        """
 
 def add_ForwardServiceServicer_to_server(servicer: ForwardServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

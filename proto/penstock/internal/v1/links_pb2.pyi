@@ -25,7 +25,7 @@ class ProbeRequest(_message.Message):
     REPORTS_FIELD_NUMBER: _builtins.int
     PADDING_FIELD_NUMBER: _builtins.int
     padding: _builtins.bytes
-    """so that a link fails which passes only small packets"""
+    """makes the probe fail on a link that passes only small packets"""
     @_builtins.property
     def reports(self) -> _containers.RepeatedCompositeFieldContainer[Global___LinkReport]:
         """the sender's own, and those of the nodes that the receiver cannot call"""
@@ -51,7 +51,7 @@ class ProbeResponse(_message.Message):
     REPORTS_FIELD_NUMBER: _builtins.int
     PADDING_FIELD_NUMBER: _builtins.int
     padding: _builtins.bytes
-    """that of the request"""
+    """echoes the request's padding"""
     @_builtins.property
     def reports(self) -> _containers.RepeatedCompositeFieldContainer[Global___LinkReport]: ...
     def __init__(
@@ -70,7 +70,7 @@ Global___ProbeResponse: _TypeAlias = ProbeResponse  # noqa: Y015
 
 @_typing.final
 class LinkReport(_message.Message):
-    """What one node knows first hand. Times are ages, so no two clocks are compared."""
+    """One node's own observations. Times are given as ages, so the nodes' clocks are never compared."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -90,7 +90,7 @@ class LinkReport(_message.Message):
     unfit_ms: _builtins.int
     """for how long it has said so"""
     age_ms: _builtins.int
-    """of a report that is passed on. The other ages count from when it was made"""
+    """the age of a relayed report; other ages count from its creation"""
     @_builtins.property
     def failing(self) -> _containers.RepeatedCompositeFieldContainer[Global___FailingLink]: ...
     def __init__(
@@ -114,7 +114,9 @@ Global___LinkReport: _TypeAlias = LinkReport  # noqa: Y015
 
 @_typing.final
 class FailingLink(_message.Message):
-    """All probes of this peer have failed, from the start of the first to the end of the last."""
+    """A peer whose probes have all failed, from the start of the first failed probe to the end of the
+    last.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 

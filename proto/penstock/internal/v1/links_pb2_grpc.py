@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class LinkServiceStub(object):
-    """Lets a node find out whether it can call another one. Both tell each other what they have found out.
+    """Lets a node probe whether it can call another one. The two also exchange their reports about links.
     """
 
     def __init__(self, channel):
@@ -43,7 +43,7 @@ class LinkServiceStub(object):
 
 
 class LinkServiceServicer(object):
-    """Lets a node find out whether it can call another one. Both tell each other what they have found out.
+    """Lets a node probe whether it can call another one. The two also exchange their reports about links.
     """
 
     def Probe(self, request, context):
@@ -69,7 +69,7 @@ def add_LinkServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class LinkService(object):
-    """Lets a node find out whether it can call another one. Both tell each other what they have found out.
+    """Lets a node probe whether it can call another one. The two also exchange their reports about links.
     """
 
     @staticmethod

@@ -27,7 +27,7 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class LinkServiceStub:
-    """Lets a node find out whether it can call another one. Both tell each other what they have found out."""
+    """Lets a node probe whether it can call another one. The two also exchange their reports about links."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -37,13 +37,13 @@ class LinkServiceStub:
 
 @_typing.type_check_only
 class LinkServiceAsyncStub(LinkServiceStub):
-    """Lets a node find out whether it can call another one. Both tell each other what they have found out."""
+    """Lets a node probe whether it can call another one. The two also exchange their reports about links."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Probe: _aio.UnaryUnaryMultiCallable[_links_pb2.ProbeRequest, _links_pb2.ProbeResponse]  # type: ignore[assignment]
 
 class LinkServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Lets a node find out whether it can call another one. Both tell each other what they have found out."""
+    """Lets a node probe whether it can call another one. The two also exchange their reports about links."""
 
     @_abc_1.abstractmethod
     def Probe(

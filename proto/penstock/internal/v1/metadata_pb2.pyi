@@ -30,7 +30,7 @@ class _SchemaModeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_SchemaMode
     SCHEMA_MODE_READ_WRITE: _SchemaMode.ValueType  # 1
     SCHEMA_MODE_READ_ONLY: _SchemaMode.ValueType  # 2
     SCHEMA_MODE_IMPORT: _SchemaMode.ValueType  # 3
-    """who registers a schema chooses its id and version"""
+    """the caller chooses a new schema's id and version"""
 
 class SchemaMode(_SchemaMode, metaclass=_SchemaModeEnumTypeWrapper): ...
 
@@ -38,7 +38,7 @@ SCHEMA_MODE_UNSPECIFIED: SchemaMode.ValueType  # 0
 SCHEMA_MODE_READ_WRITE: SchemaMode.ValueType  # 1
 SCHEMA_MODE_READ_ONLY: SchemaMode.ValueType  # 2
 SCHEMA_MODE_IMPORT: SchemaMode.ValueType  # 3
-"""who registers a schema chooses its id and version"""
+"""the caller chooses a new schema's id and version"""
 Global___SchemaMode: _TypeAlias = SchemaMode  # noqa: Y015
 
 class _Refusal:
@@ -58,21 +58,21 @@ class _RefusalEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Refusal.Value
     REFUSAL_UNKNOWN_PARTITION: _Refusal.ValueType  # 6
     REFUSAL_TOPIC_EXISTS: _Refusal.ValueType  # 7
     REFUSAL_REQUEST_REUSED: _Refusal.ValueType  # 8
-    """the request_id made another topic"""
+    """the request_id has already created another topic"""
     REFUSAL_STALE: _Refusal.ValueType  # 9
-    """decided on an image that is no longer present: decide again"""
+    """based on outdated metadata: the sender must decide again"""
     REFUSAL_NOT_LEADER: _Refusal.ValueType  # 10
-    """or in another leader epoch"""
+    """the sender does not lead, or not in that leader epoch"""
     REFUSAL_INELIGIBLE_MEMBER: _Refusal.ValueType  # 11
     """a member is fenced, or has registered again since its fetch: final for that fetch"""
     REFUSAL_INVALID: _Refusal.ValueType  # 12
     """it would break an invariant"""
     REFUSAL_NOT_COORDINATOR: _Refusal.ValueType  # 13
-    """of the group, or in another leader epoch (rule 31)"""
+    """the sender does not coordinate the group in that epoch (rule 31)"""
     REFUSAL_LIMIT: _Refusal.ValueType  # 14
     """of groups, or of the members or partitions of one; of the schema registry; of users, ACLs or quotas"""
     REFUSAL_SCHEMA_IN_USE: _Refusal.ValueType  # 15
-    """others refer to it"""
+    """other schemas refer to it"""
     REFUSAL_NAME_TAKEN: _Refusal.ValueType  # 16
     """groups and queues share their names"""
 
@@ -90,21 +90,21 @@ REFUSAL_UNKNOWN_TOPIC: Refusal.ValueType  # 5
 REFUSAL_UNKNOWN_PARTITION: Refusal.ValueType  # 6
 REFUSAL_TOPIC_EXISTS: Refusal.ValueType  # 7
 REFUSAL_REQUEST_REUSED: Refusal.ValueType  # 8
-"""the request_id made another topic"""
+"""the request_id has already created another topic"""
 REFUSAL_STALE: Refusal.ValueType  # 9
-"""decided on an image that is no longer present: decide again"""
+"""based on outdated metadata: the sender must decide again"""
 REFUSAL_NOT_LEADER: Refusal.ValueType  # 10
-"""or in another leader epoch"""
+"""the sender does not lead, or not in that leader epoch"""
 REFUSAL_INELIGIBLE_MEMBER: Refusal.ValueType  # 11
 """a member is fenced, or has registered again since its fetch: final for that fetch"""
 REFUSAL_INVALID: Refusal.ValueType  # 12
 """it would break an invariant"""
 REFUSAL_NOT_COORDINATOR: Refusal.ValueType  # 13
-"""of the group, or in another leader epoch (rule 31)"""
+"""the sender does not coordinate the group in that epoch (rule 31)"""
 REFUSAL_LIMIT: Refusal.ValueType  # 14
 """of groups, or of the members or partitions of one; of the schema registry; of users, ACLs or quotas"""
 REFUSAL_SCHEMA_IN_USE: Refusal.ValueType  # 15
-"""others refer to it"""
+"""other schemas refer to it"""
 REFUSAL_NAME_TAKEN: Refusal.ValueType  # 16
 """groups and queues share their names"""
 Global___Refusal: _TypeAlias = Refusal  # noqa: Y015
@@ -112,7 +112,7 @@ Global___Refusal: _TypeAlias = Refusal  # noqa: Y015
 @_typing.final
 class MetadataCommand(_message.Message):
     """One command of the metadata state machine: an entry of the Raft log. Old journals are replayed after an upgrade, so
-    numbers are never reused and a meaning never changes; what is new has a higher feature_level.
+    numbers are never reused and a meaning never changes. A new kind of command gets a higher feature_level.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -150,8 +150,8 @@ class MetadataCommand(_message.Message):
     SET_COPY_THROTTLE_FIELD_NUMBER: _builtins.int
     SET_TIERS_FIELD_NUMBER: _builtins.int
     feature_level: _builtins.int
-    """The feature level that a cluster must have reached for this command. Above the cluster's: refused. Above what the
-    software knows: it stops.
+    """The feature level that this command needs. If it is above the cluster's level, the command is refused. If it is
+    above what this version supports, the node stops.
     """
     @_builtins.property
     def genesis(self) -> Global___Genesis: ...
@@ -239,7 +239,7 @@ class MetadataCommand(_message.Message):
 
     @_builtins.property
     def reserve_restart(self) -> Global___ReserveRestart:
-        """see there"""
+        """see ReserveRestart for its level"""
 
     @_builtins.property
     def set_copy_throttle(self) -> Global___SetCopyThrottle:
@@ -325,7 +325,7 @@ Global___Genesis: _TypeAlias = Genesis  # noqa: Y015
 
 @_typing.final
 class IdentifyCluster(_message.Message):
-    """A cluster that was founded without a UUID gets one. Possible only once."""
+    """Gives a UUID to a cluster that was founded without one. It succeeds only once."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -387,7 +387,9 @@ Global___NodeAddress: _TypeAlias = NodeAddress  # noqa: Y015
 
 @_typing.final
 class NodeListener(_message.Message):
-    """What a node advertises to the clients of one named listener. An absent address: it does not serve that protocol there."""
+    """The addresses that a node advertises on one named listener. An address is absent if that protocol is not served
+    there.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -450,12 +452,14 @@ class Registration(_message.Message):
     clean: _builtins.bool
     """Every start since the last answered registration ended with all its appends durable (rule 9)."""
     may_vote: _builtins.bool
-    """Its journal was founding, or admitted since: it casts votes when the node is a voter (rule 27)."""
+    """Whether its journal is a founding one or was admitted since. Only then does it vote as a voter (rule 27)."""
     machine: _builtins.str
     """empty: it names none. Ignored below feature level 12"""
     @_builtins.property
     def start_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """All start ids since the last answered registration, that one's included, the present one last (rule 27)."""
+        """All start ids since the last answered registration, including the one of that registration. The current one is last
+        (rule 27).
+        """
 
     @_builtins.property
     def client_address(self) -> Global___NodeAddress: ...
@@ -467,7 +471,7 @@ class Registration(_message.Message):
 
     @_builtins.property
     def open_listeners(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """What other machines can reach without TLS or without access control, in words."""
+        """Descriptions of the listeners that other machines can reach without TLS or without access control."""
 
     @_builtins.property
     def listeners(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeListener]:
@@ -504,7 +508,7 @@ Global___Registration: _TypeAlias = Registration  # noqa: Y015
 
 @_typing.final
 class RegisterNode(_message.Message):
-    """The node gets this command's index as its node_epoch."""
+    """Registers a node. The index of this command becomes its node_epoch."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -512,7 +516,7 @@ class RegisterNode(_message.Message):
     PREVIOUS_NODE_EPOCH_FIELD_NUMBER: _builtins.int
     VOTER_FIELD_NUMBER: _builtins.int
     previous_node_epoch: _builtins.int
-    """The node_epoch that the controller saw, 0 for none: a repeated command is refused."""
+    """The node_epoch that the controller saw, or 0. This makes a repeated command fail."""
     voter: _builtins.bool
     """Whether the Raft configuration names the node as a voter."""
     @_builtins.property
@@ -534,7 +538,7 @@ Global___RegisterNode: _TypeAlias = RegisterNode  # noqa: Y015
 
 @_typing.final
 class FenceNode(_message.Message):
-    """Out of every ISR, and without its leaderships, until it registers again."""
+    """Removes a node from every ISR and from its leaderships, until it registers again."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -558,7 +562,7 @@ Global___FenceNode: _TypeAlias = FenceNode  # noqa: Y015
 
 @_typing.final
 class DrainNode(_message.Message):
-    """The node is about to stop: it gets no leadership."""
+    """Marks a node that is about to stop, so that it gets no more leaderships."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -582,7 +586,7 @@ Global___DrainNode: _TypeAlias = DrainNode  # noqa: Y015
 
 @_typing.final
 class RemoveNode(_message.Message):
-    """The cluster forgets the node: it is fenced, no voter, and has no replicas. If it registers again, it is a new node."""
+    """Unregisters a node. It must be fenced, not be a voter, and have no replicas. If it registers again, it is a new node."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -606,8 +610,8 @@ Global___RemoveNode: _TypeAlias = RemoveNode  # noqa: Y015
 
 @_typing.final
 class NoteStoreState(_message.Message):
-    """How full the node's store is. FULL: it leaves each ISR that another member can keep up, and what it led there has no
-    leader; it joins none until it is full no more.
+    """Records how full a node's store is. A FULL node leaves each ISR that has another member, and the partitions that it
+    led there become leaderless. It joins no ISR until it has room again.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -636,7 +640,7 @@ Global___NoteStoreState: _TypeAlias = NoteStoreState  # noqa: Y015
 
 @_typing.final
 class AdmitVoter(_message.Message):
-    """What the Raft configuration says of a node."""
+    """Records whether the Raft configuration names a node as a voter."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -646,7 +650,7 @@ class AdmitVoter(_message.Message):
     node_id: _builtins.int
     voter: _builtins.bool
     journal_id: _builtins.bytes
-    """the journal that may vote from now on; empty where it is no voter"""
+    """the journal that may vote from now on; empty for a non-voter"""
     def __init__(
         self,
         *,
@@ -664,8 +668,8 @@ Global___AdmitVoter: _TypeAlias = AdmitVoter  # noqa: Y015
 
 @_typing.final
 class ChangeVoters(_message.Message):
-    """An operator wants the node to be a voter, or not. The controller changes the Raft configuration, and AdmitVoter says
-    when that is done. One node at a time.
+    """An operator's request that a node becomes a voter, or stops being one. The controller changes the Raft configuration,
+    and AdmitVoter records when that is done. Only one node changes at a time.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -690,8 +694,9 @@ Global___ChangeVoters: _TypeAlias = ChangeVoters  # noqa: Y015
 
 @_typing.final
 class ReserveRestart(_message.Message):
-    """Replaces the reservation of `restart-check`. It says feature level 16, so older versions refuse it and go on. Those
-    that know it apply it at every level. Their metadata may differ in this, so no other command may depend on it.
+    """Replaces the reservation of `restart-check`. It is marked with feature level 16, so older versions refuse it and keep
+    running. Newer versions apply it at every level. So the nodes' metadata may differ in this, and no other command may
+    depend on it.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -719,7 +724,7 @@ Global___ReserveRestart: _TypeAlias = ReserveRestart  # noqa: Y015
 
 @_typing.final
 class NodeStart(_message.Message):
-    """A node, and the process that it had when it was told that it may go offline."""
+    """A node, and the process that it was running when it was allowed to go offline."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -831,7 +836,7 @@ class StoredTopicConfig(_message.Message):
     """penstock.v1.TimestampType"""
     unclean_leader_election: _builtins.bool
     delete_retention_ms: _builtins.int
-    """All of these: feature level 3; absent: the default."""
+    """The following settings need feature level 3. If one is absent, it has its default."""
     min_compaction_lag_ms: _builtins.int
     max_compaction_lag_ms: _builtins.int
     """absent: none"""
@@ -840,7 +845,7 @@ class StoredTopicConfig(_message.Message):
     """absent: none"""
     timestamp_after_max_ms: _builtins.int
     key_schema_validation: _builtins.bool
-    """These: feature level 7."""
+    """The following settings need feature level 7."""
     value_schema_validation: _builtins.bool
     restoring: _builtins.str
     """Feature level 9.
@@ -1000,7 +1005,7 @@ class CreateTopic(_message.Message):
     name: _builtins.str
     internal: _builtins.bool
     request_id: _builtins.str
-    """remembered, where there is one"""
+    """remembered if it is set"""
     @_builtins.property
     def config(self) -> Global___StoredTopicConfig: ...
     @_builtins.property
@@ -1035,7 +1040,7 @@ class AlterTopicConfig(_message.Message):
     """that the controller saw"""
     @_builtins.property
     def config(self) -> Global___StoredTopicConfig:
-        """the whole"""
+        """all settings, not only the changed ones"""
 
     def __init__(
         self,
@@ -1126,8 +1131,8 @@ Global___NodeEpoch: _TypeAlias = NodeEpoch  # noqa: Y015
 
 @_typing.final
 class SetTiers(_message.Message):
-    """Changes asked for by leaders; each succeeds or fails by itself.
-    Replaces the pointers of tiers. Each change has its own result.
+    """Replaces the pointers of tiers, at the request of their leaders. Each change succeeds or fails by itself, and has its
+    own result.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -1158,7 +1163,7 @@ class TierChange(_message.Message):
     leader_epoch: _builtins.int
     """of the leader that asks"""
     config_epoch: _builtins.int
-    """of the settings by which it has decided"""
+    """of the topic settings on which the decision is based"""
     @_builtins.property
     def tier(self) -> _backup_service_pb2.TierPointer:
         """with the version of the pointer that it replaces; 0: there is none"""
@@ -1219,11 +1224,11 @@ class IsrChange(_message.Message):
     def isr(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
     def node_epochs(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeEpoch]:
-        """of the fetches that earned each added member its place (rule 7)"""
+        """of the fetches that qualified the added members (rule 7)"""
 
     @_builtins.property
     def lost(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """removed members that lack what they had: not into the ELR (rule 27)"""
+        """removed members that lost records, so not for the ELR (rule 27)"""
 
     def __init__(
         self,
@@ -1289,7 +1294,7 @@ class Election(_message.Message):
     """the leader may lack acknowledged records"""
     @_builtins.property
     def isr(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """of the members before, and the leader"""
+        """a subset of the former ISR, plus the leader"""
 
     def __init__(
         self,
@@ -1365,7 +1370,7 @@ Global___ReplicasChange: _TypeAlias = ReplicasChange  # noqa: Y015
 
 @_typing.final
 class ReassignPartitions(_message.Message):
-    """Begins reassignments, changes what they lead to, or turns them back; each succeeds or fails by itself."""
+    """Starts reassignments, changes their targets, or cancels them. Each succeeds or fails by itself."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1440,7 +1445,7 @@ Global___CompleteReassignments: _TypeAlias = CompleteReassignments  # noqa: Y015
 
 @_typing.final
 class ReassignmentCompletion(_message.Message):
-    """The target becomes the replicas; who is not in it leaves the ISR."""
+    """The target becomes the set of replicas. Replicas outside it leave the ISR."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1453,7 +1458,7 @@ class ReassignmentCompletion(_message.Message):
     partition: _builtins.int
     partition_epoch: _builtins.int
     leader: _builtins.int
-    """absent: the present one leads on"""
+    """absent: the leader stays the same"""
     leader_node_epoch: _builtins.int
     """to which the new leader epoch is granted (rule 26)"""
     def __init__(
@@ -1518,8 +1523,8 @@ Global___AlterGroups: _TypeAlias = AlterGroups  # noqa: Y015
 
 @_typing.final
 class GroupChange(_message.Message):
-    """What differs in a group from then on. Refused unless `coordinator` leads the group's partition of __offsets in
-    `leader_epoch` (rule 31), and the group is the one it was decided on.
+    """A change of one group. It is refused unless `coordinator` leads the group's partition of __offsets in `leader_epoch`
+    (rule 31), and the group still has `group_epoch`.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -1542,7 +1547,7 @@ class GroupChange(_message.Message):
     group_epoch: _builtins.int
     """of the group that the coordinator saw; 0: there was none"""
     delete: _builtins.bool
-    """the group goes; it must have no members"""
+    """deletes the group, which must have no members"""
     generation: _builtins.int
     assignor: _builtins.int
     """penstock.v1.Assignor"""
@@ -1552,7 +1557,7 @@ class GroupChange(_message.Message):
     """coordinator's clock"""
     @_builtins.property
     def put(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupMemberRecord]:
-        """new members, and what changed members are now"""
+        """new members, and the new state of changed ones"""
 
     @_builtins.property
     def removed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1661,11 +1666,11 @@ class GroupMemberRecord(_message.Message):
 
     @_builtins.property
     def owned(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupShareRecord]:
-        """what it may read, until it has given it up; by topic_id"""
+        """the partitions it may read until it releases them; by topic_id"""
 
     @_builtins.property
     def target(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupShareRecord]:
-        """what it is to have; by topic_id"""
+        """the partitions it should get; by topic_id"""
 
     def __init__(
         self,
@@ -1708,7 +1713,7 @@ class GroupShareRecord(_message.Message):
 
     @_builtins.property
     def granted_generations(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Of what is owned: the generation in which the member got each of them. Of a target: empty."""
+        """For owned partitions, the generation in which the member got each of them. It is empty in a target."""
 
     def __init__(
         self,
@@ -1854,7 +1859,7 @@ Global___StoredReference: _TypeAlias = StoredReference  # noqa: Y015
 
 @_typing.final
 class DeleteSchemas(_message.Message):
-    """Deletes versions of a subject. One that is deleted already, or whose schema is another one by now, stays as it is."""
+    """Deletes versions of a subject. A version that is already deleted, or has another schema by now, is left unchanged."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1932,7 +1937,7 @@ Global___ConfigureSchemas: _TypeAlias = ConfigureSchemas  # noqa: Y015
 
 @_typing.final
 class SchemaMirrorChange(_message.Message):
-    """What a mirror changes of the schema registry as a whole."""
+    """A mirror's changes to the schema registry as a whole."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1942,7 +1947,7 @@ class SchemaMirrorChange(_message.Message):
     RELEASE_FIELD_NUMBER: _builtins.int
     LOCK_AGAIN_FIELD_NUMBER: _builtins.int
     lock: _builtins.bool
-    """unless it was released, and the source's release_epoch is not above its own"""
+    """a released registry locks only if the source's release_epoch is higher"""
     release_epoch: _builtins.int
     """of the source"""
     last_schema_id: _builtins.int
@@ -2049,11 +2054,11 @@ class SubjectRecord(_message.Message):
 
     @_builtins.property
     def deleted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """those of the versions that are deleted, but not for good"""
+        """the versions that are soft-deleted"""
 
     @_builtins.property
     def copied(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """those of the versions that a mirror has added, ascending"""
+        """the versions that a mirror has added, ascending"""
 
     def __init__(
         self,
@@ -2078,7 +2083,7 @@ Global___SubjectRecord: _TypeAlias = SubjectRecord  # noqa: Y015
 
 @_typing.final
 class AlterUsers(_message.Message):
-    """Changes users: all that it names, or none. It says what is there afterwards, so it may be repeated."""
+    """Changes users atomically. It states the resulting values, so it is idempotent."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2104,7 +2109,7 @@ Global___AlterUsers: _TypeAlias = AlterUsers  # noqa: Y015
 
 @_typing.final
 class UserChange(_message.Message):
-    """A user that does not exist is created."""
+    """A change of one user, which is created if it does not exist."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2118,7 +2123,7 @@ class UserChange(_message.Message):
     ROLES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     delete: _builtins.bool
-    """the user goes, with its credentials; ACLs that name it stay"""
+    """deletes the user and its credentials, but not its ACLs"""
     administrator: _builtins.bool
     @_builtins.property
     def put_scram(self) -> _containers.RepeatedCompositeFieldContainer[Global___ScramRecord]:
@@ -2182,7 +2187,7 @@ Global___RoleNames: _TypeAlias = RoleNames  # noqa: Y015
 
 @_typing.final
 class ScramRecord(_message.Message):
-    """What proves a password, without saying it (RFC 5802)."""
+    """The data that verifies a password without revealing it (RFC 5802)."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2386,9 +2391,7 @@ Global___UserRecord: _TypeAlias = UserRecord  # noqa: Y015
 
 @_typing.final
 class AlterQuotas(_message.Message):
-    """Changes limits of users and clients: all that it names, or none. It says what is there afterwards, so it may be
-    repeated.
-    """
+    """Changes quotas atomically. It states the resulting values, so it is idempotent."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2440,7 +2443,9 @@ Global___QuotaChange: _TypeAlias = QuotaChange  # noqa: Y015
 
 @_typing.final
 class QuotaEntityRecord(_message.Message):
-    """Whose limits they are. Absent: it does not matter. Empty: each one that has no limits of its own."""
+    """The entity that a quota applies to. An absent field is not part of the entity. An empty one is the default, for each
+    name without a quota of its own.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2549,7 +2554,7 @@ Global___QuotaTableRecord: _TypeAlias = QuotaTableRecord  # noqa: Y015
 
 @_typing.final
 class AlterQueue(_message.Message):
-    """Creates, changes or deletes a queue. Refused unless the queue is the one that it was decided on."""
+    """Creates, changes or deletes a queue. It is refused unless the queue still has `queue_epoch`."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2563,7 +2568,7 @@ class AlterQueue(_message.Message):
     delete: _builtins.bool
     @_builtins.property
     def settings(self) -> Global___StoredQueueSettings:
-        """the whole"""
+        """all settings, not only the changed ones"""
 
     def __init__(
         self,
@@ -2599,7 +2604,7 @@ class StoredQueueSettings(_message.Message):
     max_deliveries: _builtins.int
     dead_letter_topic: _builtins.str
     dead_letter_user: _builtins.str
-    """who has set that, and from which address"""
+    """the user who set the dead-letter topic, and from which address"""
     dead_letter_host: _builtins.str
     ordered: _builtins.bool
     start: _builtins.int
@@ -2689,7 +2694,7 @@ Global___QueueRecord: _TypeAlias = QueueRecord  # noqa: Y015
 
 @_typing.final
 class MetadataResult(_message.Message):
-    """What `apply` answers."""
+    """The result of applying a command."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2707,9 +2712,9 @@ class MetadataResult(_message.Message):
     topic_id: _builtins.bytes
     """CreateTopic: the topic made, now or by the earlier call with the same request_id"""
     repeated_request: _builtins.bool
-    """CreateTopic: it was an earlier call"""
+    """CreateTopic: an earlier call created it"""
     kept_places: _builtins.bool
-    """RegisterNode: ISR and ELR places were kept"""
+    """RegisterNode: the node stays in its ISRs and ELRs"""
     first_producer_id: _builtins.int
     """AllocateProducerIds"""
     schema_id: _builtins.int

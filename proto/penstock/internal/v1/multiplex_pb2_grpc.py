@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class MultiplexServiceStub(object):
-    """Unary calls between two nodes on one stream, for calls of which more may wait than a connection has streams.
+    """Multiplexes unary calls between two nodes on one stream, so that more of them can wait than a connection has
+    streams.
     """
 
     def __init__(self, channel):
@@ -43,7 +44,8 @@ class MultiplexServiceStub(object):
 
 
 class MultiplexServiceServicer(object):
-    """Unary calls between two nodes on one stream, for calls of which more may wait than a connection has streams.
+    """Multiplexes unary calls between two nodes on one stream, so that more of them can wait than a connection has
+    streams.
     """
 
     def Multiplex(self, request_iterator, context):
@@ -69,7 +71,8 @@ def add_MultiplexServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class MultiplexService(object):
-    """Unary calls between two nodes on one stream, for calls of which more may wait than a connection has streams.
+    """Multiplexes unary calls between two nodes on one stream, so that more of them can wait than a connection has
+    streams.
     """
 
     @staticmethod

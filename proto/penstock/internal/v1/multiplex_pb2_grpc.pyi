@@ -27,7 +27,9 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class MultiplexServiceStub:
-    """Unary calls between two nodes on one stream, for calls of which more may wait than a connection has streams."""
+    """Multiplexes unary calls between two nodes on one stream, so that more of them can wait than a connection has
+    streams.
+    """
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -37,13 +39,17 @@ class MultiplexServiceStub:
 
 @_typing.type_check_only
 class MultiplexServiceAsyncStub(MultiplexServiceStub):
-    """Unary calls between two nodes on one stream, for calls of which more may wait than a connection has streams."""
+    """Multiplexes unary calls between two nodes on one stream, so that more of them can wait than a connection has
+    streams.
+    """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Multiplex: _aio.StreamStreamMultiCallable[_multiplex_pb2.MultiplexRequest, _multiplex_pb2.MultiplexResponse]  # type: ignore[assignment]
 
 class MultiplexServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Unary calls between two nodes on one stream, for calls of which more may wait than a connection has streams."""
+    """Multiplexes unary calls between two nodes on one stream, so that more of them can wait than a connection has
+    streams.
+    """
 
     @_abc_1.abstractmethod
     def Multiplex(

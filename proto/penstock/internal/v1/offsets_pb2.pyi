@@ -33,7 +33,7 @@ class _CommitOriginEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_CommitOr
     """copied when the group moved"""
 
 class CommitOrigin(_CommitOrigin, metaclass=_CommitOriginEnumTypeWrapper):
-    """What a mirror may replace (rule 66)."""
+    """Where a committed offset came from. This decides whether a mirror may replace it (rule 66)."""
 
 COMMIT_ORIGIN_UNSPECIFIED: CommitOrigin.ValueType  # 0
 """a consumer or an operator has committed it in this cluster"""
@@ -272,7 +272,7 @@ class StagedValue(_message.Message):
     UPDATED_MS_FIELD_NUMBER: _builtins.int
     producer_epoch: _builtins.int
     ended: _builtins.bool
-    """the transaction of this epoch has ended here; nothing of it or below is staged any more"""
+    """the transaction of this epoch has ended; no epoch up to it may stage offsets"""
     updated_ms: _builtins.int
     @_builtins.property
     def offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___StagedOffset]:
@@ -322,7 +322,7 @@ Global___StagedOffset: _TypeAlias = StagedOffset  # noqa: Y015
 
 @_typing.final
 class OpaqueKey(_message.Message):
-    """A group whose members assign the work themselves."""
+    """The key of a classic group with client-side assignment."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -396,7 +396,7 @@ class OpaqueMember(_message.Message):
     session_timeout_ms: _builtins.int
     rebalance_timeout_ms: _builtins.int
     metadata: _builtins.bytes
-    """what it says about itself in the protocol"""
+    """the member's metadata for the chosen protocol"""
     assignment: _builtins.bytes
     def __init__(
         self,
@@ -420,7 +420,9 @@ Global___OpaqueMember: _TypeAlias = OpaqueMember  # noqa: Y015
 
 @_typing.final
 class MirrorKey(_message.Message):
-    """A mirrored partition. All are in one partition of __offsets, and belong to no group."""
+    """The key of a mirrored partition's state. All such records are in one partition of __offsets, and
+    belong to no group.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -33,7 +33,7 @@ class QueueCall(_message.Message):
     METADATA_VERSION_FIELD_NUMBER: _builtins.int
     REQUEST_FIELD_NUMBER: _builtins.int
     metadata_version: _builtins.int
-    """of the caller: the coordinator waits until it has it"""
+    """the caller's version, which the coordinator waits for"""
     request: _builtins.bytes
     def __init__(
         self,
@@ -286,7 +286,7 @@ Global___AttachTopicsRequest: _TypeAlias = AttachTopicsRequest  # noqa: Y015
 
 @_typing.final
 class QueueReadRequest(_message.Message):
-    """Asks a partition's leader for committed batches, or for news of the log's start and end."""
+    """Asks a partition's leader for committed batches, or for changes of the log's start and end."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -312,17 +312,19 @@ class QueueReadRequest(_message.Message):
     max_bytes: _builtins.int
     """0: no batches"""
     wait_ms: _builtins.int
-    """The answer waits so long until the log start is above `known_start`, or its end is not `known_end`."""
+    """The leader waits at most this long for the log start to pass `known_start`, or for the end to
+    differ from `known_end`.
+    """
     known_start: _builtins.int
     known_end: _builtins.int
     peek: _builtins.bool
-    """no batches, but the append time of the first"""
+    """return no batches, only the append time of the first one"""
     is_strict: _builtins.bool
-    """no batch that is larger than max_bytes"""
+    """never return a batch that is larger than max_bytes"""
     while_restoring: _builtins.bool
     """also if the topic is being restored, and so may not be complete"""
     asks_again: _builtins.bool
-    """the answer does not wait for records of the tier, and has no batches until they are loaded"""
+    """return no batches instead of waiting until the tier's are loaded"""
     def __init__(
         self,
         *,
@@ -388,7 +390,9 @@ Global___QueueReadResponse: _TypeAlias = QueueReadResponse  # noqa: Y015
 
 @_typing.final
 class QueueHolds(_message.Message):
-    """Asks from which offsets on a queue needs the records of topics. It is also the answer."""
+    """Asks from which offsets on a queue still needs the records of its topics. The response is the
+    same message.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -398,7 +402,7 @@ class QueueHolds(_message.Message):
     HOLDS_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
     committed: _builtins.bool
-    """a step answers, so the open jobs are those of the committed state"""
+    """answer through a step, so that the state is a committed one"""
     @_builtins.property
     def topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -463,7 +467,7 @@ class QueueLogRecord(_message.Message):
     METADATA_VERSION_FIELD_NUMBER: _builtins.int
     QUEUES_FIELD_NUMBER: _builtins.int
     metadata_version: _builtins.int
-    """it has all queues and topics that are named. What it lacks later was deleted."""
+    """includes all queues and topics named here; if a later one lacks them, they were deleted"""
     @_builtins.property
     def queues(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueueLogChange]: ...
     def __init__(
@@ -513,7 +517,7 @@ Global___QueueLogChange: _TypeAlias = QueueLogChange  # noqa: Y015
 
 @_typing.final
 class QueueLogTopic(_message.Message):
-    """A topic that the queue has met. It stays when the topic is deleted."""
+    """A topic that the queue has read. The entry stays when the topic is deleted."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

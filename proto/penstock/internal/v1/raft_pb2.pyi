@@ -56,11 +56,11 @@ class ExchangeRequest(_message.Message):
     QUESTION_FIELD_NUMBER: _builtins.int
     ANSWER_FIELD_NUMBER: _builtins.int
     logged_uuid: _builtins.str
-    """The UUID that an IdentifyCluster in the sender's log gives, applied or not, unless its hello has said it."""
+    """The UUID in an IdentifyCluster command in the sender's log, applied or not. It is left out if the hello had it."""
     question: _builtins.int
-    """the receiver is to repeat it, which shows that it lives; 0: none"""
+    """a challenge that the receiver echoes to prove that it lives; 0: none"""
     answer: _builtins.int
-    """the last question that the sender has read on this stream"""
+    """the last challenge that the sender has read on this stream"""
     @_builtins.property
     def hello(self) -> Global___RaftHello:
         """in the first request, and only there"""
@@ -178,7 +178,7 @@ Global___RaftHello: _TypeAlias = RaftHello  # noqa: Y015
 
 @_typing.final
 class Addressee(_message.Message):
-    """Whom a call on the peer listener is for, in its metadata "penstock-addressee-bin"."""
+    """The node that a call on the peer listener is meant for. It is sent in the call's metadata "penstock-addressee-bin"."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -192,7 +192,7 @@ class Addressee(_message.Message):
     node_id: _builtins.int
     @_builtins.property
     def journal_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """While cluster_uuid is "upgraded:": of the journals of the cluster's nodes that the caller knows, at most 64."""
+        """While cluster_uuid is "upgraded:", the journal ids of the cluster's nodes that the caller knows, at most 64."""
 
     def __init__(
         self,
@@ -318,7 +318,7 @@ Global___VoteGranted: _TypeAlias = VoteGranted  # noqa: Y015
 
 @_typing.final
 class RequestPreVote(_message.Message):
-    """Would you vote for me in the term after `term`? Changes nothing at the one asked."""
+    """Asks whether the receiver would vote for the sender in the term after `term`. It changes no state at the receiver."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -395,7 +395,9 @@ class AppendEntries(_message.Message):
     previous_term: _builtins.int
     commit_index: _builtins.int
     acknowledged_by: _builtins.bytes
-    """Present if the receiver is a voter that has acknowledged previous_index in this term: its journal, as in RequestVote."""
+    """Set if the receiver is a voter that has acknowledged previous_index in this term. It is the receiver's journal id,
+    as in RequestVote.
+    """
     @_builtins.property
     def entries(self) -> _containers.RepeatedCompositeFieldContainer[Global___RaftEntry]:
         """at previous_index + 1 and following"""
@@ -444,7 +446,9 @@ Global___RaftEntry: _TypeAlias = RaftEntry  # noqa: Y015
 
 @_typing.final
 class SnapshotChunk(_message.Message):
-    """A part of a SnapshotFrame's encoding. Without data it only asks how far the receiver is, and says that the leader lives."""
+    """A part of an encoded SnapshotFrame. A chunk without data only asks how far the receiver is, and serves as a
+    heartbeat.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -466,7 +470,7 @@ class SnapshotChunk(_message.Message):
     data: _builtins.bytes
     data_crc: _builtins.int
     sequence: _builtins.int
-    """echoed; only the answer to the latest one moves the sender on"""
+    """echoed; only the answer to the latest chunk triggers the next"""
     def __init__(
         self,
         *,
@@ -521,7 +525,7 @@ class AppendAnswer(_message.Message):
     IS_OUTDATED_FIELD_NUMBER: _builtins.int
     success: _builtins.bool
     next_index: _builtins.int
-    """success: the log agrees below it; else: send from there"""
+    """on success, the logs match below it; else resend from here"""
     is_outdated: _builtins.bool
     """the sender lacks an entry that it has acknowledged, and ends"""
     def __init__(
@@ -541,7 +545,7 @@ Global___AppendAnswer: _TypeAlias = AppendAnswer  # noqa: Y015
 
 @_typing.final
 class Forward(_message.Message):
-    """A command for the leader, from a node that is not."""
+    """A command that a follower forwards to the leader."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -621,7 +625,7 @@ Global___RaftVoter: _TypeAlias = RaftVoter  # noqa: Y015
 
 @_typing.final
 class RaftMembership(_message.Message):
-    """The voters as of a place in the log."""
+    """The voters at a position in the log."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -726,7 +730,7 @@ Global___SnapshotFrame: _TypeAlias = SnapshotFrame  # noqa: Y015
 
 @_typing.final
 class JournalIdentity(_message.Message):
-    """What a journal keeps once, not per entry."""
+    """The data that a journal stores once, not for each entry."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

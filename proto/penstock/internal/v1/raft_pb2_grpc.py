@@ -47,9 +47,9 @@ class RaftServiceServicer(object):
     """
 
     def Exchange(self, request_iterator, context):
-        """One stream for each directed pair of nodes: the dialer's messages travel in requests, in order, at most once. A new
-        stream of the same process ends the one before. Responses confirm the hello, answer keepalives, and carry the other
-        node's messages when it does not dial this one (an observer's address is in no configuration).
+        """One stream for each directed pair of nodes: the dialing node's messages travel in the requests, in order, at most
+        once. A new stream of the same process ends the one before. Responses confirm the hello, answer keepalives, and
+        carry the other node's messages when it does not dial this one (an observer's address is in no configuration).
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -34,9 +34,9 @@ class RaftServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> RaftServiceAsyncStub: ...
     Exchange: _grpc.StreamStreamMultiCallable[_raft_pb2.ExchangeRequest, _raft_pb2.ExchangeResponse]
-    """One stream for each directed pair of nodes: the dialer's messages travel in requests, in order, at most once. A new
-    stream of the same process ends the one before. Responses confirm the hello, answer keepalives, and carry the other
-    node's messages when it does not dial this one (an observer's address is in no configuration).
+    """One stream for each directed pair of nodes: the dialing node's messages travel in the requests, in order, at most
+    once. A new stream of the same process ends the one before. Responses confirm the hello, answer keepalives, and
+    carry the other node's messages when it does not dial this one (an observer's address is in no configuration).
     """
 
 @_typing.type_check_only
@@ -45,9 +45,9 @@ class RaftServiceAsyncStub(RaftServiceStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Exchange: _aio.StreamStreamMultiCallable[_raft_pb2.ExchangeRequest, _raft_pb2.ExchangeResponse]  # type: ignore[assignment]
-    """One stream for each directed pair of nodes: the dialer's messages travel in requests, in order, at most once. A new
-    stream of the same process ends the one before. Responses confirm the hello, answer keepalives, and carry the other
-    node's messages when it does not dial this one (an observer's address is in no configuration).
+    """One stream for each directed pair of nodes: the dialing node's messages travel in the requests, in order, at most
+    once. A new stream of the same process ends the one before. Responses confirm the hello, answer keepalives, and
+    carry the other node's messages when it does not dial this one (an observer's address is in no configuration).
     """
 
 class RaftServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -59,9 +59,9 @@ class RaftServiceServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_raft_pb2.ExchangeRequest],
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_raft_pb2.ExchangeResponse], _abc.AsyncIterator[_raft_pb2.ExchangeResponse]]:
-        """One stream for each directed pair of nodes: the dialer's messages travel in requests, in order, at most once. A new
-        stream of the same process ends the one before. Responses confirm the hello, answer keepalives, and carry the other
-        node's messages when it does not dial this one (an observer's address is in no configuration).
+        """One stream for each directed pair of nodes: the dialing node's messages travel in the requests, in order, at most
+        once. A new stream of the same process ends the one before. Responses confirm the hello, answer keepalives, and
+        carry the other node's messages when it does not dial this one (an observer's address is in no configuration).
         """
 
 def add_RaftServiceServicer_to_server(servicer: RaftServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -34,7 +34,7 @@ class ReadRangeRequest(_message.Message):
     start_offset: _builtins.int
     end_offset: _builtins.int
     only_checks: _builtins.bool
-    """the batches are read, and not sent"""
+    """read the batches to check them, but do not send them"""
     tombstones_below: _builtins.int
     """of the caller. A log that is not compacted so far is compacted soon (rule 74)"""
     def __init__(

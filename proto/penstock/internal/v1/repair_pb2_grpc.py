@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class RepairServiceStub(object):
-    """Lets a replica with damaged batches read them from another one, whether that leads or not (rule 73).
+    """Lets a replica read its damaged batches from another replica, leader or follower (rule 73).
     """
 
     def __init__(self, channel):
@@ -43,7 +43,7 @@ class RepairServiceStub(object):
 
 
 class RepairServiceServicer(object):
-    """Lets a replica with damaged batches read them from another one, whether that leads or not (rule 73).
+    """Lets a replica read its damaged batches from another replica, leader or follower (rule 73).
     """
 
     def ReadRange(self, request, context):
@@ -69,7 +69,7 @@ def add_RepairServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class RepairService(object):
-    """Lets a replica with damaged batches read them from another one, whether that leads or not (rule 73).
+    """Lets a replica read its damaged batches from another replica, leader or follower (rule 73).
     """
 
     @staticmethod

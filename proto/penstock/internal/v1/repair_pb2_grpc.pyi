@@ -27,7 +27,7 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class RepairServiceStub:
-    """Lets a replica with damaged batches read them from another one, whether that leads or not (rule 73)."""
+    """Lets a replica read its damaged batches from another replica, leader or follower (rule 73)."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -37,13 +37,13 @@ class RepairServiceStub:
 
 @_typing.type_check_only
 class RepairServiceAsyncStub(RepairServiceStub):
-    """Lets a replica with damaged batches read them from another one, whether that leads or not (rule 73)."""
+    """Lets a replica read its damaged batches from another replica, leader or follower (rule 73)."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     ReadRange: _aio.UnaryUnaryMultiCallable[_repair_pb2.ReadRangeRequest, _repair_pb2.ReadRangeResponse]  # type: ignore[assignment]
 
 class RepairServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Lets a replica with damaged batches read them from another one, whether that leads or not (rule 73)."""
+    """Lets a replica read its damaged batches from another replica, leader or follower (rule 73)."""
 
     @_abc_1.abstractmethod
     def ReadRange(

@@ -28,30 +28,30 @@ class _RefusalReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Refusal
     DESCRIPTOR: _descriptor.EnumDescriptor
     REFUSAL_REASON_UNSPECIFIED: _RefusalReason.ValueType  # 0
     REFUSAL_REASON_NOT_LEADER: _RefusalReason.ValueType  # 1
-    """This node does not lead the partition, or in another epoch; the follower's metadata is old, or this node's is."""
+    """This node does not lead the partition in that epoch. Either the follower's metadata is outdated, or this node's."""
     REFUSAL_REASON_NOT_REPLICA: _RefusalReason.ValueType  # 2
     """The follower is not a replica of the partition as this node knows it."""
     REFUSAL_REASON_UNKNOWN_PARTITION: _RefusalReason.ValueType  # 3
     """This node does not know the partition (yet)."""
     REFUSAL_REASON_SESSION_OVER: _RefusalReason.ValueType  # 4
-    """Nothing more of this slot counts, and nothing more is sent. The follower opens the partition again."""
+    """The slot is closed: later messages in it are ignored, and none are sent. The follower opens the partition again."""
 
 class RefusalReason(_RefusalReason, metaclass=_RefusalReasonEnumTypeWrapper): ...
 
 REFUSAL_REASON_UNSPECIFIED: RefusalReason.ValueType  # 0
 REFUSAL_REASON_NOT_LEADER: RefusalReason.ValueType  # 1
-"""This node does not lead the partition, or in another epoch; the follower's metadata is old, or this node's is."""
+"""This node does not lead the partition in that epoch. Either the follower's metadata is outdated, or this node's."""
 REFUSAL_REASON_NOT_REPLICA: RefusalReason.ValueType  # 2
 """The follower is not a replica of the partition as this node knows it."""
 REFUSAL_REASON_UNKNOWN_PARTITION: RefusalReason.ValueType  # 3
 """This node does not know the partition (yet)."""
 REFUSAL_REASON_SESSION_OVER: RefusalReason.ValueType  # 4
-"""Nothing more of this slot counts, and nothing more is sent. The follower opens the partition again."""
+"""The slot is closed: later messages in it are ignored, and none are sent. The follower opens the partition again."""
 Global___RefusalReason: _TypeAlias = RefusalReason  # noqa: Y015
 
 @_typing.final
 class ReplicateRequest(_message.Message):
-    """Follower to leader. Whatever gathered while the last message was under way is in one."""
+    """A message from the follower to the leader. It combines all that accumulated while the previous one was being sent."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -66,8 +66,8 @@ class ReplicateRequest(_message.Message):
     node_epoch: _builtins.int
     """The follower's registration; every fetch is made under it (rule 7). It never changes within a stream."""
     hot_credit_bytes: _builtins.int
-    """Added to what the leader may send of partitions that are caught up, and of those that are behind (rule 29). The
-    leader sends while the class is above zero; the last batch may overdraw.
+    """More credit for the leader: hot for partitions that are caught up, cold for those that are behind (rule 29). The
+    leader sends while the credit is above zero; the last batch may overdraw it.
     """
     cold_credit_bytes: _builtins.int
     seed_credit: _builtins.int
@@ -117,9 +117,9 @@ class Hello(_message.Message):
     SERVES_CONSUMERS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     node_id: _builtins.int
-    """Who dials."""
+    """The follower that opens the stream."""
     leader_node_id: _builtins.int
-    """Who is meant to be dialled: a wrong address is noticed."""
+    """The node that the follower means to reach, so that a wrong address is noticed."""
     stream_number: _builtins.int
     """Higher than that of every earlier stream of this node_epoch to this leader."""
     serves_consumers: _builtins.bool
@@ -143,10 +143,10 @@ Global___Hello: _TypeAlias = Hello  # noqa: Y015
 
 @_typing.final
 class OpenPartition(_message.Message):
-    """Begins to follow a partition. The slot stands for it in this stream from now on; it is never used again, and a
-    partition that is opened again gets a new one. The leader answers with batches, or with an order to drop records (a
-    divergence or a seed) and a refusal that ends the slot. When the order is carried out, the follower opens the
-    partition again (rule 43).
+    """Begins to follow a partition. The slot is a number that identifies the partition in this stream from now on. It is
+    never reused, and a partition that is opened again gets a new one. The leader answers with batches, or with an order
+    to drop records (a divergence or a seed) and a refusal that ends the slot. When the order is carried out, the
+    follower opens the partition again (rule 43).
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -179,7 +179,7 @@ Global___OpenPartition: _TypeAlias = OpenPartition  # noqa: Y015
 
 @_typing.final
 class FetchPosition(_message.Message):
-    """Where a follower stands. Everything below fetch_offset is durable there (rule 10)."""
+    """A follower's position. Everything below fetch_offset is durable on the follower (rule 10)."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -197,7 +197,7 @@ class FetchPosition(_message.Message):
     log_start_offset: _builtins.int
     """durable"""
     tombstones_below: _builtins.int
-    """its records lack none that a tombstone below this superseded; see PartitionSeed"""
+    """its log has no record that a tombstone below this superseded; see PartitionSeed"""
     accepted_start: _builtins.int
     """the announced_start that it has heard in this session (rule 22)"""
     def __init__(
@@ -245,8 +245,9 @@ Global___FetchPartition: _TypeAlias = FetchPartition  # noqa: Y015
 
 @_typing.final
 class ReplicateResponse(_message.Message):
-    """Leader to follower. Of one message, a receiver performs appends first, then progress, divergences, portions of seeds,
-    seeds, refusals. The refusal that follows an order is in the same message.
+    """A message from the leader to the follower. The follower handles its parts in this order: appends, progress,
+    divergences, portions of seeds, seeds, refusals. The refusal that follows an order to drop records is in the same
+    message.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -317,7 +318,7 @@ Global___Welcome: _TypeAlias = Welcome  # noqa: Y015
 
 @_typing.final
 class PartitionAppend(_message.Message):
-    """Batches in log order, the first at the offset after what the slot was sent before."""
+    """Batches in log order. The first one continues what was sent in this slot before."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -326,7 +327,7 @@ class PartitionAppend(_message.Message):
     BATCHES_FIELD_NUMBER: _builtins.int
     slot: _builtins.int
     cold: _builtins.bool
-    """The credit class they took from."""
+    """Whether the batches used cold credit instead of hot."""
     @_builtins.property
     def batches(self) -> _containers.RepeatedCompositeFieldContainer[_data_pb2.StoredBatch]: ...
     def __init__(
@@ -357,11 +358,11 @@ class PartitionProgress(_message.Message):
     slot: _builtins.int
     high_watermark: _builtins.int
     log_start_offset: _builtins.int
-    """where all logs begin from now on"""
+    """the log start that all replicas now apply"""
     passed_offset: _builtins.int
-    """every replica, in sync or not, has all below it (rule 19); 0: not known"""
+    """every replica, in sync or not, has the records below it (rule 19); 0: not known"""
     announced_start: _builtins.int
-    """where they are to begin when everybody who may lead next has accepted it (rule 22)"""
+    """the next log start, once all possible leaders have accepted it (rule 22)"""
     last_stable_offset: _builtins.int
     """at this high watermark (rule 86). Absent: the leader does not know it yet"""
     def __init__(
@@ -386,8 +387,9 @@ Global___PartitionProgress: _TypeAlias = PartitionProgress  # noqa: Y015
 
 @_typing.final
 class PartitionDivergence(_message.Message):
-    """The logs differ below the fetch offset: the leader's largest epoch not above the asked one, and where it ends there.
-    The follower cuts to the lesser of this end and its own end of that epoch, and opens again (rules 1, 2).
+    """Tells the follower that the logs differ below its fetch offset. It has the leader's highest epoch that is not above
+    the follower's last one, and that epoch's end offset at the leader. The follower truncates to the lower of this end
+    and its own end of that epoch, and opens the partition again (rules 1, 2).
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -428,11 +430,11 @@ class PartitionSeed(_message.Message):
     slot: _builtins.int
     start_offset: _builtins.int
     tombstones_below: _builtins.int
-    """Of the leader's log: compaction may have dropped tombstones below this, but no record is left that one of them
+    """In the leader's log, compaction may have dropped tombstones below this, but no record is left that one of them
     superseded. A follower whose log ends below it, and that has not begun with such a seed, must start anew (rule 19).
     """
     portions: _builtins.int
-    """So many SeedPortions of this slot came before it. Their producers belong to the seed too."""
+    """The number of SeedPortions that were sent before it in this slot. Their producers belong to the seed too."""
     @_builtins.property
     def epochs(self) -> _containers.RepeatedCompositeFieldContainer[Global___EpochStart]: ...
     @_builtins.property
@@ -457,7 +459,7 @@ Global___PartitionSeed: _TypeAlias = PartitionSeed  # noqa: Y015
 
 @_typing.final
 class SeedPortion(_message.Message):
-    """Some producers of the PartitionSeed that follows in this slot. If none follows, they mean nothing."""
+    """Some of the producers of the PartitionSeed that follows in this slot. If no seed follows, they are discarded."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

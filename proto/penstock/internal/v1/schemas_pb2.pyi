@@ -21,7 +21,9 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class SchemaTask(_message.Message):
-    """What a node asks of the process that reads schemas, each message behind its length. One answer for each task."""
+    """A task from a node for the process that parses schemas. Each message is prefixed with its length, and each
+    task gets one answer.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -67,7 +69,7 @@ class SchemaTask(_message.Message):
 
     @_builtins.property
     def used(self) -> _containers.RepeatedCompositeFieldContainer[Global___UsedSchema]:
-        """what the text uses, directly or not; what another one uses stands before it"""
+        """all schemas that the text needs, each after those it refers to"""
 
     @_builtins.property
     def comparisons(self) -> _containers.RepeatedCompositeFieldContainer[Global___SchemaComparison]: ...
@@ -189,12 +191,12 @@ class SchemaAnswer(_message.Message):
     FLAW_FIELD_NUMBER: _builtins.int
     FORMER_FIELD_NUMBER: _builtins.int
     invalid: _builtins.str
-    """why the text is no schema; empty: it is one"""
+    """why the text is not a valid schema; empty: it is valid"""
     serialized: _builtins.str
     failure: _builtins.str
     """an error in the process, which is not the schema's"""
     flaw: _builtins.str
-    """why the schema may only be imported; empty: it may be new"""
+    """why the schema may only be imported; empty: it may be registered"""
     @_builtins.property
     def schema(self) -> _metadata_pb2.StoredSchema:
         """without its id"""
@@ -234,7 +236,7 @@ class SchemaProblem(_message.Message):
     RULE_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     comparison: _builtins.int
-    """its place in the task"""
+    """its index in the task"""
     forward: _builtins.bool
     path: _builtins.str
     rule: _builtins.str

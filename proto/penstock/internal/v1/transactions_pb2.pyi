@@ -134,7 +134,7 @@ class FindTransactionRequest(_message.Message):
     PRODUCER_EPOCH_FIELD_NUMBER: _builtins.int
     transactional_id: _builtins.str
     producer_id: _builtins.int
-    """What the producer names in all its transactions."""
+    """The producer id that the producer sends in all its transactions."""
     producer_epoch: _builtins.int
     def __init__(
         self,
@@ -259,7 +259,9 @@ Global___Participant: _TypeAlias = Participant  # noqa: Y015
 
 @_typing.final
 class TransactionQuestion(_message.Message):
-    """"This transaction is open here." It registers the participant, unless the transaction is decided."""
+    """Reports that a transaction is open at a participant. This registers the participant, unless the transaction is
+    decided.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -271,7 +273,9 @@ class TransactionQuestion(_message.Message):
     producer_id: _builtins.int
     producer_epoch: _builtins.int
     abort_cause: _builtins.str
-    """Abort the transaction, with this cause, unless it is decided: a group has removed the member that staged offsets."""
+    """If set, the transaction is aborted with this cause unless it is decided. A group sets it when it has removed the
+    member that staged offsets.
+    """
     number: _builtins.int
     """unique in the stream, also among the ends; repeated in the answer"""
     @_builtins.property
@@ -447,10 +451,14 @@ class TransactionValue(_message.Message):
     former_producer_id: _builtins.int
     """of the transaction before, if its epochs were used up"""
     kept_producer_id: _builtins.int
-    """What a producer that keeps its epoch names in all its transactions. Absent: it names the present one."""
+    """The id and epoch that a producer without KIP-890 sends in all its transactions. Absent: it sends the current
+    ones.
+    """
     kept_producer_epoch: _builtins.int
     unnoticed_producer_id: _builtins.int
-    """Instead of these, if its last transaction was aborted without its doing, and it may not know that yet."""
+    """Set instead of these if the producer's last transaction was aborted by someone else, and it may not know that
+    yet.
+    """
     unnoticed_producer_epoch: _builtins.int
     @_builtins.property
     def participants(self) -> _containers.RepeatedCompositeFieldContainer[Global___Participant]: ...

@@ -28,7 +28,7 @@ if _version_not_supported:
 class TransactionPeerServiceStub(object):
     """---- between nodes
 
-    Between the coordinators of transactions and the nodes whose partitions and groups take part.
+    The calls between transaction coordinators and the nodes that have the participating partitions and groups.
     """
 
     def __init__(self, channel):
@@ -57,25 +57,25 @@ class TransactionPeerServiceStub(object):
 class TransactionPeerServiceServicer(object):
     """---- between nodes
 
-    Between the coordinators of transactions and the nodes whose partitions and groups take part.
+    The calls between transaction coordinators and the nodes that have the participating partitions and groups.
     """
 
     def ExchangeTransactions(self, request_iterator, context):
-        """One stream from each node to each other one. What is asked and told is answered when it is finished, in any order.
+        """There is one stream from each node to each other one. Each item is answered when it is finished, in any order.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def FindTransaction(self, request, context):
-        """From the leader of a partition to the coordinator: the present transaction of a producer that keeps its epoch.
+        """A partition's leader asks the coordinator for the current transaction of a producer that keeps its epoch.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def FindOwner(self, request, context):
-        """To the coordinator: whose is a producer id?
+        """Asks the coordinator which transactional id owns a producer id.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -110,7 +110,7 @@ def add_TransactionPeerServiceServicer_to_server(servicer, server):
 class TransactionPeerService(object):
     """---- between nodes
 
-    Between the coordinators of transactions and the nodes whose partitions and groups take part.
+    The calls between transaction coordinators and the nodes that have the participating partitions and groups.
     """
 
     @staticmethod

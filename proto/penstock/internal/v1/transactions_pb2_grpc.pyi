@@ -29,7 +29,7 @@ GRPC_VERSION: str
 class TransactionPeerServiceStub:
     """---- between nodes
 
-    Between the coordinators of transactions and the nodes whose partitions and groups take part.
+    The calls between transaction coordinators and the nodes that have the participating partitions and groups.
     """
 
     @_typing.overload
@@ -37,31 +37,31 @@ class TransactionPeerServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> TransactionPeerServiceAsyncStub: ...
     ExchangeTransactions: _grpc.StreamStreamMultiCallable[_transactions_pb2.ExchangeTransactionsRequest, _transactions_pb2.ExchangeTransactionsResponse]
-    """One stream from each node to each other one. What is asked and told is answered when it is finished, in any order."""
+    """There is one stream from each node to each other one. Each item is answered when it is finished, in any order."""
     FindTransaction: _grpc.UnaryUnaryMultiCallable[_transactions_pb2.FindTransactionRequest, _transactions_pb2.FindTransactionResponse]
-    """From the leader of a partition to the coordinator: the present transaction of a producer that keeps its epoch."""
+    """A partition's leader asks the coordinator for the current transaction of a producer that keeps its epoch."""
     FindOwner: _grpc.UnaryUnaryMultiCallable[_transactions_pb2.FindOwnerRequest, _transactions_pb2.FindOwnerResponse]
-    """To the coordinator: whose is a producer id?"""
+    """Asks the coordinator which transactional id owns a producer id."""
 
 @_typing.type_check_only
 class TransactionPeerServiceAsyncStub(TransactionPeerServiceStub):
     """---- between nodes
 
-    Between the coordinators of transactions and the nodes whose partitions and groups take part.
+    The calls between transaction coordinators and the nodes that have the participating partitions and groups.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     ExchangeTransactions: _aio.StreamStreamMultiCallable[_transactions_pb2.ExchangeTransactionsRequest, _transactions_pb2.ExchangeTransactionsResponse]  # type: ignore[assignment]
-    """One stream from each node to each other one. What is asked and told is answered when it is finished, in any order."""
+    """There is one stream from each node to each other one. Each item is answered when it is finished, in any order."""
     FindTransaction: _aio.UnaryUnaryMultiCallable[_transactions_pb2.FindTransactionRequest, _transactions_pb2.FindTransactionResponse]  # type: ignore[assignment]
-    """From the leader of a partition to the coordinator: the present transaction of a producer that keeps its epoch."""
+    """A partition's leader asks the coordinator for the current transaction of a producer that keeps its epoch."""
     FindOwner: _aio.UnaryUnaryMultiCallable[_transactions_pb2.FindOwnerRequest, _transactions_pb2.FindOwnerResponse]  # type: ignore[assignment]
-    """To the coordinator: whose is a producer id?"""
+    """Asks the coordinator which transactional id owns a producer id."""
 
 class TransactionPeerServiceServicer(metaclass=_abc_1.ABCMeta):
     """---- between nodes
 
-    Between the coordinators of transactions and the nodes whose partitions and groups take part.
+    The calls between transaction coordinators and the nodes that have the participating partitions and groups.
     """
 
     @_abc_1.abstractmethod
@@ -70,7 +70,7 @@ class TransactionPeerServiceServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_transactions_pb2.ExchangeTransactionsRequest],
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_transactions_pb2.ExchangeTransactionsResponse], _abc.AsyncIterator[_transactions_pb2.ExchangeTransactionsResponse]]:
-        """One stream from each node to each other one. What is asked and told is answered when it is finished, in any order."""
+        """There is one stream from each node to each other one. Each item is answered when it is finished, in any order."""
 
     @_abc_1.abstractmethod
     def FindTransaction(
@@ -78,7 +78,7 @@ class TransactionPeerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _transactions_pb2.FindTransactionRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_transactions_pb2.FindTransactionResponse, _abc.Awaitable[_transactions_pb2.FindTransactionResponse]]:
-        """From the leader of a partition to the coordinator: the present transaction of a producer that keeps its epoch."""
+        """A partition's leader asks the coordinator for the current transaction of a producer that keeps its epoch."""
 
     @_abc_1.abstractmethod
     def FindOwner(
@@ -86,6 +86,6 @@ class TransactionPeerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _transactions_pb2.FindOwnerRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_transactions_pb2.FindOwnerResponse, _abc.Awaitable[_transactions_pb2.FindOwnerResponse]]:
-        """To the coordinator: whose is a producer id?"""
+        """Asks the coordinator which transactional id owns a producer id."""
 
 def add_TransactionPeerServiceServicer_to_server(servicer: TransactionPeerServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -1,4 +1,4 @@
-"""The drafts of JSON Schema, their keywords, and by which of them a schema is read. Pure."""
+"""The drafts of JSON Schema, their keywords, and which draft applies to a schema. Pure."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

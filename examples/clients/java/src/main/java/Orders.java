@@ -25,7 +25,8 @@ public class Orders {
             .addRecords(PublishRecord.newBuilder().setKeyText("ada").setValueText("12 pears")).build();
         repeat(() -> ProducerServiceGrpc.newBlockingStub(calls).withDeadlineAfter(30, SECONDS).publish(order));
 
-        // What was not acknowledged comes again, so note how far each partition is done.
+        // Unacknowledged records are delivered again, so remember the next offset of each
+        // partition.
         var nextOffsets = new HashMap<Integer, Long>();
         repeat(() -> {
             try (var context = Context.current().withCancellation()) { // its end ends the stream
