@@ -21,10 +21,9 @@ def test_a_world_ends_well(worlds: ModuleType, fact: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("table", "mutant"),
-    [pytest.param(table, mutant, id=mutant.name) for table in (of_frail, of_addresses) for mutant in table.MUTANTS],
+    "mutant", [pytest.param(mutant, id=mutant.name) for table in (of_frail, of_addresses) for mutant in table.MUTANTS]
 )
-def test_a_deliberate_bug_is_caught(table: ModuleType, mutant: Mutant) -> None:
+def test_a_deliberate_bug_is_caught(mutant: Mutant) -> None:
     seed = caught(mutant, range(mutant.first_seed, mutant.budget))
     assert seed is not None
-    assert table.run(seed).failure is None
+    assert mutant.failure_of(seed) is None

@@ -38,3 +38,13 @@ def plan_of(seed: int) -> tuple[Action, ...]:
 def run(seed: int, plan: tuple[Action, ...] | None = None, *, record: bool = False) -> Result:
     """Run a seed's world."""
     return world.run(seed, plan_of(seed) if plan is None else plan, options=options_of(seed), record=record)
+
+
+def run_with_moving_voters(seed: int) -> Result:
+    """Run a world in which all voters get new addresses at once, while a node without a vote runs on.
+
+    That node cannot find the voters, so the controller must look for it. Drawn plans rarely come to that.
+    """
+    options = replace(options_of(seed), nodes=4, upgrading=False, outage=False, maintenance=False)
+    plan = tuple(Action(WARM_UP_S + 1.0, "new_address", voter, value=0.6) for voter in range(1, options.voters + 1))
+    return world.run(seed, plan, options=options)

@@ -10,7 +10,7 @@ from penstock.raft.addressee import HEADER, AddresseeMismatch, NodeAddressee
 from penstock.raft.cluster import RaftNode
 from penstock.raft.transport import RaftTransport
 from tests.mutation import Mutant, failures
-from tests.simulation.addresses import run
+from tests.simulation.addresses import run, run_with_moving_voters
 from tests.simulation.cluster import strangers
 
 _mutant = partial(Mutant, worlds=failures(run), budget=800)
@@ -61,8 +61,8 @@ MUTANTS = [
         "addresses",
         "a node without a vote that runs on while the controller moves is not looked for",
         ((RaftNode, "look_for", lambda self, observers: None),),
-        budget=60,
-        first_seed=24,
+        worlds=failures(run_with_moving_voters),
+        budget=10,
     ),
     _mutant(
         "not answered over its stream",
