@@ -55,8 +55,9 @@ def damage(path: Path, how: Damage, rng: random.Random) -> Damaged:
 def damage_replicas(folders: Mapping[int, Path], rng: random.Random) -> str:
     """Damage the segments of three nodes so that each batch keeps an intact copy. Return what was done.
 
-    The first may lose anything. On the others, bits flip in records that both have. The third spares the records of the
-    files hit on the second, and all files with keys: compaction merges batches differently on each node.
+    The first replica may lose anything. On the other two, bits flip only in records that both have. The third spares
+    the records of the files that were hit on the second. It also spares all files with keys, because compaction merges
+    batches differently on each node.
     """
     first, second, third = folders
     known = [{r for file in _segments(folders[node]) for r in RECORD.findall(file.read())} for node in (second, third)]

@@ -1,4 +1,4 @@
-"""Protects work from being cancelled half way, when nobody would clean up what it has begun."""
+"""Shields work from cancellation, for cases in which nothing would clean up after it if it stopped half way."""
 
 import asyncio
 from collections.abc import Coroutine

@@ -22,7 +22,8 @@ _BRIDGE, _BRIDGE_ADDRESS = "bridge0", "10.87.255.254/16"
 _ADDRESSES = 250
 """How many addresses each machine goes through before it gets its first one again."""
 _HOSTS_LINE = 63
-"""The length of each line of the hosts file. Equal lines let it be changed in place, so readers never see it empty."""
+"""The length of each line of the hosts file. With lines of equal length, it can be changed in place, so readers never
+see it empty."""
 
 
 @functools.cache

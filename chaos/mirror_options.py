@@ -1,4 +1,4 @@
-"""What a scenario with a mirror says, besides its load and its faults."""
+"""The options of a scenario with a mirror, besides its load and its faults."""
 
 import sys
 from dataclasses import dataclass

@@ -5,8 +5,8 @@ other by their full paths. They must not use the lazy names, or they could deadl
 `_loading`, whose holder waits for that import.
 """
 
-# The first cannot be imported once the interpreter exits. The fork handler of the second takes a lock that imports
-# need, so it must run after ours, and Python runs the last one first.
+# The first module cannot be imported once the interpreter exits. The second has a fork handler that takes a lock which
+# imports need. That handler must run after ours, and Python runs the last registered handler first.
 import concurrent.futures.thread  # noqa: F401 - see above
 import logging  # noqa: F401 - see above
 import os

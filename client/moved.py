@@ -734,8 +734,8 @@ NAMES: Mapping[str, Mapping[str, str]] = {
         "Window": "producer.sequencing:InFlightBatchWindow",
     },
 }
-"""Old module, old name in it, and where it is now. A module that is only here gets an object of its own: it was split,
-or one of its names means something else in the module that it has joined."""
+"""For each old module, its old names and where they are now. A module that is listed only here gets a stand-in module
+object, because it was split, or because one of its names means something else in the module that it was merged into."""
 
 ADMIN_BASES = {
     "access": "AccessAdmin",

@@ -13,7 +13,8 @@ from penstock.client.records import BeforeEnd, Timestamp
 
 # ---- Reads dates and times as people and programs write them, where they have one meaning. Nothing is guessed.
 #
-# That is ISO 8601, and what databases, spreadsheets, Java, Go, `date` and mail make of it. Without a zone it is UTC.
+# The formats are ISO 8601, and the variants that databases, spreadsheets, Java, Go, `date` and mail write. A time
+# without a zone is in UTC.
 
 _MONTHS = "january february march april may june july august september october november december"
 _MONTH_NUMBERS = {form: at for at, name in enumerate(_MONTHS.split(), 1) for form in (name, name[:3])}
@@ -50,8 +51,8 @@ _DATE_IN_DIGITS = re.compile(
 )
 _UNTIL_S = 4_102_444_800
 _OTHER_UNITS = {"seconds": (1, 100_000_000), "µs": (10**6, 1_010_000_000), "ns": (10**9, 1_010_000_000)}
-"""For each unit, its count per second, and the second from which it is suspected until 2100. 10**15 often means
-"never"."""
+"""For each unit: how many of it make a second, and the earliest time, in seconds, for which a number is suspected to be
+in this unit (the latest is in 2100). 10**15 often means "never"."""
 
 
 class DateError(ValueError):

@@ -8,7 +8,8 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any
 
 TURNS = 16
-"""This many turns outnumber the events that several brokers cause meanwhile, and take less than a millisecond."""
+"""How many turns of the event loop to yield. That is more than the events that several brokers cause meanwhile, and
+takes less than a millisecond."""
 
 
 async def let_grpc_catch_up() -> None:
@@ -102,8 +103,8 @@ class TaskRestarter:
 class LoopShutdownTask(asyncio.Task[None]):
     """A task that waits for the end of its event loop, and then for all other tasks, and then does the last work.
 
-    Whoever cancels tasks while the loop does not run is about to close it, as asyncio.run is. They wait for this task
-    too. Inside the running loop it is cancelled like any other.
+    If tasks are cancelled while the loop is not running, the loop is about to be closed, as by asyncio.run. The caller
+    then waits for this task too. Inside the running loop, it is cancelled like any other task.
     """
 
     def __init__(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:

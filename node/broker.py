@@ -82,7 +82,8 @@ LEAVE_TIMEOUT_S = 1.0
 ALTER_TIMEOUT_S = 5.0
 REPORT_TIMEOUT_S = 1.0
 HEARTBEAT_MAX_S = 0.25
-"""The longest Raft heartbeat interval. New entries do not wait for one, and they are most of an idle node's work."""
+"""The longest Raft heartbeat interval. It can be long because new entries are sent at once, and it should be because
+heartbeats are most of an idle node's work."""
 HEARTBEATS = 3.1
 """The number of heartbeats in the shortest election timeout. The Raft library requires more than three."""
 LAST_APPENDS_S = 1.0
@@ -273,7 +274,7 @@ class Broker:
         self._controller = Controller(self._raft, self._view, limits, self._refuses, platform.secret_rng)
         self._controller.links, self._controller.has_served = table, lambda: self._first_served_s is not None
         self._client = self._new_controller_client(self._peers)
-        # The session and changes of the ISR have connections that no client's call uses, as consensus and replication.
+        # Like consensus and replication, the session and ISR changes have connections that no client's call uses.
         self._own_client = self._new_controller_client(self._new_channels(stack, ()))
         self._session = BrokerLifecycleManager(self._registration, self._own_client, self._view, limits)
         self._session.store_state = lambda: STORE_STATES[self._store.room.state]

@@ -236,8 +236,8 @@ class RaftNode:
     def _newer_addresses(self, node_id: int) -> Iterable[str]:
         """Return what registration and configuration say. The journal's addresses are as old as the voter's admission.
 
-        The registration comes first because it is the same on all nodes: should somebody run a copy of a voter, they
-        must not ask different ones for their votes.
+        The registration comes first because it is the same on all nodes. If a copy of a voter is running, the nodes
+        must not ask different copies for their votes.
         """
         return filter(None, (self.config.registered(node_id), self.config.voters.get(node_id)))
 

@@ -65,11 +65,12 @@ DEFINITE = frozenset(
         FAIL_REASON.REQUEST_DENIED,
     }
 )
-"""The reasons with which a command was not applied and never will be. All others except SUCCESS leave that open."""
+"""The failure reasons which prove that a command was not applied and never will be. After the others, except SUCCESS,
+the outcome is unknown."""
 
 NEVER = float("-inf")
 REOPEN_S = 0.03
-"""A leader whose connection closed has this long to open it again. A dead one cannot, so nobody waits longer."""
+"""How long a leader whose connection has closed gets to reopen it. It is short, since a dead leader never will."""
 TURN_S = 0.03
 """The delay between the pre-votes of two voters after that. Simultaneous candidates would split the votes."""
 
@@ -720,8 +721,8 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
     def _hurry(self) -> None:
         """Ask for pre-votes soon, and again and again: probably no leader lives.
 
-        If that is wrong, pre-vote prevents any harm: the others still hear from it. They may also learn of its end a
-        moment later than this node. The voters take turns, so that the first one usually wins.
+        If the leader is alive after all, pre-vote prevents any harm, because the others still hear from it. They may
+        also learn of its end a moment later than this node. The voters take turns, so that the first one usually wins.
         """
         now = clock()
         turn = sum(other < self._me for other in self.__otherNodes & self.__connectedNodes)
@@ -926,8 +927,9 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
     def _stop_if_outdated(self, node: PeerNode, message: Message) -> None:
         """The log lacks the entry before the message's: raise OutdatedJournalError if this journal has acknowledged it.
 
-        The leader cannot judge that, because a refusal may be late. But only a later term takes an acknowledged entry
-        away, and then this message would have been refused. A journal that does not vote is another one (rule 27).
+        The leader cannot judge that, because a refusal may be delayed. The follower can: only a later term removes an
+        acknowledged entry, and then this message would have been refused. A journal that does not vote is a new one,
+        and so is exempt (rule 27).
         """
         if "acknowledged_by" in message and self._may_vote(message["acknowledged_by"]):
             answer = {"type": "next_node_idx", "term": self.__raftCurrentTerm, "next_node_idx": 0}

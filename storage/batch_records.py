@@ -1,4 +1,4 @@
-"""The records of a batch as compaction reads them, and new batches made of them. In either form of a payload. Pure."""
+"""Reads a batch's records for compaction, and builds new batches from them, in either batch format. Pure."""
 
 from collections.abc import Iterable
 from operator import lt

@@ -33,8 +33,8 @@ SOON_MS = 20_000
 """A segment whose deleted records pass the threshold is rewritten after this time. Often the rest is gone by then."""
 LEFT_SHARE = 8
 LEFT_BYTES = 1024 * 1024
-"""The threshold is 1/LEFT_SHARE of the segment. At a log's start it is that share of the log, and also LEFT_BYTES or
-three quarters of the segment.
+"""A segment is rewritten soon when more than 1/LEFT_SHARE of it is deleted records. At the start of a log, the deleted
+records must instead exceed that share of the log, and also either LEFT_BYTES or three quarters of the segment.
 """
 AT_LATEST_MS = 24 * 3600 * 1000
 """Any other segment is rewritten when it has held deleted records for this long."""
@@ -211,8 +211,8 @@ class BlockIndexWriter:
     def note_deleted(self, data: int, segment: int, now_ms: int, log_bytes: int | None) -> None:
         """Schedule the rewrite of a segment from which records were deleted.
 
-        `log_bytes`: the log's size, if they were at its start. Then retention usually deletes the rest before long, and
-        copying it is worthwhile only if the log has become much smaller.
+        `log_bytes` is the log's size, if the deleted records were at its start. Then retention usually deletes the rest
+        before long, and copying it is worthwhile only if the log has become much smaller.
         """
         if segment in (INLINE, LEGACY):
             return

@@ -245,8 +245,8 @@ def checkpoint(row: LogRow, asked: int) -> LogRow:
 #
 # Appends that continue a log in its epoch, by known producers: nearly all writes. Compiled code makes their rows.
 #
-# It declines all others, and all where nothing is compiled (setup.py). `append_batches` does the same for every append,
-# and is the reference: tests/storage/test_usual_appends.py compares the stores that both leave.
+# It declines all other appends, and is not used if nothing was compiled (setup.py). `append_batches` does the same for
+# every append, and is the reference: tests/storage/test_usual_appends.py compares the resulting stores.
 
 _TOOLS = (LogRow, LogState, ProducerState, ProducerBatch, google_crc32c.extend)
 

@@ -181,8 +181,8 @@ def _read(move: SegmentWrite, snapshots: LogSnapshotSource) -> tuple[list[BlockI
 #
 # When checkpoints move batches out of the legacy file, and when its space is given back (`LegacySpaceReclaimer`).
 #
-# The two take turns, so the move needs room for one portion and not for all. Where the file cannot have holes,
-# batches are moved only while all of them fit. Beside appends, moves take a share of the time.
+# Moving and reclaiming alternate, so the disk needs room for only one portion. Where the file cannot have holes,
+# batches are moved only while all of them fit. While appends arrive, moves get only a share of the time.
 
 PAUSE_FACTOR = 3
 """If there are appends, the pause after a portion is this many times as long as the portion took."""
@@ -291,7 +291,8 @@ SEGMENT_SHARE = 8
 MAX_BATCHES = 40_000
 """With this many batches in all memtables, the oldest are moved, since a restart replays them all."""
 UNPACED_FROM = 1.5
-"""At this multiple of MAX_BATCHES or of half the journal (three quarters), checkpoints run as fast as they can."""
+"""Checkpoints run unpaced once the load reaches this multiple of MAX_BATCHES, or of half the journal (so at three
+quarters of the journal)."""
 CHECKPOINT_LOGS = 128
 CHECKPOINT_BYTES = 8 * 1024 * 1024
 """The most that one checkpoint takes, so that its commit does not delay appends for long."""
@@ -473,7 +474,7 @@ class Checkpointer:
     def _add(self, moves: dict[int, SegmentWrite], wanted: Iterator[tuple[int, int]], limit: int) -> int:
         """Add moves until they weigh `limit`, and return their weight.
 
-        `wanted`: data ids, each with its source. INLINE includes the memtable.
+        `wanted` has data ids, each with its source. INLINE includes the memtable.
         """
         weight = 0
         while weight < limit and len(moves) < CHECKPOINT_LOGS and (found := next(wanted, None)) is not None:

@@ -47,8 +47,8 @@ from penstock.storage.types import APPEND_TIME, LogBatch, LogState
 # Keys are known only by a digest of 128 bits. With a secret salt, nobody can make two keys that count as one, or that
 # crowd one bucket of the table. Among a thousand million keys, two have the same digest with a chance of 10^-21.
 #
-# The table has no object for an entry: the digests are in one buffer, in buckets, and the offsets in another one. An
-# entry is in the first bucket with room, from the one that its digest selects. Entries are never removed.
+# The table has no Python object for each entry: the digests are in one buffer, in buckets, and the offsets in another
+# one. An entry is in the first bucket with room, from the one that its digest selects. Entries are never removed.
 
 SALT_BYTES = blake2b.SALT_SIZE
 DIGEST_BYTES = 16
@@ -106,7 +106,7 @@ class OffsetMap:
     def _slot(self, digest: bytes) -> int:
         """Return the slot that has the digest, or else the free one that would get it.
 
-        That a digest is found across two slots is as unlikely as that two keys have the same one.
+        A false match that spans two slots is as unlikely as two keys with the same digest.
         """
         bucket = hash(digest) % self._buckets
         while True:

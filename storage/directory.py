@@ -43,7 +43,7 @@ LOCK_FILE = "penstock.lock"
 UNFINISHED = "format.tmp"
 """A state store that is being made. If a crash leaves it behind, it is worthless."""
 COPY = "copy.tmp"
-"""Directory of a copy that will replace the state store (`copying`). If a crash leaves it behind, it is worthless."""
+"""Directory of a copy that will replace the state store (`copying`). If a crash leaves it behind, it can be deleted."""
 _NOT_OURS = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL, errno.ENOTSUP)
 """Errors of a folder that is unreadable, or whose file system has no sync. A format did not make such a folder."""
 _FIRST_MAP_BYTES = 64 * 1024 * 1024
@@ -129,8 +129,8 @@ def _is_unused(entry: Path) -> bool:
 def migrate(path: Path, old: OldFormatStore, commit: int) -> None:
     """Make a state store from the store of format 3 to 5 in DATA_FILE, which becomes the legacy file.
 
-    Its commits are numbered on from `commit`, the old store's last one. Former versions compare that number with the
-    lock file before they look at the format, and must not take the state store for an old copy.
+    Its commit numbers continue from `commit`, the old store's last one. Former versions compare that number with the
+    lock file before they look at the format, and must not mistake the state store for an old copy.
 
     Raises DamagedStoreError, StorageError. The old store is then as good as before.
     """

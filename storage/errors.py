@@ -65,7 +65,8 @@ class DamagedStoreError(StorageError):
 class DamagedBlockError(DamagedStoreError):
     """The batches of [start, end) of one log cannot be read. The rest of the store goes on, and a `Repair` mends them.
 
-    `segment`: where they are, or INLINE or LEGACY. With an empty range, any block of that segment may be damaged.
+    `segment` is the segment that has them, or INLINE or LEGACY. With an empty range, any block of that segment may be
+    damaged.
     """
 
     def __init__(self, key: "PartitionKey", start: int, end: int, segment: int, what: str) -> None:

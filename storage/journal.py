@@ -103,7 +103,7 @@ class WriteAheadJournal:
     def recover(self, cursor: JournalCursor, noted: int) -> list[tuple[int, memoryview]]:
         """Return number and body of each group that is needed, and make them durable. Raises DamagedStoreError.
 
-        `noted`: a group that is known to have been synced.
+        `noted` is a group that is known to have been synced.
         """
         content = self._file.read()
         self._length = len(content) - len(content) % ALIGN

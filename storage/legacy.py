@@ -306,9 +306,10 @@ def why_no_holes(file: Path) -> str | None:
 #     the overflow pages of a batch              the state store has durably stopped naming the batch
 #     a leaf or branch of `batches`              the same holds for all keys that a search could look for in it
 #
-# Nothing is recorded. A page becomes a hole after all below it, so each start finds what is left by walking down from
-# the root. A page is given up only if its keys and a CRC show that it is what its parent says; a damaged one stays.
-# Free pages have neither: their list must be in order, and with the trees' pages make up the file.
+# No progress is recorded. A page becomes a hole only after all its children, so each start finds what is left by
+# walking down from the root. A page is given up only if its keys and a CRC show that it is what its parent says; a
+# damaged one stays. Free pages have neither: their list must be in order, and together with the trees' pages it must
+# cover the file.
 
 _log = logging.getLogger("penstock.storage.legacy_space")
 
@@ -362,8 +363,8 @@ class LegacySpaceReclaimer:
     def step(self, named: Mapping[int, Iterable[tuple[int, int]]]) -> bool:
         """Give some space back. Return False if that has failed and is to be tried again later.
 
-        `named`: by data id, the ranges of offsets that the state store durably names. The first call has all data ids,
-        later ones those that have changed.
+        `named` has, by data id, the ranges of offsets that the state store durably refers to. The first call has all
+        data ids, later ones only those that have changed.
         """
         for data, ranges in named.items():
             self._rename(data, [(layout.offset_key(data, base), layout.offset_key(data, end)) for base, end in ranges])

@@ -267,7 +267,7 @@ class Log:
     def latest_time(self, end: int, *, committed: bool = False) -> Iterator[int]:
         """Look for the latest timestamp below `end`, in steps as `search` does. Each yields the latest so far, or -1.
 
-        It believes the headers of batches. The latest record is usually near the end, so it goes back from there in
+        It trusts the headers of batches. The latest record is usually near the end, so it goes back from there in
         ranges that double.
         """
         latest, width = NO_TIMESTAMP, 1

@@ -28,7 +28,8 @@ class CheckpointThrottle:
     def limit(self, appended: int, left: float) -> int:
         """Return how much may be taken now; the last memtable may exceed it.
 
-        `appended` is the total of all commits so far. `left` is the journal's remaining share (above 0) of pacing room.
+        `appended` is the total of all commits so far. `left` is the share of the journal's room for pacing that
+        remains, above 0.
         """
         self._tokens = min(self._tokens + int(SPEED * (appended - self._appended) / left), self._most)
         self._appended = appended

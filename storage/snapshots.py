@@ -84,7 +84,7 @@ class LogBatchReader:
     """A reader of one log's batches. Valid until the transaction ends."""
 
     def __init__(self, rows: ChecksummedRows, files: BatchFiles, row: LogRow, pending: Sequence[BatchRow] = ()) -> None:
-        """`pending`: the rows of the log's memtable. Those beyond the log end of `row` are ignored."""
+        """`pending` has the rows of the log's memtable. Those beyond the log end of `row` are ignored."""
         self._rows = rows
         self._files = files
         self._row = row

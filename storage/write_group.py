@@ -78,9 +78,9 @@ class WriteGroup:
         failed: frozenset[int] = frozenset(),
         refused: StoreFullError | None = None,
     ) -> None:
-        """`failed`: local ids of logs to which an earlier write failed.
+        """`failed` has the local ids of the logs to which an earlier write failed.
 
-        `refused`: the error with which appends fail.
+        `refused` is the error with which appends fail.
         """
         self.failed = set(failed)
         self._refused = refused

@@ -1,4 +1,4 @@
-"""The interfaces of checks, which find anomalies, and of allowances, which count things that only look like one."""
+"""The interfaces of checks, which find anomalies, and of allowances, which count harmless events that resemble one."""
 
 from collections.abc import Iterator
 from typing import ClassVar, Protocol

@@ -1,4 +1,4 @@
-"""The course of a run: when writers waited in vain, when leaders changed, and what nodes said of their health. Pure."""
+"""The timeline of a run: when writers stalled, when leaders changed, and what nodes reported as their health. Pure."""
 
 from collections import Counter
 from math import inf

@@ -1,4 +1,4 @@
-"""Checks what became of the jobs of a queue: each was done, or is one dead letter."""
+"""Checks the outcome of each job of a queue: it must be done, or be exactly one dead letter."""
 
 from collections.abc import Iterator, Sequence
 from typing import ClassVar

@@ -20,9 +20,9 @@ REASONS = {"kill-backup": "TIER_NOT_SAVED", "fail-location": "TIER_UNREADABLE", 
 
 
 class FalseGreen:
-    """A node says healthy although a client has written to a partition in vain for BOUND_S, and goes on so for GAP_S.
+    """A node reports itself healthy for GAP_S, although a client's writes to a partition have failed for BOUND_S.
 
-    The time counts anew after the client's host was cut off, and after the runner itself has stood still.
+    The time starts again after the client's host was cut off, and after the runner itself has stalled.
     """
 
     kind: ClassVar[str] = "false-green"
@@ -91,7 +91,7 @@ class NoRest:
 
 
 class FaultNotNamed:
-    """From BOUND_S into a lasting fault on, a sound node never tells its health, or once does not name the fault."""
+    """After a fault has lasted BOUND_S, a working node never reports its health, or reports it without the fault."""
 
     kind: ClassVar[str] = "fault-not-named"
 

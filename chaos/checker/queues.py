@@ -36,8 +36,8 @@ class Settlement:
     def may_count(self) -> bool:
         """Whether it may have had an effect.
 
-        A node repeats a call when the coordinator changes, and tells the answer to the repeat. Only a DONE that is LOST
-        certainly had none: its job is still open.
+        A node repeats a call when the coordinator changes, and returns the answer to the repeated call. So only a DONE
+        that is answered LOST certainly had no effect: its job is still open.
         """
         return (self.action, self.result) != (DONE, LOST)
 

@@ -1,4 +1,4 @@
-"""Checks topics that are deleted and made again under running readers."""
+"""Checks topics that are deleted and recreated while their readers keep running."""
 
 from collections.abc import Iterator
 from typing import ClassVar

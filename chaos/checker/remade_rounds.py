@@ -1,4 +1,4 @@
-"""The rounds of a topic that is deleted and made again under running readers."""
+"""The facts about each round in which a topic is deleted and recreated while its readers keep running."""
 
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Self

@@ -1,4 +1,4 @@
-"""The trims of clients."""
+"""The facts about the trims that clients have requested."""
 
 from dataclasses import dataclass
 

@@ -21,7 +21,7 @@ FOUND, REPAIRED = "repairing them", "repaired the damage"
 
 
 class BadBlocks:
-    """Damage on all nodes. It begins only when all stores are whole, and nobody but the nodes repairs it."""
+    """Damages blocks on all nodes. It begins only when all stores are intact, and the nodes must repair it alone."""
 
     name: ClassVar[str] = "bad-blocks"
     summary: ClassVar[str] = "damage segments of all running nodes; mostly kill some or cut their power in the repairs"

@@ -123,7 +123,7 @@ class SecondMirror(_ProcessFault):
 
 
 class StaleMirror(PauseMirror):
-    """A mirror that was taken for dead wakes up after another has gone on."""
+    """A mirror that was believed dead wakes up after another one has taken over."""
 
     name = "stale-mirror"
     summary = "freeze (SIGSTOP) the mirror and start another; resume the first"
@@ -265,7 +265,7 @@ class SilenceTarget(_Silenced):
 
 
 class SlowSource(_Slowed):
-    """What the mirror knows of the source is old."""
+    """The source answers slowly, so that the mirror's knowledge of it is outdated."""
 
     name, cluster = "slow-source", SOURCE
     summary = "latency and little bandwidth on the mirror's links to one or all nodes of the source"

@@ -1,4 +1,4 @@
-"""Measures queues: who took jobs, what their settlements were answered, and for how long no job was done."""
+"""Measures queues: which workers took jobs, the results of their settlements, and how long no job was done."""
 
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""Workers with `Consumer(queue=...)` and `process`. Reports the calls that the library makes, and its handlers."""
+"""Workers that use `Consumer(queue=...)` and `process`. They report the library's calls and their handlers' runs."""
 
 import asyncio
 import logging

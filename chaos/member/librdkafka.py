@@ -23,14 +23,15 @@ POLL_TIMEOUT_S = 0.25
 CALL_TIMEOUT_S = 5.0
 TRANSACTION_TIMEOUT_MS = 10_000
 PATIENCE_S = 15.0
-"""For how long a call of a transaction is repeated: then the coordinator has aborted it.
+"""How long a call of a transaction is retried. By then the coordinator has aborted the transaction.
 
 librdkafka asks who coordinates a group only when one of its connections changes. After the death of the coordinator it
 may wait for it until then, however often the call is repeated. A member that went on would keep its partitions.
 """
 STUCK_S = 40.0
-"""A member whose transaction takes longer ends, and says where it stood: `send_offsets_to_transaction` may wait in the
-same way without regard to its timeout (librdkafka's issues 5456 and 5511). Longer than the repetitions of two calls."""
+"""A member whose transaction takes longer than this ends, and reports where it was stuck. `send_offsets_to_transaction`
+may hang in the same way, ignoring its timeout (librdkafka's issues 5456 and 5511). This is longer than two calls take
+with their retries."""
 PartitionKey = tuple[str, int]
 """Topic and partition."""
 

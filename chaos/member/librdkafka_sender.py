@@ -1,4 +1,4 @@
-"""A sender with confluent-kafka, as programs for Kafka have it. See penstock.chaos.programs for what it is told."""
+"""A sender that uses confluent-kafka in the usual way. penstock.chaos.programs describes its orders."""
 
 import functools
 import json

@@ -1,4 +1,7 @@
-"""Workers on the generated gRPC stub, as a program in any language has them. Each calls a node of its own choice."""
+"""Workers that use only the generated gRPC stub, as a program in any language would.
+
+Each calls a node of its choice.
+"""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Both ends of a queue's run: creates the queue, and finds out how far it got and which dead letters it wrote."""
+"""The start and the end of a queue's run: creates the queue, and finally reads its progress and its dead letters."""
 
 import asyncio
 from datetime import timedelta

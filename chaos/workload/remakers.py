@@ -26,10 +26,12 @@ LOOK_S = 0.25
 TIMEOUT_MS = 10_000
 SESSION_TIMEOUT_MS = 12_000
 AS_WITH_KAFKA = {"franz-go": ("UNKNOWN_TOPIC_ID", "UNKNOWN_TOPIC_OR_PARTITION")}
-"""franz-go keeps the id of a topic on purpose, and leaves it to the program to begin anew with one of the same name."""
+"""The errors that a client also has with Kafka. franz-go keeps a topic's id on purpose, and leaves it to the program to
+start over with a new topic of the same name."""
 STUCK_S = {"librdkafka": 15.0}
-"""librdkafka ignores the new topic's leaders while their epochs are below those of the former one, with Kafka too. So
-a process that has known that one ends if a round waits for it this long. What it has skipped stays unread."""
+"""librdkafka ignores the new topic's leaders while their epochs are below those of the former topic, with Kafka too. So
+a process that has known the former topic is ended if a round waits for it this long. The records that it has skipped
+count as unread."""
 
 
 class _Program:

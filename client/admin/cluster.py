@@ -1,4 +1,4 @@
-"""The cluster and its brokers, for `Admin`: requests, and the descriptions made of their answers."""
+"""The requests of `Admin` about the cluster and its brokers, and the descriptions that it builds from the responses."""
 
 import asyncio
 from collections.abc import Iterable, Iterator

@@ -249,12 +249,12 @@ def _largest_first(partitions: Iterable[PartitionPlacement]) -> list[PartitionPl
 
 # ---- Plans an even spread of bytes and leaderships over the nodes, in all and of each topic, with little copying.
 #
-# First each partition may get as many machines and racks as it can. Then replicas move from nodes with more to nodes
-# with less, which costs no partition a machine or a rack. If any have to move, three plans compete: the one that
-# begins with the topics is preferred, then the one that begins with the heavy replicas, then the one that regards only
-# the nodes. Nodes that are even swap nothing, because a node keeps what it gives away until it restarts. Last,
-# preferred leaders change within their partitions, which copies nothing. Each step ends where it would find nothing to
-# do if it began there, so a second plan is empty.
+# The plan has three steps. First, each partition may get as many machines and racks as it can. Second, replicas move
+# from fuller to emptier nodes, without reducing any partition's machines or racks. If any must move, three plans
+# compete, in this order of preference: one that first evens out the topics, one that first moves the large replicas,
+# and one that regards only the nodes' totals. Nodes that are already even swap nothing, because a node keeps the data
+# that it gives away until it restarts. Third, preferred leaders change within their partitions, which copies nothing.
+# Each step runs until it has nothing left to do, so planning again afterwards gives an empty plan.
 
 TOLERANCE = 0.1
 """Nodes whose loads differ by less than this share of the average are balanced."""
@@ -537,8 +537,8 @@ def _path(
 ) -> list[tuple[int, int]] | None:
     """Return changes of preferred leaders that take one from a node with many and give one to a node with two fewer.
 
-    `led`: by node, the replicas of the partitions that it leads, by index. A change is the index of a partition and its
-    new leader. Each node on the way passes one on.
+    `led` has, for each node, the replicas of the partitions that it leads, by index. A change is the index of a
+    partition and its new leader. The changes form a chain, in which each node passes one leadership on.
     """
     fewest = min(load.leaders[node] for node in load.racks)
     sources = [node for node in load.racks if load.leaders[node] >= fewest + 2]

@@ -1,4 +1,4 @@
-"""Topics, for `Admin`: requests, and the descriptions made of their answers."""
+"""The requests of `Admin` about topics, and the descriptions that it builds from the responses."""
 
 from collections.abc import Iterable, Mapping, Sequence
 

@@ -1,4 +1,4 @@
-"""What a new backup can take over from the one before, and which objects no backup needs. Pure."""
+"""Plans what a new backup can reuse from the previous one, and finds the objects that no backup needs. Pure."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
@@ -127,8 +127,8 @@ def last_of_days(manifests: Iterable[BackupManifest], days: int) -> list[str]:
 def unneeded_in_tiers(stored: Iterable[str], needed: Collection[str], cluster: ListTiersResponse) -> list[str]:
     """Return the objects of tiers that nobody needs, and that nobody will need again (rule 100).
 
-    `stored` must be listed before the cluster is asked. `needed`: what its indexes and the kept backups name. An object
-    with a higher sequence than its partition's pointer may belong to a backup that is running.
+    `stored` must be listed before the cluster is asked. `needed` has the objects that its indexes and the kept backups
+    name. An object with a higher sequence than its partition's pointer may belong to a backup that is running.
     """
     if cluster.is_restoring:  # a restore may attach the objects of any backup
         return []

@@ -1,4 +1,4 @@
-"""What a backup keeps of a queue's state, and the pages in which it comes back. Pure."""
+"""Selects what a backup keeps of a queue's state, and splits that into pages for a restore. Pure."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 

@@ -114,7 +114,10 @@ class QueueRestore:
         return {**saved.settings, "dead_letter_topic": names.get(letters, letters)}
 
     def _plan_existing(self, saved: QueueBackup, queue: QueueSummary) -> None:
-        """A copy of a topic that the queue still reads stays out of it: dead letters could not tell the two apart."""
+        """Plan for an existing queue.
+
+        It gets no copy of a topic that it still reads: dead letters would mix up the two.
+        """
         others = set(queue.topics) - {target.name for target in self._found}
         topics = [target for target in self._topics_of(saved) if target.topic.name not in others]
         for topic, name in self._topics_of(saved):

@@ -1,4 +1,4 @@
-"""What is restored, under which names, and in which steps a log comes back. Pure."""
+"""Plans a restore: which topics, under which names, and in which steps each log is written. Pure."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple

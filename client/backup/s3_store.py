@@ -27,8 +27,8 @@ from penstock.protocol.text_files import FileError, read_pem
 
 # ---- Checks the environment variables of S3 before the library reads them. Pure.
 #
-# The library takes the first source of credentials that is complete, and otherwise asks an address that exists only
-# at Amazon. And it panics at values that cannot be a part of a request. Messages never show a secret.
+# The library uses the first complete source of credentials, and otherwise asks an address that exists only at Amazon.
+# It also panics on values that are invalid in a request. Messages never show a secret.
 
 _KEYS = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 _TASK, _POD, _MACHINE = (

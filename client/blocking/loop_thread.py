@@ -25,8 +25,8 @@ T = TypeVar("T")
 
 # ---- Locks and waits that bear signals.
 #
-# A signal handler runs between any two steps of the main thread, also while that holds a lock which the background
-# thread needs. It may raise there (sys.exit, Ctrl-C), or flush or close a client.
+# A signal handler can run between any two steps of the main thread, even while that thread holds a lock which the
+# background thread needs. The handler may raise there (sys.exit, Ctrl-C), or flush or close a client.
 
 
 class SignalSafeCondition(threading.Condition):

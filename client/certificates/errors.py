@@ -1,4 +1,4 @@
-"""The error of this package, and the check that its library is there."""
+"""The error class for certificates, and the check that the library `cryptography` is installed."""
 
 from importlib.util import find_spec
 

@@ -1,4 +1,4 @@
-"""Which follower in a consumer's rack it reads a partition from, and when it reads from the leader instead. Pure."""
+"""Decides when a consumer reads a partition from a follower in its rack, and when from the leader. Pure."""
 
 from typing import NamedTuple
 
@@ -37,8 +37,8 @@ class NearestReplicaChooser:
     def pause(self, cursor: PartitionCursor, now_ms: int, *, is_refusal: bool) -> None:
         """Keep a cursor at its leader, because its follower has failed it.
 
-        After a refusal, which costs one round trip, the pause is twice as long as one that has ended recently. After
-        any other failure, which may have taken seconds, it is the longest.
+        A refusal costs only one round trip, so the pause after it starts short, and doubles if another has ended
+        recently. Any other failure may have taken seconds, and gets the longest pause.
         """
         last = self._last.get(cursor)
         length_ms = FIRST_PAUSE_MS if is_refusal else LONGEST_PAUSE_MS

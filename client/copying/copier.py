@@ -142,7 +142,8 @@ class TopicCopier:
 # ---- Finds or creates the topic that a copy is written to.
 
 LATER = tuple(setting.name for setting in TOPIC_SETTINGS if setting.affects_old_records)
-"""Settings that would change or refuse old records. They are set after copying. Schemas are registered for a topic."""
+"""Settings that would change or refuse old records. They are set after copying. That includes schema validation,
+because schemas are registered for each topic."""
 
 
 class CopyTargetTopic(NamedTuple):

@@ -1,4 +1,4 @@
-"""Compares the ends of copies with those of their source, and tells when offsets may follow (rules 61, 78)."""
+"""Compares the end offsets of copies and their source, and decides when group offsets may be copied (rules 61, 78)."""
 
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
@@ -99,8 +99,8 @@ def partition_name(partition: TopicPartition) -> str:
 class OutputBarrier:
     """Tells when all that the source had at the first look is here, in every topic that is mirrored from it.
 
-    A program writes its outputs before it commits its offsets. So offsets that were read before the first look may be
-    copied once the barrier is passed: no input below them lacks its output (rule 78).
+    A program writes its outputs before it commits its offsets. So offsets that were read before the barrier's first
+    check may be copied once it is passed: the output for all input below them is copied then (rule 78).
     """
 
     def __init__(

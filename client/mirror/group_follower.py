@@ -1,4 +1,4 @@
-"""Keeps the offsets of groups that run at the source up to date here, and never ahead of their outputs (rule 78)."""
+"""Keeps copying the offsets of groups that still run at the source, never ahead of their output records (rule 78)."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -122,7 +122,7 @@ class GroupOffsetFollower:
         return errors
 
     def _wait(self, groups: Sequence[SourceGroup], now_ms: int) -> _Waiting:
-        """The oldest offsets go on waiting, so that a copy which is always behind still passes a barrier."""
+        """Wait at a barrier. The oldest offsets keep theirs, so that a copy which always lags still passes one."""
         offsets = {(one.group_id, at): offset.offset for one in groups for at, offset in one.offsets.items()}
         if self._waiting is None:
             self._waiting = _Waiting(now_ms, offsets, OutputBarrier(self._source, self._target, self._topics))

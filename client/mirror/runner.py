@@ -132,8 +132,9 @@ class MirrorRunner:
         self._prefix = target.unique() + "-"
         self._tokens: Iterator[str] = (f"{self._prefix}{number}" for number in count(1))
         self._untaken: set[str] | None = None
-        """The topics found at the start that this process has not held yet. Their tokens do not tell whether a process
-        is later: the first answer may be old, and the request of a killed process may still take effect."""
+        """The topics found at the start that this process has not held yet. Their tokens do not show whether the owner
+        started after this process: the first answer may be old, and the request of a killed process may still take
+        effect."""
         self._configs: dict[bytes, topic_service_pb2.TopicConfig] = {}
         """The settings that this process has applied, by topic id."""
         self._troubled_ms: dict[str, int] = {}

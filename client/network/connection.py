@@ -73,7 +73,7 @@ REPLACE_AFTER_S = 2.0
 """A channel to a host name that cannot connect is replaced at this age. After a lookup that has failed, gRPC waits for
 up to two minutes before the next one, and no option shortens that."""
 REPLACEMENT_CONNECT_S = 0.25
-"""How long a call waits for such a replacement. It goes on connecting, and the call need not stand still again."""
+"""How long a call waits for such a replacement to connect. It is short, because the channel keeps connecting anyway."""
 REPLACE_MISLED_AFTER_S = RESOLVE_AGAIN_MS / 1000
 """A channel that has reached the wrong node is replaced at this age, so that the name is looked up again."""
 SAY_AFTER_WRONG_NODES = 3

@@ -17,8 +17,9 @@ from penstock.protocol.reasons import Reason
 
 # ---- HTTP proxies between a client and its brokers: whether gRPC uses one, and the words of an error that names it.
 #
-# Pure. gRPC takes the proxy from the environment, and this module reads the same variables in the same way
-# (`http_proxy_mapper.cc` in gRPC's source). One rule is ours: brokers on this machine are always reached directly.
+# gRPC takes the proxy from the environment, and this module reads the same variables in the same way
+# (`http_proxy_mapper.cc` in gRPC's source). One rule is ours: brokers on this machine are always reached directly. This
+# section does no IO.
 
 VARIABLES = ("grpc_proxy", "https_proxy", "http_proxy")
 """The variables that name a proxy. The first that is set counts; if it is empty, there is no proxy."""

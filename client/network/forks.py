@@ -72,8 +72,8 @@ def notice() -> None:
 def starting_grpc() -> Iterator[None]:
     """Make channels in this context. If gRPC starts here, then without its own fork handlers.
 
-    They start some of its threads in each new process, and while a client is open these threads crash every fifth
-    process, also if it uses no client. The user's own setting counts.
+    They start some of gRPC's threads in each child process. While a client is open, these threads crash about every
+    fifth child, even one that uses no client. If the user has set the option, that setting is kept.
     """
     _process.uses_grpc = True
     is_unset = FORK_SUPPORT not in os.environ

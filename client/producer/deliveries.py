@@ -42,7 +42,7 @@ class ObservableDeliveryFuture(Protocol):
 
 
 class UnreportedFailures:
-    """The failed records of a producer that nobody has heard of, and the warnings about them. Used from one event loop.
+    """A producer's failures that were not reported to the application, and their warnings. Used from one event loop.
 
     The application has heard of a failure if a callback got it, if it asked the record's future, or if `flush` or
     `close` raised it. Each other record is counted in exactly one warning: when the producer closes, or after

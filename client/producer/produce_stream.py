@@ -36,8 +36,8 @@ MAX_REQUEST_BYTES = 2 * 1024 * 1024
 HOLD_MS = 50
 """The longest time that a request waits for the answer to the one before it. Meanwhile its batches take more records.
 
-On an idle cluster the answer arrives before the next batch is due. On a busy one, requests and batches become larger
-instead of more. There is a limit because an answer may be slow, or wait for the replicas of a single partition.
+On an idle cluster the answer arrives before the next batch is due. On a busy one, requests and batches grow in size
+instead of in number. There is a limit because an answer may be slow, or wait for the replicas of a single partition.
 """
 LIMIT_MEMORY_MS = 10_000
 """For this long after a throttling pause, the quota is blamed for a batch that was not sent in time."""
@@ -197,7 +197,8 @@ class LeaderProduceStream:
     def is_stuck(self, late_ms: int) -> bool:
         """Return whether an answer is `late_ms` late without an explanation. Then other brokers are asked who leads.
 
-        If a busy server were doubted too, each of its producers would add a call every second to its load.
+        A server that reports that it is busy does not count. Otherwise each of its producers would add a call every
+        second to its load.
         """
         oldest_ms, now_ms = self.oldest_attempt_ms(), self._clock.monotonic_ms()
         return oldest_ms is not None and now_ms - oldest_ms > late_ms and now_ms - self._in_line_ms > IN_LINE_MS

@@ -1,4 +1,4 @@
-"""Finds the fields of a record that have the wrong type, and says what to do. Makes errors for waiters. Pure."""
+"""Finds the fields of a record that have the wrong type, with advice, and builds the errors for its waiter. Pure."""
 
 from collections.abc import Iterator, Mapping
 from typing import SupportsIndex

@@ -1,4 +1,4 @@
-"""What a transaction needs of a consumer whose offsets are a part of it. The consumers implement it."""
+"""The interface through which a transaction gets and commits a consumer's offsets. Both consumers implement it."""
 
 from collections.abc import Iterable, Mapping
 from typing import Protocol, TypeAlias

@@ -1,1 +1,1 @@
-"""TLS and tokens of clients: credentials from files, and what to say when client and broker do not fit together."""
+"""TLS and tokens of clients: credentials from files, and diagnoses for when client and broker do not match."""

@@ -1,4 +1,4 @@
-"""Asks a broker for what gRPC's errors do not tell: whether it uses TLS, and how each of its addresses fails."""
+"""Probes a broker for what gRPC's errors do not reveal: whether it uses TLS, and how each of its addresses fails."""
 
 import asyncio
 import contextlib

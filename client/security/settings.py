@@ -1,4 +1,4 @@
-"""What a client needs for TLS, and the environment variables that say it. Pure."""
+"""A client's settings for TLS, and the environment variables that hold them. Pure."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -60,7 +60,8 @@ class ClockSkewDetector:
     ) -> None:
         """The controller reports what most nodes' clocks said at this monotonic time, or 0 if it does not know.
 
-        `is_alone`: the cluster has no other node yet. One clock is no agreement that would outweigh a second one.
+        `is_alone` means that the cluster has no other node yet. Its single clock must not count as an agreed time that
+        would outweigh a second clock.
         """
         if cluster_ms:
             self._cluster, self._is_disputed = cluster_ms - monotonic_ms, is_disputed

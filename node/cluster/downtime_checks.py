@@ -74,8 +74,8 @@ def single_replica_partitions(image: MetadataImage, *node_ids: int) -> list[str]
 def loss_of_quorum(image: MetadataImage, *node_ids: int) -> list[str]:
     """Return a warning if the nodes are needed for a majority even though all voters are up.
 
-    The metadata cannot change then, and soon no node serves any more. `objections` allows it, because a node of such a
-    cluster could never be maintained.
+    In that case the metadata cannot change, and soon no node serves any more. `objections` still allows it, because
+    otherwise a node of such a cluster could never be maintained.
     """
     voters = sorted(node.node_id for node in image.nodes.values() if node.voter)
     own = [node_id for node_id in voters if node_id in node_ids]

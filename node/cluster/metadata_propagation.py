@@ -44,8 +44,8 @@ class MetadataPropagationWaiter:
     async def apply(self, version: int, timeout_s: float, topic_id: bytes = b"") -> None:
         """Return when every node that may serve has applied this version of the metadata, as this node has.
 
-        With `topic_id`, the nodes also lead what they are to lead of this topic. At the timeout it returns too: the
-        change was made, so it is no error. Without `topic_id`, it logs which nodes are late.
+        With `topic_id`, it also waits until the nodes have taken up their leaderships in this topic. A timeout is no
+        error, because the change was made: it just returns. Without `topic_id`, it then logs which nodes are late.
         """
         others = [node_id for node_id in self._view.image.nodes if node_id != self._node_id]
         asked = pb.AwaitAppliedRequest(metadata_version=version, topic_id=topic_id)

@@ -1,4 +1,4 @@
-"""Whether a node may go offline, how it leaves the cluster for good, and who votes. Any node answers."""
+"""Administration of nodes: checks before a downtime, permanent removal, and changes of voters. Any node answers."""
 
 import uuid
 

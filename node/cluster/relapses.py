@@ -1,4 +1,4 @@
-"""Counts how often a node has failed soon after it was let back in, so that it waits longer each time. Pure."""
+"""Counts how often a node has failed soon after it rejoined, so that it waits longer each time. Pure."""
 
 
 class Relapses:
@@ -7,7 +7,7 @@ class Relapses:
     __slots__ = ("_back_ms", "_forgiven_ms", "count")
 
     def __init__(self, forgiven_ms: int) -> None:
-        """`forgiven_ms`: after a node has worked for this long, its count is reset."""
+        """A node's count is reset after it has worked for `forgiven_ms`."""
         self.count = 0
         self._forgiven_ms = forgiven_ms
         self._back_ms: int | None = None

@@ -42,8 +42,8 @@ async def allow_kafka_batches(image: MetadataImage, controller: FeatureLevelClie
 
 # ---- Batches in the other form, for readers that know only one: Kafka's clients, and released gRPC clients.
 #
-# Loop thread only. Each batch is converted once and kept, as long as there is room, because many may read the same.
-# Large ones are converted in pieces, one batch at a time, so that the loop serves others meanwhile.
+# Each batch is converted once and cached while there is room, because many consumers may read it. Large batches are
+# converted in pieces, one batch at a time, so that the event loop serves others meanwhile. Loop thread only.
 
 KEPT_BYTES = 32 * 1024 * 1024
 """The total size limit of the cached converted batches."""

@@ -220,8 +220,8 @@ class ReplicaManager:
     def apply(self, image: MetadataImage, node_epoch: int | None, deleted: Mapping[bytes, str] | None = None) -> None:
         """Act on newer metadata or a newer registration.
 
-        `node_epoch`: the current registration, None before the first. `deleted`: topics that were deleted before this
-        image, by id, with their names; of those that the former image has, this node knows by itself.
+        `node_epoch` is the current registration, or None before the first. `deleted` has the names, by id, of the
+        topics that were deleted before this image. It is needed for those that the former image did not have.
 
         All replicas that exist have acted on it when this returns. Of many new ones, some are created in later steps.
         """
@@ -435,7 +435,8 @@ class ReplicaManager:
     def end_waits(self) -> None:
         """Time out the appends of clients now, and let readers find that the node does not serve.
 
-        Those of coordinators wait on: after an unknown outcome, only another leadership could bring one back.
+        Appends of coordinators keep waiting: after an unknown outcome, a coordinator could recover only in a new leader
+        epoch.
         """
         for partition in list(self._partitions.values()):
             if (topic := self._acted.get(partition.key.topic_id)) is not None and not topic.internal:

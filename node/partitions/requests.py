@@ -92,8 +92,9 @@ class OffsetWaitQueue(deque[tuple[int, int, int, T]]):
     They are kept in a deque instead of one future each, and are taken from the left as the watched offset passes them.
     Invariant: thresholds never fall from left to right, so appends are answered in the order in which they arrived.
 
-    It is the deque itself, so that asking whether anything waits costs no call. Change it only by the methods below. An
-    entry has the offset at which it is answered, in order, the one that it needs itself, its deadline, and the item.
+    This class is the deque itself, so that checking whether anything waits costs no call. Change it only with the
+    methods below. An entry has the offset at which it is answered in order, the offset that it needs itself, its
+    deadline, and the item.
     """
 
     _earliest_ms = NEVER_MS

@@ -81,7 +81,7 @@ class PartitionTransactionTracker:
     """
 
     def __init__(self, found: Iterable[OpenTransaction] = (), now_ms: int = 0) -> None:
-        """`found`: the transactions that are open in the log when the leadership begins."""
+        """`found` has the transactions that are open in the log when the leadership begins."""
         first = [
             PartitionTransaction(TransactionKey(row.producer_id, row.producer_epoch), row.first_offset, now_ms)
             for row in sorted(found, key=lambda row: row.first_offset)
@@ -121,7 +121,7 @@ class PartitionTransactionTracker:
     ) -> PartitionTransaction:
         """A transactional batch was appended. The first one of a transaction opens it: then it must be asked about.
 
-        `is_named`: the producer names this partition when it ends the transaction. Then the query can wait.
+        `is_named` means that the producer lists this partition when it ends the transaction, so the query can wait.
         """
         local = self._open.get(header.producer_id)
         if local is None:
@@ -138,7 +138,8 @@ class PartitionTransactionTracker:
     def must_ask(self, local: PartitionTransaction, now_ms: int, *, is_urgent: bool = False) -> bool:
         """Whether to ask about a transaction now. After True the caller asks.
 
-        `is_urgent`: somebody waits for its end. Then it is asked about at once, unless an answer is on its way.
+        `is_urgent` means that a request waits for its end. Then the coordinator is asked at once, unless an answer is
+        on its way.
         """
         if local.is_decided or (now_ms < local.ask_ms and (local.is_asked or not is_urgent)):
             return False
@@ -175,8 +176,8 @@ class PartitionTransactionTracker:
     def on_end(self, transaction: TransactionKey, known_epoch: int | None) -> EndTransactionAction:
         """A coordinator asks to end a transaction here. `known_epoch` is the producer's epoch in the log.
 
-        Where the transaction is not open, the marker is written too, unless the log shows that its epoch is over. Only
-        what is committed proves that this node still leads: a replaced leader may lack the transaction's batches.
+        The marker is written even if the transaction is not open here, unless the log shows that its epoch is over.
+        Only a committed write proves that this node still leads: a replaced leader may lack the transaction's batches.
         """
         local = self._open.get(transaction.producer_id)
         if local is not None:
@@ -187,7 +188,7 @@ class PartitionTransactionTracker:
         return EndTransactionAction.WAIT if is_over else EndTransactionAction.WRITE
 
     def decide(self, local: PartitionTransaction, *, committed: bool) -> None:
-        """The coordinator has decided. The first decision that is heard stands (rule 35)."""
+        """Note the coordinator's decision. The first one that arrives is final (rule 35)."""
         if local.is_decided or self._open.get(local.transaction.producer_id) is not local:
             return
         local.standing = TransactionRegistrationStatus.COMMITTED if committed else TransactionRegistrationStatus.ABORTED
@@ -238,7 +239,8 @@ def _is_below(marker_offset: int | None, end_offset: int) -> bool:
 # ---- What consumers get of a log with transactions.
 #
 # Markers are hidden from all consumers, and the batches of aborted transactions from those that read committed records.
-# They get empty batches instead, as compaction leaves them: so no offset is missing, and every client can read them.
+# Consumers get empty batches instead, like those that compaction leaves. So no offset is missing, and every client can
+# read them.
 
 REMEMBERED_ABORTS = 1_000
 """The number of aborts cached per partition. Batches of earlier transactions are looked up in the log."""
@@ -250,7 +252,7 @@ class AbortedTransactionCache:
     """The transactions that were aborted last, in one leadership."""
 
     def __init__(self, start_offset: int, limit: int = REMEMBERED_ABORTS) -> None:
-        """`start_offset`: where the leadership begins. Only markers from there on are reported."""
+        """`start_offset` is where the leadership begins. Only markers from there on are reported."""
         self._known_from = start_offset
         """All aborted transactions whose markers stand at or after this offset are known."""
         self._limit = limit

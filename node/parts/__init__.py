@@ -1,1 +1,1 @@
-"""The parts of a running node, connected. Below here nothing knows the whole node."""
+"""Connects the parts of a running node. No package below this one knows the whole node."""

@@ -1,4 +1,4 @@
-"""Connects what watches this node with what tells the health of the cluster."""
+"""Connects this node's monitors with the service that reports the health of the cluster."""
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""The parts of a running node, for what clients and other nodes reach at its listeners."""
+"""The parts of a running node that its listeners need, to serve clients and other nodes."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""When a node's own work runs on the event loop: at regular times, or spread over its turns."""
+"""Schedules a node's background work on the event loop: periodically, or spread over several turns of the loop."""
 
 import asyncio
 from collections.abc import Callable, Mapping

@@ -1,4 +1,4 @@
-"""What operators do to the data directory of a stopped node after a loss: a new store, or a cluster of its own."""
+"""Recovery commands for a stopped node's data directory: checking or replacing its store, or forcing a new cluster."""
 
 UNFINISHED = "recovering"
 """A file in the data directory while `recover-cluster` changes it."""

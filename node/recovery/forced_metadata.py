@@ -13,7 +13,8 @@ from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, Par
 from penstock.v1.common_pb2 import DURABILITY_COMMIT
 
 NARROW_GAP = 10**6
-"""The gap for counters with 31 bits in Kafka's protocol. Generations are doubled there, so it fits 1,000 times."""
+"""The jump for counters that have 31 bits in Kafka's protocol. Generations are doubled there, so it fits 1,000
+times."""
 WIDE_GAP = 10**12
 """The gap for metadata versions, which are also node epochs."""
 PRODUCER_GAP = 10**8

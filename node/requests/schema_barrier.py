@@ -1,4 +1,4 @@
-"""Tells an unknown schema id from one that this node's metadata does not have yet."""
+"""Distinguishes a schema id that does not exist from one that this node's metadata does not have yet."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

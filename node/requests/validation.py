@@ -415,7 +415,7 @@ def _keyless(topic: TopicInfo, index: int) -> PenstockError:
 
 # ---- Checks the batches of a backup or a mirror before a leader appends them.
 #
-# Restored batches are as logs have them: compaction may have removed records. But they belong to no producer and no
+# Restored batches come from a log, so compaction may have removed records. But they belong to no producer and no
 # transaction, because the coordinators of this cluster know nothing of those of another one.
 
 MAX_SPAN = 2**31

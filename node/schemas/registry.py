@@ -1,4 +1,4 @@
-"""What the registry decides from its metadata: what a schema uses, which versions it must be compatible with. Pure."""
+"""The registry's lookups: which schemas a schema refers to, and which versions it must be compatible with. Pure."""
 
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
@@ -186,7 +186,7 @@ def resolve(registry: SchemaRegistryImage, draft: SubmittedSchema) -> list[metad
 
 
 def used_schemas(registry: SchemaRegistryImage, references: Sequence[tuple[str, int]]) -> list[pb.UsedSchema]:
-    """Return what these references (name and schema id) use, directly or not. What another one uses stands before it.
+    """Return the schemas that these references (name and id) need, transitively, each after its dependencies.
 
     A name means one schema. References lead to schemas that existed before, so they cannot lead in a circle; a schema
     that names itself is refused by its format.

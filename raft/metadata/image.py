@@ -133,8 +133,9 @@ class PartitionInfo:
     target: tuple[int, ...] = ()
     """The replicas after the reassignment, or empty if nothing is being reassigned."""
     colocated: tuple[tuple[int, int], ...] = ()
-    """Each of `adding` that is on the machine of another replica, with the node that it counts as (rule 8). An entry
-    never changes while its node is in the ISR or ELR, so that leader and metadata count alike."""
+    """Each replica of `adding` that is on the machine of another replica, paired with the node that it counts as for
+    the size of the ISR (rule 8). An entry never changes while its node is in the ISR or ELR, so that the leader and the
+    metadata count in the same way."""
 
     def copies(self, members: Collection[int]) -> int:
         """Return how many copies these replicas are for min_insync_replicas. A move within a machine counts once."""
@@ -281,7 +282,8 @@ class MetadataImage:
     copy_bytes_per_second: int | None = None
     """The cluster-wide copy throttle. It overrides the setting in each node's file. 0 means no limit."""
     tiers: Mapping[bytes, Mapping[int, TierPointer]] = field(default_factory=dict)
-    """Tier pointers by topic id and partition. In `TopicInfo`, a change would make nodes check all its partitions."""
+    """Tier pointers by topic id and partition. If they were in `TopicInfo`, each change would make nodes check all
+    partitions of the topic."""
 
     @property
     def known_uuid(self) -> str:

@@ -1,4 +1,4 @@
-"""Anomalies of consumer groups that go on at the target. Each has one member at a time, at read_committed."""
+"""Anomalies of consumer groups that continue at the target. Each group has one member at a time, at read_committed."""
 
 from collections import defaultdict
 from collections.abc import Iterator

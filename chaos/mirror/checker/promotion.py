@@ -1,4 +1,4 @@
-"""Anomalies of what the mirror says and allows."""
+"""Anomalies of the mirror's behavior: early writes at the target, false reports, needless stops, and crashes."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -33,9 +33,9 @@ class EarlyWrite:
 class UntrueStatement:
     """`promote` has printed something about a partition that is not so.
 
-    The copy does not end where it says, or the source never had the end that it gives. Or it says that the copy has all
-    that was committed some time ago, and a record is missing that was acknowledged so long before the command began.
-    That holds behind an open transaction too (rule 79).
+    It is false if the copy does not end where it says, or if the source never had the end that it gives. It is also
+    false if it says that the copy has all that was committed some time ago, but a record is missing that was
+    acknowledged at least that long before the command began. That holds behind an open transaction too (rule 79).
     """
 
     kind = "untrue-statement"

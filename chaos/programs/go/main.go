@@ -1,4 +1,4 @@
-// franz-go as a program of the chaos suite. penstock.chaos.programs says what it is told and what it tells.
+// franz-go as a program of the chaos suite. penstock.chaos.programs describes its input and its output.
 package main
 
 import (
@@ -194,8 +194,8 @@ func send() error {
 	return err
 }
 
-// The client has given up on a transaction. As its documentation says, the program begins anew: another one takes its
-// place.
+// The client has given up on a transaction. As its documentation advises, the program ends, and a new one replaces
+// it.
 var errGaveUp = errors.New("the client has given up on a transaction")
 
 type topicPartition struct {
@@ -324,7 +324,7 @@ func (m *member) poll(from func(context.Context, int) kgo.Fetches) (kgo.Fetches,
 	return fetches, nil
 }
 
-// What is read and not committed, of all partitions or of these.
+// inHand returns the offsets that are read and not committed, of these partitions, or of all if `of` is nil.
 func (m *member) inHand(of map[string][]int32) map[topicPartition]int64 {
 	offsets := map[topicPartition]int64{}
 	for at, position := range m.positions {

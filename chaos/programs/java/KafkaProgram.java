@@ -13,7 +13,7 @@ import org.apache.kafka.common.errors.*;
 import org.apache.kafka.common.errors.TimeoutException;
 import org.apache.kafka.common.serialization.*;
 
-/** Kafka's own client as a program of the chaos suite. penstock.chaos.programs says what it is told and what it tells. */
+/** Kafka's own client as a program of the chaos suite. penstock.chaos.programs describes its input and its output. */
 public final class KafkaProgram {
     static final ObjectMapper JSON = new ObjectMapper();
     static final OutputStream OUT = new FileOutputStream(FileDescriptor.out);

@@ -1,4 +1,4 @@
-"""What is done only for a terminal: control characters are escaped, and bars show figures and progress."""
+"""Output that is only for a terminal: escaping of control characters, and bars for figures and progress."""
 
 import io
 import sys

@@ -1,1 +1,1 @@
-"""`penstock mirror`: copies another cluster's topics at their own offsets, and moves its programs here."""
+"""`penstock mirror`: copies another cluster's topics with their offsets unchanged, and moves its clients here."""

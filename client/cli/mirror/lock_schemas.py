@@ -1,4 +1,4 @@
-"""`penstock mirror lock-schemas`, and what other commands say of a locked registry whose source is not named."""
+"""`penstock mirror lock-schemas`, and the notice that other commands print about a locked registry."""
 
 import typer
 

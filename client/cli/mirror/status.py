@@ -1,4 +1,4 @@
-"""`penstock mirror status`: how far the mirrored topics are. It asks only the cluster that is copied to."""
+"""`penstock mirror status`: shows the progress of mirrored topics. It asks only the target cluster."""
 
 import asyncio
 import re

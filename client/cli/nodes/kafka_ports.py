@@ -1,4 +1,4 @@
-"""Tries the nodes' addresses for Kafka's clients from this machine."""
+"""Checks whether this machine can reach the nodes' addresses for Kafka's clients."""
 
 import asyncio
 from collections.abc import Iterable

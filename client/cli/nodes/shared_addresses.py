@@ -1,4 +1,4 @@
-"""Says which nodes advertise one address. Behind a load balancer that is intended, so it is no warning. Pure."""
+"""Reports nodes that advertise the same address. That is intended behind a load balancer, so it is no warning. Pure."""
 
 from collections.abc import Iterable, Iterator
 

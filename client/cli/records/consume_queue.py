@@ -30,7 +30,8 @@ HELD_JOBS = 500
 """The most jobs that are held at once. It is reached only while the output is fast."""
 LOOK_INTERVAL_S = 0.5
 STILL_LOOKS = 5
-"""The counts do not tell ready jobs from those behind delayed ones. Ready ones would arrive within this many checks."""
+"""How many checks must pass without a job. The queue's counts do not distinguish ready jobs from those behind delayed
+ones, but ready ones would arrive by then."""
 
 
 @dataclass(frozen=True, slots=True)

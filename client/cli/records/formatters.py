@@ -19,8 +19,8 @@ from penstock.client.records import Headers
 
 # ---- Formats records for standard output, with the properties of Kafka's console consumer.
 #
-# Owns: print.key, print.value, print.timestamp, print.partition, print.offset, print.headers, key.separator,
-# line.separator, headers.separator, null.literal; the TSV format of a record.
+# This section implements print.key, print.value, print.timestamp, print.partition, print.offset, print.headers,
+# key.separator, line.separator, headers.separator, null.literal, and the TSV format of a record.
 
 DEFAULTS = {
     "print.timestamp": "false",
@@ -96,9 +96,9 @@ def _escaped(data: bytes) -> bytes:
 
 # ---- Formats records as CSV for spreadsheets and databases.
 #
-# An absent key or value is an empty cell, an empty one is `""`, and bytes that are no text are `\x` and hexadecimal
-# digits: PostgreSQL's COPY reads all three so. Where a spreadsheet would take text for a formula, it gets a leading
-# `'`.
+# An absent key or value is an empty cell, an empty one is `""`, and bytes that are not text are `\x` and hexadecimal
+# digits. PostgreSQL's COPY reads all three in this way. Text that a spreadsheet would mistake for a formula gets a
+# leading `'`.
 
 CSV_COLUMNS = ("topic", "partition", "offset", "timestamp", "key", "value", "headers")
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

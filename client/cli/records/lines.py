@@ -12,8 +12,9 @@ from penstock.client.records import Record
 
 # ---- Parses lines of input into records, with the properties of Kafka's console producer.
 #
-# Owns: parse.key, key.separator, parse.headers, headers.delimiter, headers.separator, headers.key.separator,
-# null.marker, ignore.error. A line is split at the first separator only. The rest is the value, whatever it contains.
+# This section implements parse.key, key.separator, parse.headers, headers.delimiter, headers.separator,
+# headers.key.separator, null.marker, ignore.error. A line is split at the first separator only. The rest is the value,
+# whatever it contains.
 
 Headers = Sequence[tuple[str, bytes | None]]
 

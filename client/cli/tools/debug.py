@@ -1,4 +1,4 @@
-"""`penstock debug`: one file with what a report of a problem needs."""
+"""`penstock debug`: collects what a bug report needs into one file."""
 
 import asyncio
 import io

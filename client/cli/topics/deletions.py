@@ -1,4 +1,4 @@
-"""Says how much new settings of a topic delete at most. Only asks the leaders for offsets and sizes."""
+"""Estimates the most that a topic's new settings would delete. It only asks the leaders for offsets and sizes."""
 
 from math import inf
 from typing import Any, NamedTuple

@@ -120,7 +120,7 @@ class StartPositionResolver:
         """Learn the committed offsets after the commits that were in flight when these partitions were assigned.
 
         A member that has lost its partitions by its own clock may get them again while its last transaction is being
-        committed. From the offsets before it, the same records would be read twice.
+        committed. If it started at the offsets from before that transaction, it would read the same records twice.
         """
         if not holds:
             return
@@ -316,9 +316,9 @@ class RebalanceHandler:
     def why_not(self, partition: TopicPartition) -> PenstockError | None:
         """Return why the application cannot commit an offset of this partition, or None if it can.
 
-        If the member has lost the partition and got it again, what the application commits before it asks for more
-        records is from the time before. If the topic was created again meanwhile, its offsets are those of another log
-        until it is given a record of the new one.
+        If the member has lost the partition and got it again, offsets that the application commits before its next poll
+        belong to the earlier ownership. If the topic was recreated meanwhile, the application's offsets refer to the
+        old log until it is given a record of the new one.
         """
         hold, lost = self._dependencies.core.holds.find(partition), self._lost.get(partition)
         if hold is None:

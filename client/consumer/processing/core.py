@@ -226,7 +226,7 @@ class RecordScheduler:
         self._progress: dict[TopicPartition, CommitPositionTracker] = {}
         self._running: dict[InFlightRecord, None] = {}
         self._aside: dict[TopicPartition, None] = {}
-        """Partitions that are paused, because so many of their records wait for one that others would get no room."""
+        """Partitions that are paused because their backlog behind one slow record would leave no room for others."""
 
     # -- records in, records through
 

@@ -32,7 +32,8 @@ LINGER_MS = AHEAD_MS
 PAUSE_MS = 5_000
 """A handler that has run for this long is not expected to crash the worker, so a suspect may start meanwhile."""
 ALONE_MS = 60_000
-"""While a suspect runs, no jobs are taken for this long. In its last delivery, none are taken until it has ended."""
+"""While a suspect job runs, no other jobs are taken for this long. If it is in its last delivery, none are taken until
+it has ended."""
 CALL_SETTLEMENTS = MAX_SETTLEMENTS // 5
 """The most settlements in one call. With the longest reasons they take about 2 MiB."""
 

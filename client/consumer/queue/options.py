@@ -1,4 +1,4 @@
-"""The settings of a queue's worker, what it needs of the queue, and whether it has that. Pure."""
+"""The settings of a queue's worker, and the check that the queue's own settings agree with them. Pure."""
 
 import shlex
 from collections.abc import Mapping

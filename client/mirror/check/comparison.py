@@ -30,7 +30,8 @@ from penstock.protocol.batch import InvalidBatchError
 from penstock.protocol.payload import check_payload
 
 TAIL_ROUNDS = 5
-"""How often the records beyond the compared end are read on, while the logs grow. A key may move on during a round."""
+"""How many more times the records beyond the compared end are read while the logs grow. A key may get a newer record
+during a round."""
 _ONLY = ("the source has a record, and the copy has none", "the copy has a record, and the source has none")
 
 

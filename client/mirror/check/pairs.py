@@ -1,4 +1,4 @@
-"""Which partition of the source belongs to which one here."""
+"""Pairs each partition of the source with its copy in the target."""
 
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

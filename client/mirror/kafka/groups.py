@@ -24,7 +24,8 @@ from penstock.protocol.address import Address
 
 GROUPS_PER_REQUEST = 200
 MAX_PROBED_OFFSETS = 20_000
-"""A limit on partitions times further groups. Above it, first commits are sought only where a group has offsets."""
+"""A limit on the number of partitions times the number of further groups. Above it, a group's new offsets are looked
+for only in topics where it already has some."""
 RETRY_PAUSES_S = (0.1, 0.4, 1.0)
 """The pauses between attempts while a coordinator moves or loads."""
 SHARE = "share"

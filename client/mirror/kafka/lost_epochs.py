@@ -1,4 +1,4 @@
-"""Tells a real divergence from epochs that a new replica lacks after compaction, by comparing records (rule 61)."""
+"""Compares records to distinguish a real divergence from epochs that a new replica lost by compaction (rule 61)."""
 
 import asyncio
 

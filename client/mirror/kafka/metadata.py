@@ -1,4 +1,4 @@
-"""What Kafka's brokers say about brokers and leaders, and which of several answers counts. Pure."""
+"""Merges the metadata from several Kafka brokers, and decides which answer wins where they disagree. Pure."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
@@ -56,7 +56,7 @@ def _topic(topic: Any) -> TopicMetadata:
 def merged(answers: Mapping[Address, ClusterMetadata], known: Mapping[str, TopicMetadata]) -> ClusterMetadata:
     """Return the newest of what several brokers say at one time, and of what was known.
 
-    A broker that has lost the controller goes on to tell what it knew last. The others do not list it any more. A topic
+    A broker that has lost the controller keeps reporting stale metadata, and the others no longer list it. A topic
     counts as deleted or recreated only if no answer has it as it was known. A leader epoch never goes back.
     """
     listed = [

@@ -165,7 +165,8 @@ class PartitionReader:
         """Handle an empty answer due to a quota (KIP-219). Return the fault of a partition whose batch never fits.
 
         Each such answer halves the next request. After a whole window without records, one batch is asked for. Kafka
-        holds up the connection, but counts nothing. So the other partitions go on over a new one, within the quota.
+        then delays the connection, but charges nothing to the quota. So the other partitions continue on a new
+        connection, within the quota.
         """
         now_s, until_s = asyncio.get_running_loop().time(), connection.throttled_until_s
         throttling = self._throttlings.setdefault(connection.address, _Throttling())

@@ -15,7 +15,8 @@ TOPICS_PER_REQUEST = 200
 ATTEMPTS = 3
 """Describing is repeated, as a topic may be deleted between two requests, or be too new for the second broker."""
 EMPTY_ATTEMPTS = 50
-"""A broker with ZooKeeper hears of brokers before it hears of topics. So it is not believed at once that none exist."""
+"""A broker with ZooKeeper learns of brokers before it learns of topics. So an empty list of topics is believed only
+after this many attempts."""
 PAUSE_S = 0.2
 _TOPIC = 2
 """Kafka's number for the type of resource."""

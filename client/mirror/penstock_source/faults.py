@@ -1,4 +1,4 @@
-"""What a source's answers mean for a position: errors as faults, and whether its log has diverged. Pure."""
+"""Interprets a source's answers for a position: turns errors into faults, and detects divergence. Pure."""
 
 from typing import NamedTuple
 

@@ -17,7 +17,7 @@ from penstock.protocol.reasons import Reason
 
 CHECK_TIMEOUT_MS = 5_000
 HOLD_MS = 300
-"""A partition that calls leave out may keep others from being read for this long. Then its batches are dropped."""
+"""If calls leave out a partition, its buffered batches may block the others for this long. Then they are dropped."""
 LEAST_RESPONSE_BYTES = 1024 * 1024
 """The lowest limit for responses. A stream keeps its limit while the window may grow. Credit limits them too."""
 RESPONSES_IN_WINDOW = 4

@@ -42,8 +42,8 @@ class RegistryContents:
     """Sentences about what cannot move as it is."""
     size: int = 0
     is_outdated: bool = False
-    """The source has used a version's number again. It must be read anew: what it has deleted for good would hide its
-    latest version, and would refer to the wrong schema."""
+    """Whether the source has reused a version number. It must then be read again in full: otherwise a version that it
+    has deleted permanently would hide its latest one, and would refer to the wrong schema."""
 
     def put(self, version: pb.SchemaVersion) -> None:
         """Add or replace a version. Raises MirrorError above the limits."""

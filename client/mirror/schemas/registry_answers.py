@@ -1,4 +1,4 @@
-"""Reads the JSON of a registry's REST API. Pure. What has another form is a MirrorError."""
+"""Parses the JSON of a registry's REST API. An unexpected shape raises MirrorError. Pure."""
 
 from collections.abc import Mapping
 from typing import Any, NamedTuple, TypeVar

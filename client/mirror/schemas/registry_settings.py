@@ -1,4 +1,4 @@
-"""How a mirror reaches a schema registry's REST API. No message and no `repr` has a secret."""
+"""The settings for a mirror's access to a schema registry's REST API. No message and no `repr` shows a secret."""
 
 import base64
 import re

@@ -62,9 +62,9 @@ class ControllerRpc(Generic[Request, Response]):
     ) -> None:
         """`handler` gives the call its name and its types.
 
-        `is_refused`: whether a response holds a refusal that clients get as an error. `one_attempt`: the client leaves
-        all retries to its caller. `level`: a controller that does not support this feature level lacks the call, and is
-        not asked, because it would be taken for another program.
+        `is_refused` says whether a response holds a refusal that clients get as an error. With `one_attempt`, the
+        client leaves all retries to its caller. `level` is the feature level that has the call. An older controller is
+        not called, because its error would look like that of another program.
         """
         self.name = handler.__name__
         self.grpc_name = self.name.title().replace("_", "")

@@ -165,7 +165,7 @@ class ControllerCore:
     def check_started(self, image: MetadataImage, running: Collection[int], now_ms: int) -> None:
         """Raise NO_CONTROLLER while nodes are about to register: new partitions would be refused, or lack replicas.
 
-        `running`: the voters that this node has a stream with, and those that have never registered.
+        `running` has the voters that this node has a stream with, and those that have never registered.
         """
         live = {node.node_id for node in image.nodes.values() if not node.fenced}
         is_early = self._is_starting(now_ms) and now_ms < self._registrations_end_ms

@@ -85,9 +85,9 @@ def needs_leader(info: PartitionInfo, nodes: Mapping[int, NodeInfo]) -> bool:
 def better_leader(info: PartitionInfo, nodes: Mapping[int, NodeInfo], suspects: Suspects = NO_SUSPECTS) -> int | None:
     """Return another in-sync replica that should replace a live leader, or None.
 
-    That is the preferred replica (the first) if it is in sync and no suspect. If the leader is about to stop or its
-    store is full, any other replica will do, and for a suspect any lesser one. A node with a full store replaces only a
-    leader that stops.
+    That is the preferred replica (the first) if it is in sync and not a suspect. If the leader is about to stop or its
+    store is full, any other replica will do. If the leader is a suspect, any less suspect replica will do. A node with
+    a full store replaces only a leader that stops.
     """
     leaving = info.removing
     fit = [
@@ -260,8 +260,8 @@ class PendingElectionTracker:
     def _look_for_stall(self, key: Key, info: PartitionInfo, now_ms: int) -> None:
         """Check whether a partition is stalled. Only a partition below its minimum ISR has an ELR.
 
-        A member that has started since may run on an old copy of its disk, and be slow to catch up for that reason. It
-        replaces only a leader that is known to be worse off.
+        A member that has restarted since may run on an old copy of its disk, which would make it slow to catch up. So
+        it replaces only a leader that is known to be in a worse state.
         """
         since_ms, epoch, _ = self._stalled.pop(key, (now_ms, info.leader_epoch, 0))
         if not info.elr:

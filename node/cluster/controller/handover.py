@@ -1,4 +1,7 @@
-"""Tells the controller the suspect nodes. A suspect controller hands over, or it would fence good nodes (rule 70)."""
+"""Reports suspect nodes to the controller, and makes a suspect controller hand over its role (rule 70).
+
+Otherwise that controller would fence good nodes.
+"""
 
 import asyncio
 import contextlib
@@ -19,7 +22,8 @@ INTERVAL_S = 0.5
 def successors(node_id: int, voters: Collection[int], suspects: Suspects, tries: int = 0) -> list[int]:
     """Return the voters that would be better controllers than this node, the best first.
 
-    After `tries` failed attempts, another one comes first: the request may be lost on the way to one of them each time.
+    After `tries` failed attempts, another candidate is tried first, because the link to one of them may always lose the
+    request.
     """
     better = [voter for voter in voters if suspects.get(voter, 0) < suspects.get(node_id, 0)]
     better.sort(key=lambda voter: (suspects.get(voter, 0), voter))

@@ -111,8 +111,9 @@ def candidates(image: MetadataImage) -> dict[int, str]:
     }
 
 
-# What a follower costs is one number, a sum of counts with these weights. Each weight exceeds all that the later ones
-# can add up to, so sums compare as tuples of the counts would. But they can be added in parts, for all nodes at once.
+# The cost of placing a follower is a weighted sum of counts. Each weight is larger than the most that the later terms
+# can add up to, so sums compare like tuples of the counts. Unlike tuples, they can be computed in parts, for all nodes
+# at once.
 _SAME_MACHINE, _SAME_RACK, _IN_TOPIC, _BEHIND_IN_TOPIC, _IN_CLUSTER = (1 << 32 * rank for rank in range(5, 0, -1))
 
 
@@ -196,7 +197,7 @@ def place(
     """Return the replicas of new partitions, the preferred leader first. Raises TooFewNodesError.
 
     Nodes with a full store are used only if there are too few others, and nodes that are down or about to stop only for
-    what does not fit on the live ones. `present`: the topic that gets more partitions; its existing ones count in the
+    what does not fit on the live ones. `present` is the topic that gets more partitions; its existing ones count in the
     balance.
     """
     racks, topology = candidates(image), ClusterTopology.of(image.nodes.values())

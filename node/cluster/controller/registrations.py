@@ -14,7 +14,7 @@ from penstock.raft.metadata.state import apply
 
 # ---- Creates the command for a node's registration, unless the request is late (rule 27).
 #
-# A request names the registration that it follows. So a request of a former process, or a second copy of one, cannot
+# A request names the node's previous registration. So a request of a former process, or a second copy of one, cannot
 # undo what has happened since: it names an earlier registration than the present one. Nodes of version 0.1 name none.
 # Their requests count as late if the sender's start id is known to be a former one.
 

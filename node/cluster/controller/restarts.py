@@ -18,7 +18,8 @@ from penstock.raft.metadata.view import MetadataCache
 RESERVED_MS = 300_000
 """The time that the caller has to stop the node."""
 GRACE_MS = 10_000
-"""The reservation outlasts that by this time and a session timeout, so that a stop at the last moment is noticed."""
+"""The reservation lasts longer than promised, by this time plus a session timeout, so that a stop at the last moment is
+noticed."""
 
 
 def holders(image: MetadataImage) -> set[int]:
@@ -70,8 +71,8 @@ class RestartReservations:
     ) -> list[str]:
         """Return why these nodes must wait.
 
-        They need not if they are among the holders or include all of them, and the caller renews the reservation or
-        repeats the request that made it. `controller` is the node that would have to release it.
+        They need not wait if the caller renews the reservation or repeats the request that made it, and they are among
+        its holders or include all of them. `controller` is the node that would have to release it.
         """
         image, held, asked = self._view.image, self._holders(), set(node_ids)
         if image.restart is None or not held:
@@ -114,7 +115,7 @@ class RestartReservations:
             return is_held
 
     async def remove_if_over(self, timeout_s: float) -> None:
-        """Remove a reservation that has ended. A node that starts would take it for a new one."""
+        """Remove a reservation that has ended. A node that starts would mistake it for a new one."""
         async with self._turn:
             if self._view.image.restart is not None and not self._holders():
                 await self._put((), timeout_s)

@@ -867,8 +867,8 @@ class Controller:
     ) -> Planned:
         """Return a plan to submit, or one that is the answer itself, or raise the plan's refusal.
 
-        What is submitted fails if there is another controller by now. Answers and refusals come from the image alone,
-        so they are planned once more, on one that is certainly the latest.
+        A command that is submitted fails if there is another controller by now. But answers and refusals come from the
+        image alone, so they are planned once more, on an image that is certainly the latest.
         """
         with contextlib.suppress(PenstockError):
             planned = plan(self.view.image)

@@ -108,7 +108,8 @@ class LinkTable:
     def on_held(self, peer: int, since_ms: int, now_ms: int, *, is_open: bool) -> bool:
         """Note whether the held connection is still open after a successful probe. Return whether to keep holding it.
 
-        A break counts only if both nodes have run all the time. The probe has just brought the peer's word on that.
+        A break counts only if both nodes have been running all the time. The probe has just brought the peer's report
+        on that.
         """
         breaks = self._breaks.pop(peer, 0)
         lasting_ms = LASTING_TIMEOUTS * self.timeout_ms * (2 if breaks >= BREAKS else 1)
@@ -166,10 +167,10 @@ class LinkTable:
     def suspects(self, now_ms: int) -> dict[int, int]:
         """Return the nodes that should give way to others, each with a weight: the higher, the worse.
 
-        The weight is that of a node's broken links beyond those of the best node. A link weighs less the more broken
-        ones its other end has, which is then more likely at fault. So a node that is cut off from all is the only
-        suspect, and both ends of a single broken link are. Nodes notice a change one after the other, so a difference
-        counts only when it has lasted for a round.
+        A node's weight is that of its broken links, minus that of the best node. A link weighs less the more broken
+        links its other end has, because that end is then more likely at fault. So a node that is cut off from all
+        others is the only suspect, while a single broken link makes suspects of both its ends. Nodes notice a change
+        one after the other, so a difference counts only when it has lasted for a round.
         """
         return {
             node: weight

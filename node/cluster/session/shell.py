@@ -70,8 +70,9 @@ def registration(
 ) -> pb.Registration:
     """Return the registration of a node.
 
-    `start_ids`: all since the last answered registration, including that one; the current one comes last (rule 27).
-    `clean`: all appends were durable at the end of each of these starts (rule 9; always true with durability "commit").
+    `start_ids` has all start ids since the last answered registration, including the one of that registration; the
+    current one comes last (rule 27). `clean` says that all appends were durable at the end of each of these starts
+    (rule 9; always true with durability "commit").
     """
     return pb.Registration(
         node_id=config.node_id,

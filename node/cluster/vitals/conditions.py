@@ -136,7 +136,7 @@ def of_segments(node_id: int, refusal: str) -> Iterator[HealthCondition]:
 def of_count(count: Count, former: str) -> Iterator[HealthCondition]:
     """Yield a condition if a count is near or at its limit. `former` is the reason that it had last, if any.
 
-    Each condition ends at a lower mark than it begins at, so a count that wavers is reported once.
+    Each condition ends at a lower threshold than it begins at, so a count that wavers is reported once.
     """
     if count.limit.stops_programs and count.reaches(STILL_REACHED_PERCENT if former == "LIMIT_REACHED" else 100):
         yield HealthCondition("LIMIT_REACHED", str(count), is_problem=True, limit=count.limit.label)

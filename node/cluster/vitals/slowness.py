@@ -21,7 +21,8 @@ STEADY_COMMITS, STEADY_S = 3, 9.0
 HUNG_SESSIONS = 2
 """A node gives up its leaderships when one write to its disk has lasted for this many session timeouts."""
 CRAWLING_SESSIONS, CRAWLING_S = 0.5, 1.5
-"""It also does if its disk is persistently slow, and commits exceed both this many session timeouts and seconds."""
+"""A node also gives up its leaderships if its disk is persistently slow, and commits take longer than both
+CRAWLING_SESSIONS session timeouts and CRAWLING_S seconds."""
 RELIEF = 3
 """A condition ends when its measurement falls to a third of the threshold that starts it."""
 STALL_MS = 1_000

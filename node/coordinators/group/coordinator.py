@@ -233,7 +233,7 @@ class GroupCoordinator(BaseCoordinator):
     async def stage(self, request: pb.StageOffsetsRequest, *, beside_members: bool = False) -> pb.StageOffsetsResponse:
         """Make offsets a part of a transaction. Creates the group as a commit does.
 
-        `beside_members`: also without a member_id while the group has members.
+        With `beside_members`, a request without a member_id is accepted even while the group has members.
         """
         check_transaction(request)
         request, is_checked = self._without_client_assigned_member(request)
@@ -269,7 +269,7 @@ class GroupCoordinator(BaseCoordinator):
     def _without_client_assigned_member(self, request: Request) -> tuple[Request, bool]:
         """Strip a client-assigned member, which the metadata lacks, from a request. Also return whether there was one.
 
-        Raises why such a member may not commit.
+        Raises an error if such a member may not commit.
         """
         if not request.member_id or not self.client_assigned.has_members(request.group_id):
             return request, False

@@ -74,8 +74,8 @@ class BaseCoordinator(ABC):
     def fail(self, fault: BaseException) -> None:
         """Close, and give up the leadership: something failed unexpectedly, because of a bug or lack of memory.
 
-        Otherwise this would serve nobody any more, but keep its partition. Now another in-sync replica leads, or this
-        one in a new leader epoch, and a new coordinator begins with what the log says.
+        Otherwise this coordinator would keep its partition but serve nobody. After the resignation another in-sync
+        replica leads, or this one in a new leader epoch, and a new coordinator loads the log.
         """
         if self.state is CoordinatorState.CLOSED:
             return

@@ -62,9 +62,9 @@ class StepInput(NamedTuple):
 class StallAllowance:
     """The grace period for leases after the coordinator could not answer because a commit or its process stalled.
 
-    A settlement that was sent in time may be unread then, or wait at its worker behind one that was not answered. So
-    for a period as long as the stall, up to MAX_STALL_MS, leases end later by twice the stall. However slow each step
-    is, they do end.
+    After a stall, a settlement that was sent in time may still be unread, or wait at its worker behind an unanswered
+    one. So leases are extended by twice the stall, for a period as long as the stall, up to MAX_STALL_MS. Leases still
+    end eventually, however slow each step is.
     """
 
     def __init__(self, now_ms: int) -> None:

@@ -1,4 +1,4 @@
-"""Says from which offsets on a queue still needs the records of topics, and why (rule 82). Loop thread only."""
+"""Computes from which offsets on a queue still needs the records of its topics, and why (rule 82). Loop thread only."""
 
 import asyncio
 from dataclasses import dataclass, field

@@ -30,8 +30,9 @@ _RECORDS = struct.Struct(">16s16sIq?")
 """The ids of the dead-letter topic and of a topic, a partition, an offset, and whether all later ones count too."""
 LetterEnds: TypeAlias = Mapping[TopicPartition, int]
 LetterSearch: TypeAlias = Mapping[tuple[int, ...], LetterEnds]
-"""Where the letters end that no retry has passed, by a record's `(partition,)` and `(partition, offset)`.
-Under `()` are the partitions of the dead-letter topic that were not searched, and may have letters of any record."""
+"""Where the dead letters end that no retry has passed yet. The keys are a record's `(partition,)` and `(partition,
+offset)`. The key `()` has the partitions of the dead-letter topic that were not searched, and so may have letters of
+any record."""
 ACTIONS = {
     "drop": (QueuePartition.cancel, {"waiting", "delayed", "blocked", "leased", "oversized", "dead"}),
     "retry": (QueuePartition.hasten, {"delayed", "dead"}),

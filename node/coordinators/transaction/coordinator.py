@@ -178,9 +178,9 @@ class TransactionCoordinator(BaseCoordinator):
     ) -> TransactionKey:
         """Initialize a client that cannot say which takeovers it has seen. It replaces the id's current producer.
 
-        `present` is the client's last producer id and epoch, if it continues (KIP-360). Then the instance is named
-        after that, so the repeated request gets the answer of the first one. Raises PRODUCER_FENCED if there was
-        another instance since.
+        `present` is the client's last producer id and epoch, if it continues (KIP-360). The instance id is then derived
+        from them, so that a repeated request gets the same answer. Raises PRODUCER_FENCED if there was another instance
+        since.
         """
         messages.check_transactional_id(transactional_id)
         self._check_active()
@@ -203,8 +203,8 @@ class TransactionCoordinator(BaseCoordinator):
     async def _surely(self, transactional_id: str, find: Callable[[], Found]) -> Found:
         """Return what `find` finds in the committed state.
 
-        If this coordinator was replaced without knowing it, its successor may know better. So it refuses for good only
-        after it has committed a record, as it does with other requests (rule 34).
+        If this coordinator was replaced without knowing it, its successor may have newer state. So it gives a final
+        refusal only after it has committed a record, as it does with other requests (rule 34).
         """
         try:
             return find()

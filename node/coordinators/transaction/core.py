@@ -172,7 +172,8 @@ class _TransactionalIdActivity:
 class TransactionCoordinatorCore:
     """The state machine of a transaction coordinator: takes events and returns actions.
 
-    `is_deleted`: whether the topic of a participant no longer exists. `most_ids`: no more are created.
+    `is_deleted` says whether the topic of a participant no longer exists. `most_ids` limits the number of transactional
+    ids.
     """
 
     def __init__(
@@ -220,7 +221,7 @@ class TransactionCoordinatorCore:
         return self._take(NOBODY if transactional_id is None else transactional_id, request, ticket, now_ms)
 
     def withdraw(self, transactional_id: str, ticket: object) -> None:
-        """Nobody waits for this answer any more. What is being written goes on."""
+        """Note that the caller no longer waits for this answer. A write in progress continues."""
         activity = self._active.get(transactional_id)
         if activity is not None:
             self._keep(activity, [one for one in activity.waiting if one.ticket is not ticket])
@@ -371,7 +372,7 @@ class TransactionCoordinatorCore:
     def on_ended(
         self, transaction: TransactionKey, participant: Participant, error: PenstockError | None, now_ms: int
     ) -> list[Action]:
-        """A participant shows the end, or could not; then it is told again at the next tick."""
+        """Note whether a participant has written the end. If not, the request is repeated at the next tick."""
         transactional_id = self._table.owner(transaction.producer_id) or ""
         activity = self._active.get(transactional_id)
         if activity is None or activity.markers is None:
@@ -465,7 +466,7 @@ class TransactionCoordinatorCore:
         ]
 
     def close(self, error: PenstockError) -> list[Action]:
-        """The leadership has ended. Decisions are told, other requests get the error.
+        """Handle the end of the leadership. Requests that are decided get their answer, the others get the error.
 
         The outcome of records that are under way is not known.
         """

@@ -47,7 +47,8 @@ class TransactionMetadata(NamedTuple):
     """The wall time at which the transaction began, for display. 0 if none is open."""
     updated_ms: int = 0
     next_producer_id: int | None = None
-    """Set with the decision in the last epoch of a producer id, or with one that gives up an id of another base."""
+    """The next producer id. It is set when a transaction is decided in the last epoch of a producer id, or when the id
+    is given up because it has another cluster's base."""
     former_producer_id: int | None = None
     """The previous producer id, set only in epoch 0."""
     kept: TransactionKey | None = None
@@ -90,7 +91,7 @@ class InitProducerEvent(NamedTuple):
 class AddParticipantEvent(NamedTuple):
     """The request of a participant that has this transaction open (rule 34).
 
-    With `abort_cause` it wants the abort (rule 42).
+    With `abort_cause`, it asks for the transaction to be aborted (rule 42).
     """
 
     transaction: TransactionKey

@@ -102,7 +102,7 @@ class AnswerNeedingLeadershipProof(NamedTuple):
 
     Its successor may have written more.
 
-    A record that is committed after the question has come shows that it was not.
+    A record that is committed after the request arrived proves that this coordinator was not replaced.
     """
 
     answer: "Answer"
@@ -122,7 +122,8 @@ Step = TransactionStateChange | TransactionWaitReason | AnswerNeedingLeadershipP
 class TransactionStateTransitions:
     """The table of what each request does in each state.
 
-    `is_known`: whether the metadata shows a participant. `is_own`: whether no other cluster has a producer id.
+    `is_known` says whether the metadata shows a participant, and `is_own` whether a producer id belongs to this cluster
+    alone.
     """
 
     def __init__(

@@ -155,7 +155,7 @@ class CallerPermissions:
     __slots__ = ("_authorizer", "call", "identity", "is_open")
 
     def __init__(self, authorizer: Authorizer | None, identity: CallerIdentity, call: str = "") -> None:
-        """`authorizer`: None if everybody may do everything. `call`: the name of what is called, for the audit log."""
+        """`authorizer` is None if everybody may do everything. `call` is the call's name, for the audit log."""
         self._authorizer = authorizer
         self.identity = identity
         self.call = call

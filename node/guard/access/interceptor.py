@@ -151,7 +151,7 @@ class AuthenticationInterceptor(grpc.aio.ServerInterceptor):
 
 
 class AccessInterceptor(grpc.aio.ServerInterceptor):
-    """The gRPC interceptor that authorizes each call. It stands behind AuthenticationInterceptor."""
+    """The gRPC interceptor that authorizes each call. It must come after AuthenticationInterceptor."""
 
     def __init__(self, guard: AccessGuard, leases: CredentialLeases, image: Callable[[], MetadataImage]) -> None:
         self._guard = guard

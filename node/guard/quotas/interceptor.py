@@ -52,7 +52,7 @@ def client_id_of(user_agent: str) -> str:
 
 
 class QuotaInterceptor(grpc.aio.ServerInterceptor):
-    """The gRPC interceptor that throttles unary calls. It must stand behind the one that authenticates."""
+    """The gRPC interceptor that throttles unary calls. It must come after the one that authenticates."""
 
     def __init__(self, quotas: QuotaManager) -> None:
         self._quotas = quotas
@@ -85,7 +85,7 @@ async def pay(quotas: QuotaManager, behavior: Any, request: Any, context: Contex
 
 
 async def _wait(meter: QuotaMeter, context: Context, published: int) -> None:
-    """Wait until the client has paid for its earlier calls, and tell it. Raises THROTTLED.
+    """Wait until the client's earlier calls fit its quota, and report the delay to it. Raises THROTTLED.
 
     `published` is the number of bytes that this call writes. They also delay calls that arrive while it waits.
     """

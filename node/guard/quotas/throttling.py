@@ -63,7 +63,7 @@ def in_line(meter: QuotaMeter, size: int) -> Iterator[None]:
 
 
 async def turn_to_write(meter: QuotaMeter, size: int, tell: Tell) -> None:
-    """Wait until a stream may write so many bytes, and charge them."""
+    """Wait until a stream may write this many bytes, and charge them."""
     while (debt := debt_of(meter, PRODUCED))[0] > PATIENCE_S:
         tell(*debt)
         await asyncio.sleep(LOOK_S)

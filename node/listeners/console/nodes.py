@@ -142,7 +142,7 @@ class ConsoleNodesService:
 
 
 def link_failure(failures: Mapping[int, Mapping[int, str]], caller: int, callee: int) -> str | None:
-    """Return why one node cannot call another, or "" if it can. None: one of them has not been heard of."""
+    """Return why one node cannot call another, "" if it can, or None if one of them has not reported."""
     if caller not in failures:
         return None
     return failures[caller].get(callee, "" if callee in failures else None)

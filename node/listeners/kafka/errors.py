@@ -200,8 +200,8 @@ def code_of(error: PenstockError) -> ErrorCode:
 #
 # The codes for groups differ from `CODES` when the unavailable partition belongs to __offsets: its leader is the
 # coordinator, which clients look for anew after COORDINATOR_NOT_AVAILABLE and NOT_COORDINATOR, and ask again after
-# COORDINATOR_LOAD_IN_PROGRESS. A member is told NOT_COORDINATOR by any node that does not serve its group, as by Kafka:
-# KafkaJS looks for another coordinator only then, and ends its consumer after the others.
+# COORDINATOR_LOAD_IN_PROGRESS. As in Kafka, any node that does not serve a group answers its members with
+# NOT_COORDINATOR: KafkaJS looks for another coordinator only after that code, and ends its consumer after the others.
 
 GROUP_SUBSCRIBED_TO_TOPIC = 86
 _OF_GROUPS = {
@@ -255,8 +255,8 @@ def member_code(error: PenstockError, *, is_classic: bool) -> ErrorCode:
 # ---- the codes that clients expect, by API
 #
 # A client that gets a code which its handler for this request does not expect gives up: Java's `poll()` throws an
-# exception, and most programs end. So the code that says best what has happened is not always the one to send. The
-# rows are what all of these handle as meant: Java's client, librdkafka, aiokafka, kafka-python, franz-go, sarama,
+# exception, and most programs end. So the most accurate code is not always the one to send. The table has the codes
+# that all of these clients handle correctly: Java's client, librdkafka, aiokafka, kafka-python, franz-go, sarama,
 # KafkaJS.
 
 

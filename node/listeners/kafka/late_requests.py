@@ -44,7 +44,7 @@ def may_be_late() -> PenstockError:
 
 
 class LateRequestFence:
-    """A fence against late requests: it knows the connection on which each producer and member was heard last."""
+    """A fence against late requests. It remembers the last connection that each producer and member has used."""
 
     def __init__(self) -> None:
         self._heard: OrderedDict[Hashable, CoordinatorCall] = OrderedDict()
@@ -52,12 +52,12 @@ class LateRequestFence:
         """For each caller, the refused requests that await a retry. Cleared when one of its requests is accepted."""
 
     def knows(self, call: CoordinatorCall) -> bool:
-        """Return whether the caller has been heard in this term."""
+        """Return whether the caller has sent a request in this term."""
         heard = self._heard.get(call.caller)
         return heard is not None and heard.term == call.term
 
     def is_overtaken(self, call: CoordinatorCall) -> bool:
-        """Return whether the caller has been heard on a later connection in this term."""
+        """Return whether the caller has used a newer connection in this term."""
         return self.knows(call) and call.connection < self._heard[call.caller].connection
 
     def hear(self, call: CoordinatorCall) -> None:

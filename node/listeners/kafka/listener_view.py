@@ -1,4 +1,4 @@
-"""The metadata as Kafka's clients of one listener see it (ADR 71). Pure."""
+"""The metadata as it appears to the Kafka clients of one listener (ADR 71). Pure."""
 
 from collections.abc import Mapping
 from dataclasses import replace

@@ -290,7 +290,7 @@ def address_of(node: NodeInfo) -> tuple[str, int]:
 
 
 def controller_of(image: MetadataImage, leader: int | None) -> int:
-    """Return the node that clients take for the controller. Any node passes their requests on."""
+    """Return the node that is shown to clients as the controller. Any node passes their requests on."""
     brokers = [node.node_id for node in live_brokers(image)]
     return leader if leader in brokers and leader is not None else next(iter(brokers), NO_NODE)
 

@@ -263,7 +263,7 @@ def user_of(connection: ConnectionState) -> str:
 async def fetch_bytes(context: RequestContext, most: int) -> int | None:
     """Wait until a client may read. Return how many bytes: `most`, or less if that is far above its quota.
 
-    None: it gets no records now.
+    None means that it gets no records now.
     """
     quotas = context.services.quotas
     if not quotas.table():

@@ -1,4 +1,4 @@
-"""Which topic a request names, and where a partition is led, for clients that ask the wrong node (KIP-951)."""
+"""Resolves the topic that a request names, and finds the leader for clients that ask the wrong node (KIP-951)."""
 
 from collections.abc import Iterable
 from typing import NamedTuple

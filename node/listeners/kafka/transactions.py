@@ -259,9 +259,9 @@ async def end(request: EndTxnRequest, context: RequestContext) -> EndTxnResponse
 def _end_code(request: EndTxnRequest, error: PenstockError, context: RequestContext) -> ErrorCode:
     """Return the code for a refused end.
 
-    The producer of a transaction that others have aborted may go on. But a Java client that has not been heard with
-    this id on its connection is taken for one that commits for a former process, as Flink does at a restore. It is
-    fenced, as by Kafka: only then does Flink report the loss and its cause, and get past the commit.
+    A producer may continue after someone else has aborted its transaction. But a Java client that has not used this id
+    on its connection before is assumed to commit for a former process, as Flink does at a restore. It is fenced, as by
+    Kafka: only then does Flink report the loss and its cause, and get past the commit.
     """
     epochs_rise, connection = context.version >= END_EPOCHS_RISE_SINCE, context.connection
     if error.reason is Reason.TRANSACTION_ABORTED:
@@ -377,8 +377,8 @@ def _check_in_turn(
 ) -> None:
     """Raise COORDINATOR_LOADING if the offsets may be older than others, or those of an aborted transaction (rule 45).
 
-    A producer commits only when its offsets are answered, so it has been heard here on a later connection than those
-    that are stuck. That is not so after an abort, or if another node has coordinated the group meanwhile.
+    A producer commits only when its offsets are answered, so this node has seen it on a newer connection than any with
+    a stuck request. That does not hold after an abort, or if another node has coordinated the group meanwhile.
     """
     named, coordinator = (
         TransactionKey(request.producer_id, request.producer_epoch),
@@ -444,11 +444,11 @@ def _offsets_response(request: TxnOffsetCommitRequest, codes: Mapping[tuple[str,
 # After AddOffsetsToTxn, librdkafka sends its offsets to the node that it remembers as the group's coordinator. From
 # 2.10 on, it stops connecting to a node that Metadata no longer lists, yet goes on waiting for it, without a timeout.
 # It asks for the coordinator again only when one of its connections opens or closes (librdkafka's issues 5456 and
-# 5511). Kafka lists a dead broker for some seconds more, in which a busy producer may get away. Here it is gone at
-# once.
+# 5511). Kafka lists a dead broker for some seconds more, during which a busy producer may recover. Penstock removes it
+# from the list at once.
 #
-# So the listener closes the connection of such a producer to its transaction coordinator. Nothing is unanswered on it
-# then, and every client opens an idle connection again. A producer whose offsets have arrived is left alone: the
+# So the listener closes the connection of such a producer to its transaction coordinator. No request is pending on it
+# at that time, and every client reopens an idle connection. A producer whose offsets have arrived is left alone: the
 # group's coordinator registers the group with the transaction then. Loop thread only.
 
 STUCK_S = 2.0

@@ -28,9 +28,9 @@ PING_ACK_DELAY_S = 1.0
 """How long the answer to BANDWIDTH_PING is held back while all writes are small."""
 SMALL_WRITE_BYTES = 4_096
 BANDWIDTH_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
-"""gRPC for Go sends this after each response, unless the last one is unanswered, and waits without a timeout
-(`bdpPing`). Answering each would double the reads and writes of small calls, which tell it nothing of the bandwidth.
-Other pings may have a short timeout."""
+"""The payload of the ping with which gRPC for Go measures the bandwidth (`bdpPing`). It sends one after each response,
+unless the last one is unanswered, and waits without a timeout. Answering each would double the reads and writes of
+small calls, from which it learns nothing anyway. Other pings may have a short timeout."""
 _BANDWIDTH_PING_ACK = b"\0\0\x08\x06\x01\0\0\0\0" + BANDWIDTH_PING  # RFC 9113, 6.7
 
 

@@ -1,4 +1,4 @@
-"""Says who is at the other end of a connection, as grpcio does in `context.peer()` and `context.auth_context()`."""
+"""Identifies the peer of a connection, as grpcio does in `context.peer()` and `context.auth_context()`."""
 
 import asyncio
 import ssl

@@ -44,8 +44,8 @@ ENDED_PER_CHECK = 1_000
 """The most calls that one check ends. More would block the loop for too long."""
 CONTENDED_CHECKS = 20
 CONTENDED_SLOW_CHECKS = 3
-"""While others wait for its pool, a message is slow when it is this many checks behind the pace at which it would be
-complete in CONTENDED_CHECKS."""
+"""While others wait for its pool, a message counts as slow if it is this many checks behind the pace that would
+complete it within CONTENDED_CHECKS."""
 SLOW_S = 60.0
 """How long a connection counts as slow after one of its messages had to make way."""
 STALLED_CHECKS = 4

@@ -57,11 +57,12 @@ def _has_ipv6() -> bool:
 
 # ---- accepting
 #
-# Connections that have not begun, or whose handshake is not done, are limited in number and time. Above the number,
-# others wait, and the oldest is closed for them when it has had its time. So silent clients keep nobody out for long.
-# Of many clients that come at once, only some begin in each turn of the loop, because a handshake takes milliseconds of
-# it. The newest begin first, and those that have given up get no handshake. Clients come again when their time is over:
-# in a long line, the oldest would always be about to leave, and nobody would ever get in.
+# Connections that have not sent anything yet, or whose handshake is not done, are limited in number and time. Above
+# that number, new connections wait, and the oldest pending one is closed for them once it has had its time. So silent
+# clients keep nobody out for long. If many clients connect at once, only some handshakes begin in each turn of the
+# event loop, because each takes milliseconds. The newest connections begin first, and those whose client has given up
+# get no handshake. The reason is that clients reconnect after a timeout: in a long FIFO queue, the first one would
+# always be about to give up, and no client would ever get in.
 
 _log = logging.getLogger("penstock.node.network.tls.acceptor")
 

@@ -1,4 +1,4 @@
-"""How a connection begins: with TLS or without, and with TLS for which protocol."""
+"""Detects from its first bytes whether a connection uses TLS, and if so, for which protocol."""
 
 from enum import Enum, auto
 

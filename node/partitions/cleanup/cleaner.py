@@ -21,7 +21,8 @@ LOG = logging.getLogger("penstock.node.partitions.cleanup.cleaner")
 AT_ONCE = 4_096
 """The log start moves by at most this many batches. The rest follows at the next check."""
 LOGS_AT_ONCE = 16
-"""The maximum number of logs read in one call of the thread. A call reads one for every this many that are due."""
+"""The most logs that one call of the worker thread reads. A call reads one log for every LOGS_AT_ONCE logs that are
+due."""
 AGAIN_MS = 1_000
 """The shortest pause before the next check of a log. If its start has not moved by then, that is requested again."""
 PAUSE_FOR_EACH_MS = 50
@@ -129,7 +130,10 @@ class RetentionCleaner:
         is_serving: Callable[[], bool],
         scope: RetentionScope | None = None,
     ) -> None:
-        """`is_serving`: whether this node has a session with the controller. Otherwise nothing is deleted (rule 22)."""
+        """`is_serving` says whether this node has a session with the controller.
+
+        If not, nothing is deleted (rule 22).
+        """
         self._partitions = partitions
         self._image = image
         self._wall = wall
@@ -196,8 +200,8 @@ class RetentionCleaner:
     async def _work(self) -> None:
         """Read the due logs in one thread, a few at a time.
 
-        All at once, their starts would move in one commit, for which appends wait. One by one, each would wait for
-        several turns of a busy event loop.
+        If all were handled at once, their starts would move in one large commit, for which appends wait. If they were
+        handled one by one, each would wait for several turns of a busy event loop.
         """
         while self._due:
             portion = list(islice(self._due.values(), min(1 + len(self._due) // LOGS_AT_ONCE, LOGS_AT_ONCE)))

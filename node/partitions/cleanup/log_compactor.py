@@ -431,7 +431,8 @@ class LogCompactor:
     async def _write_what_is_left(self, partition: Partition, log: Log, group: Sequence[Compact]) -> bool:
         """Like `_write`, but only for the steps from the log's first batch on.
 
-        Retention may move the start every second, and a plan is older than that. Each further try has less to write.
+        Retention may move the log start every second, and a plan takes longer than that. Each further attempt has less
+        to write.
         """
         while True:
             first_offset = log.state.first_offset

@@ -7,9 +7,9 @@ from penstock.storage.types import PartitionKey
 
 # ---- Decides which batches of a log retention drops, by time and by size.
 #
-# Drops whole, committed batches from the beginning of the log. By size, a batch is dropped if the committed batches
-# after it hold `retention_bytes` or more, so at least that much is always kept (as Kafka does with segments). By
-# time, it is dropped if its latest record is older than `retention_ms`, according to the topic's timestamp type.
+# Retention drops whole, committed batches from the beginning of the log. By size, a batch is dropped if the committed
+# batches after it hold `retention_bytes` or more, so at least that much is always kept (as Kafka does with segments).
+# By time, it is dropped if its latest record is older than `retention_ms`, according to the topic's timestamp type.
 
 
 class BatchSizeAndTime(Protocol):

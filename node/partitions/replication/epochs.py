@@ -134,7 +134,8 @@ class LogBounds:
 def divergence(log: LogBounds, position: FollowerPosition) -> LeaderEpochEnd | None:
     """Return where the follower's log must be truncated, or None if it is a prefix of the leader's `log`.
 
-    Epoch -1 in the result: the follower has nothing that can be compared and must start again at the log start.
+    Epoch -1 in the result means that the follower has nothing that can be compared, and must start again at the log
+    start.
     """
     start_again = LeaderEpochEnd(NO_EPOCH, log.first_offset)
     if position.fetch_offset < log.first_offset or _lacks_tombstones(log, position):

@@ -20,8 +20,8 @@ class InvariantViolationError(Exception):
 class ReplicaSessionKey(NamedTuple):
     """The identity of a session: one follower fetching one partition in one stream (rule 11).
 
-    Keys of one follower compare in the order in which the sessions were opened. `node_epoch`: the follower's
-    registration; `stream_number`: its stream to this leader; `slot`: the partition's number in that stream.
+    Keys of one follower compare in the order in which the sessions were opened. `node_epoch` is the follower's
+    registration, `stream_number` its stream to this leader, and `slot` the partition's number in that stream.
     """
 
     node_epoch: int
@@ -139,8 +139,8 @@ class RefuseReplicaSession:
 class IsrProposal:
     """A proposed ISR change. The controller applies it only if both epochs still match (compare-and-set).
 
-    `node_epochs`: for each added member, the node_epoch of the fetch that qualified it (rule 7). `lost`: members that
-    are removed because they came back without records that they had. They do not enter the ELR (rule 27).
+    `node_epochs` has, for each added member, the node_epoch of the fetch that qualified it (rule 7). `lost` has the
+    members that are removed because they came back without records that they had. Those do not enter the ELR (rule 27).
     """
 
     leader: int

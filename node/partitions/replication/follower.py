@@ -255,8 +255,8 @@ class FollowerCore:
     def _is_due(self) -> bool:
         """Return whether an order still applies to this log as it is now (rule 43).
 
-        If we have said or written anything since the session opened, others may rely on it. A leader of this version
-        sends no such order; one of version 0.1 does.
+        If this follower has acknowledged or written anything since the session opened, others may rely on it. A leader
+        of this version sends no such order; one of version 0.1 does.
         """
         return not self._has_fetched and not self._writes
 

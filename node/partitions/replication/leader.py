@@ -99,7 +99,8 @@ class FollowerProgress:
     def judge(self, now_ms: int, lag_max_ms: int) -> None:
         """End the trial if the follower has kept up for long enough: twice as long after each relapse.
 
-        It may lag only half as much as in the ISR. Else one that is near the limit would pass, and fail soon after.
+        It may lag only half as much as a member of the ISR. Otherwise a follower near the limit would join, and drop
+        out soon after.
         """
         if 2 * (now_ms - self.window_ms) >= lag_max_ms or not self.aligned or self.relapses is None:
             self.steady_ms = None
@@ -149,8 +150,8 @@ class LogStartTracker:
         self._asked = -1
         """The new log start, while it is being written."""
         self.announced = self.agreed = self.trimmed = log.log_start_offset
-        """`trimmed`: log start that was confirmed to a caller, in this leadership or before. A replica must have it
-        before it joins the ISR."""
+        """`trimmed` is the log start that was confirmed to a caller, in this leadership or before. A replica must have
+        it before it joins the ISR."""
 
     @property
     def is_settled(self) -> bool:
@@ -432,7 +433,8 @@ class LeaderCore:
     def set_repairing(self, tombstones_below: int) -> Outputs:
         """Note that a repair's batches lack tombstones below this offset, or with 0 that it has ended (rule 74).
 
-        It cannot wait until all followers have passed them: they may be waiting for it. Those start again.
+        A repair cannot wait until all followers have passed them, because the followers may be waiting for the repair.
+        Those followers start again.
         """
         self._repairing_below = tombstones_below
         behind = [

@@ -232,9 +232,9 @@ class ReplicaListener(Protocol):
 class RetentionPause:
     """A pause of one partition's retention while a seed is on its way (rule 14).
 
-    A seed is for one log start. If retention moved the start more often than a seed takes, no replica would ever begin.
-    Invariant: retention does not wait longer than MAX_RETENTION_PAUSE_MS at a time, whatever followers do. Then it
-    works for as long.
+    A seed is valid for one log start. If retention moved the start faster than a seed is sent, no new replica could
+    ever begin. Invariant: retention pauses for at most MAX_RETENTION_PAUSE_MS at a time, whatever followers do. Then it
+    runs for at least as long.
     """
 
     def __init__(self, now_ms: Callable[[], int]) -> None:

@@ -72,7 +72,7 @@ class ReassignmentThrottle:
     """A limit on how fast this node sends old records to all nodes that are being added to partitions.
 
     So a reassignment does not slow down producers. A replica that was there before and has fallen behind is not
-    limited: its partition has a copy less until it has caught up. `bytes_per_second` 0: no limit.
+    limited: its partition has one copy fewer until it has caught up. A `bytes_per_second` of 0 means no limit.
     """
 
     def __init__(self, bytes_per_second: int) -> None:

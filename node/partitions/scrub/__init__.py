@@ -1,1 +1,1 @@
-"""Looks for damage on a running node: `scrubber` reads the store, and `findings` keeps the results over a start."""
+"""Looks for damage on a running node: `scrubber` reads the store, and `findings` keeps the results across restarts."""

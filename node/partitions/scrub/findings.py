@@ -1,4 +1,4 @@
-"""What checks have found and how far they are, in a file of the data directory. Its loss costs only a new check."""
+"""Stores the findings and the progress of checks in a file of the data directory. Losing it costs only a new check."""
 
 import logging
 import zlib

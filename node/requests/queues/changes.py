@@ -1,4 +1,4 @@
-"""Creates, changes and deletes queues, and waits until every node knows it. Loop thread only."""
+"""Creates, changes and deletes queues, and waits until every node has applied the change. Loop thread only."""
 
 import asyncio
 import contextlib

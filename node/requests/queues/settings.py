@@ -1,4 +1,4 @@
-"""The settings of queues as the API has them, and what they must agree with in the cluster. Pure."""
+"""Converts a queue's settings to and from the API's form, and validates them against the cluster. Pure."""
 
 from google.protobuf.duration_pb2 import Duration
 

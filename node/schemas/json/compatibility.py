@@ -1,4 +1,4 @@
-"""Compares two JSON Schemas, and explains where the reader's takes less than the writer's. Pure."""
+"""Compares two JSON Schemas, and explains which of the writer's values the reader rejects. Pure."""
 
 from collections import deque
 from collections.abc import Generator, Sequence
@@ -14,9 +14,9 @@ from penstock.node.schemas.json.rules import FitsSchemaGoal, Goal, NoSuchValueGo
 #
 # Looks for a proof of a goal.
 #
-# Recursive schemas lead back to goals that are being proven. Such a goal counts as proven if it is about something
-# deeper in the value: values are finite, so this is induction. If it fails, what was proven with its help is
-# forgotten. The search keeps its own stack, because the chain of goals may be longer than Python's recursion allows.
+# Recursive schemas lead back to goals that are being proven. Such a goal is assumed to hold if it concerns a more
+# deeply nested part of the value: values are finite, so this is induction. If it fails, what was proven with its help
+# is forgotten. The search keeps its own stack, because the chain of goals may be longer than Python's recursion allows.
 
 MAX_STEPS = 100_000
 """The most goals that a comparison visits. Schemas with hundreds of types need some thousands."""
@@ -143,7 +143,7 @@ def compare(reader: JsonSchemaNode, writer: JsonSchemaNode) -> Sequence[Compatib
 class _JsonCompatibilityCheck:
     """One comparison. Follows every obligation that has a single way, and asks the prover about the others.
 
-    All that is followed is taken for true until a need fails. If none does, these goals prove each other.
+    Each goal that is visited is assumed to hold until a subgoal fails. If none fails, these goals prove each other.
     """
 
     def __init__(self) -> None:

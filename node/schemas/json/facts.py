@@ -23,8 +23,8 @@ from penstock.node.schemas.json.parsing import exactly
 #
 # What a regular expression says without being run.
 #
-# Clients choose the patterns, and some take ages to match. But most that stand for names of properties begin with `^`
-# and plain letters, as `^x-`: that is enough to know about most names.
+# Clients choose the patterns, and some take ages to match. But most patterns for property names begin with `^` and
+# plain letters, as `^x-` does, and that prefix decides most names.
 
 _BEGINNING = re.compile(r"\^([A-Za-z0-9_\- ]*)([?*{]?)")
 
@@ -234,7 +234,7 @@ class JsonConstraintCache:
     ) -> JsonValueConstraints:
         """Return what is known of all properties that no schema names, and whose name matches none of `names`.
 
-        `pattern`: their names match this one instead.
+        With `pattern`, the properties are those whose names match it.
         """
         known = frozenset(names)
         found = []

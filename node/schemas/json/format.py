@@ -1,4 +1,4 @@
-"""What the registry asks of JSON Schema. Pure."""
+"""The registry's `SchemaFormat` for JSON Schema. Pure."""
 
 import json
 from collections.abc import Sequence

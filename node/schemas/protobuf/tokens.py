@@ -24,7 +24,8 @@ _TOKEN = re.compile(
 )
 """Invalid input, such as an unterminated string, forms one token with all that follows, so a text is scanned once.
 
-Groups are atomic, `(?>...)`, not possessive: in Python before 3.11.5 a possessive group loses what it has read in vain.
+Groups are atomic, `(?>...)`, not possessive: in Python before 3.11.5 a possessive group does not give back the input of
+a failed attempt.
 """
 _STARTS = frozenset(string.ascii_letters + string.digits + "_{}()[]<>;:=,./+-")
 _STRING = re.compile(r""" "(?>(?:[^"\\\n]|\\.)*)" | '(?>(?:[^'\\\n]|\\.)*)' """, re.VERBOSE | re.DOTALL)

@@ -102,7 +102,8 @@ class RegistryConfigHandlers:
     ) -> int:
         """Return a rule of a subject. Without one of its own, return the registry's, if the request wants that.
 
-        `missing`: the code if there is none to return. If there is none to remove, the subject counts as unknown.
+        `missing` is the error code if there is no setting to return. If there is none to remove, the subject counts as
+        unknown.
         """
         registry = self._registrar.registry
         known = registry.subjects.get(subject)

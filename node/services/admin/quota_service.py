@@ -1,4 +1,4 @@
-"""QuotaService: quotas of users, clients and addresses. `node.guard.quotas` keeps them."""
+"""QuotaService: quotas of users, clients and addresses. `node.guard.quotas` enforces them."""
 
 from penstock.node.cluster.access_changes import AccessChangeSubmitter
 from penstock.node.guard.quotas.rules import QuotaAlteration, command_of

@@ -67,7 +67,8 @@ class GroupLagMonitor:
         self._measured: dict[str, tuple[float, list[TopicLag]]] = {}
         """For each group when it was measured, and the result."""
         self._behind: dict[str, dict[tuple[str, int, int], tuple[float, int, bool]]] = {}
-        """By group, topic, partition and committed offset: when a lag was first seen, its size, if it has grown."""
+        """By group, topic, partition and committed offset: when a lag was first seen, its size, and whether it has
+        grown."""
         self._round: asyncio.Task[None] | None = None
 
     def groups(self) -> list[ConsumerGroupMetadata]:

@@ -1,4 +1,4 @@
-"""Puts the link table in words: which nodes cannot connect to each other, and which cannot work. Pure."""
+"""Describes the link table's problems: which nodes cannot connect to each other, and which cannot work. Pure."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator

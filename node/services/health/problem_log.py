@@ -1,4 +1,4 @@
-"""Logs each problem that has lasted for a minute, once, and its end. One that comes and goes counts as lasting."""
+"""Logs each problem once when it has lasted for a minute, and again when it ends. A flapping one counts as lasting."""
 
 import logging
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Spreads a monitor's look at many things over the ticks of its node. No IO and no clock."""
+"""Spreads a monitor's checks of many items over several ticks of its node. No IO and no clock."""
 
 from collections.abc import Callable, Iterator
 

@@ -248,7 +248,8 @@ class PublishHandler:
     def _keyless(self, request: pb.PublishRequest, size: int, topic: TopicInfo) -> int:
         """Return the partition of a request's records without keys.
 
-        They stay with a partition for some bytes as long as calls for it are under way, because they can share a batch.
+        They stick to one partition for a number of bytes, as long as calls for it are in flight, so that they can share
+        a batch.
         """
         count = len(topic.partitions)
         if request.request_id:

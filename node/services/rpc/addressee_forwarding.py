@@ -109,7 +109,8 @@ class AddresseeForwardingInterceptor(grpc.aio.ServerInterceptor):
     def _check_rights_are_known(self, method: str, request: Message) -> None:
         """Raise NOT_SERVING unless this node can judge the call for the other one.
 
-        The access rules leave a topic that a node does not know to its handler, and the other node may know it.
+        If this node does not know a topic, the access rules leave the check to the handler. But the other node may know
+        the topic.
         """
         image, rule, permissions = self._locator.image, RULES[method], PERMISSIONS.get()
         if not permissions.is_enforced:

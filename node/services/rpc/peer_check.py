@@ -1,4 +1,4 @@
-"""Refuses clients of the peer listener whose certificate is of the nodes' CA, but is not a node's."""
+"""Refuses a client of the peer listener whose certificate is signed by the nodes' CA, but is not a node's."""
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence

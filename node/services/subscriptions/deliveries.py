@@ -120,7 +120,7 @@ class UnacknowledgedDeliveryTracker:
 # ---- Whether records gather before the next response of a group's member.
 # Many clients handle one response, acknowledge it, and read the next. If each record came in a response of its own,
 # they would wait for a commit after each, and fall behind. So while a response is not acknowledged, the next one waits
-# a little for more records. The more responses a client has not acknowledged, the longer it takes to get to a new one,
+# a little for more records. The more responses a client has not acknowledged, the longer it takes to reach a new one,
 # and the longer the next one waits.
 
 STEP_S = 0.05

@@ -55,7 +55,8 @@ CHECK_S = 1.0
 AT_A_TIME = 64
 """The number of consumers that start, or close, at a time. More than the node can handle would time out and retry.
 
-With too few, a large group would get a new generation for each handful, and all its members hear of each generation.
+With too few, a large group would get a new generation for each handful of members, and each generation is sent to all
+of them.
 """
 STARTING_S = 5.0
 """A consumer that takes longer to start makes room for the next one: its group may be full, or lack a coordinator."""
@@ -89,7 +90,7 @@ class SubscriptionService:
         peers: PeerChannelPool,
         forwarder: Forwarder,
     ) -> None:
-        """`peers`: channels that carry records, for the consumers. Subscribers may have many calls at a time."""
+        """`peers` has the channels that carry records, for the consumers. Subscribers may have many calls at a time."""
         self._config = config
         self._locator = locator
         self._quotas = quotas
@@ -271,7 +272,7 @@ class SubscriptionService:
         return await self._forwarder.call(owner, send, loop_s() + timeout_s, Effect.UNREPEATABLE)
 
     def _is_replaced(self, node_id: int) -> bool:
-        """Whether the cluster goes on without this node, and so its groups without the members there."""
+        """Whether the cluster has continued without this node, so that its groups have dropped the members here."""
         node = self._locator.image.nodes.get(node_id)
         return node is None or node.fenced
 

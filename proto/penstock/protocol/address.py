@@ -1,4 +1,4 @@
-"""The address of a listener, and its text: the one parser of clients, commands, mirrors and nodes. Pure."""
+"""The address of a listener, and the one parser for it that clients, commands, mirrors and nodes share. Pure."""
 
 import ipaddress
 import re

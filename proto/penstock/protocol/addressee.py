@@ -1,4 +1,4 @@
-"""The gRPC metadata with which a client says whom a call is for: docs/protocol.md, "Whom a call is for"."""
+"""The gRPC metadata that names the cluster and node that a call is for: docs/protocol.md, "Whom a call is for"."""
 
 CLUSTER_ID_KEY = "penstock-cluster-id-bin"
 """The key of the cluster id, whose value is in UTF-8."""

@@ -1,4 +1,4 @@
-"""Says for people why a gRPC connection has failed. gRPC's own texts name each address twice."""
+"""Explains in plain words why a gRPC connection has failed. gRPC's own messages name each address twice."""
 
 import re
 

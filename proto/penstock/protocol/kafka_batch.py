@@ -209,7 +209,9 @@ def control_batch(marker: BatchHeader) -> bytes:
 HIDDEN = control_batch(
     BatchHeader(pb.COMPRESSION_NONE, 1, 0, NO_TIMESTAMP, NO_TIMESTAMP, 0, 0, COMMIT, transactional=True, control=True)
 )
-"""Stands for a record that Kafka's clients do not get. They pass it, as they pass the commit of a transaction.
+"""A control batch that replaces a record which Kafka's clients must not get. They skip it, as they skip a commit
+marker.
 
-Clients on librdkafka do not pass an empty batch: the position that they report, and commit, stays before it.
+An empty batch would not do: clients on librdkafka do not skip it, so the position that they report and commit stays
+before it.
 """

@@ -33,7 +33,8 @@ def layout_of(message: Any, depth: int = 0) -> Layout:
 def count_objects(layout: Layout, data: bytes, most: int) -> int:
     """Return how many nested messages and items of lists the message has, or any number above `most` if it has more.
 
-    Each byte counts as an object in packed numbers, and from where a message is not as encoders write it.
+    Where objects cannot be counted exactly, each byte counts as one: in packed numbers, and in the rest of a message
+    that is unusually encoded.
     """
     objects, fields = count_fields(layout, data) or _count(layout, memoryview(data), 0, most)
     fields //= FIELDS_PER_OBJECT

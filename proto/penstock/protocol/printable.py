@@ -1,4 +1,4 @@
-"""Free text, such as the name of a group or a client, as it may be shown to people."""
+"""Makes free text, such as the name of a group or a client, safe to display."""
 
 import re
 import shlex

@@ -158,7 +158,7 @@ class ClientAssignedGroupCore:
     """The state machine of one classic group with client-side assignment. Takes events and returns outputs."""
 
     def __init__(self, saved: SavedClassicGroup | None, now_ms: int, max_members: int) -> None:
-        """`saved`: what the log has when this coordinator takes over. All sessions start again."""
+        """`saved` is the group's state in the log when this coordinator takes over. All sessions start again."""
         self.phase = ClassicGroupPhase.STABLE if saved is not None and saved.members else ClassicGroupPhase.EMPTY
         self.generation, self.protocol_type, self.protocol, self.leader = (
             (0, "", "", "") if saved is None else saved[:4]
@@ -333,7 +333,7 @@ class ClientAssignedGroupCore:
         )
 
     def on_connection(self, member_id: str, connection_id: int) -> None:
-        """A member was heard by this connection. It may use several."""
+        """Note that a member has sent a request on this connection. It may use several."""
         member = self._members.get(member_id)
         if member is not None:
             member.connection_id = max(member.connection_id or 0, connection_id)

@@ -146,9 +146,9 @@ def assign(
 ) -> Shares:
     """Return the partitions of each member.
 
-    `assignor`: a v1.Assignor. `partitions`: the number of partitions by topic; other topics have none. `previous`: what
-    members had before, for STICKY; if two members claim a partition, the first one counts. `leaving`: those of
-    them that their members were told to give up. A member that has too many loses these first.
+    `assignor` is a v1.Assignor. `partitions` has the partition count of each topic; other topics have none. `previous`
+    has the members' former partitions, for STICKY; if two members claim one, the first counts. `leaving` has those that
+    their members were already told to give up, which a member with too many loses first.
     """
     return _ASSIGNORS[assignor](subscriptions, partitions, previous, leaving)
 
@@ -257,7 +257,7 @@ def topic_change_causes(
 ) -> list[str]:
     """Return texts for the topic changes since the targets were computed; empty if the targets still fit.
 
-    `staying`: the members whose subscriptions count. `former_names`: for topics that were deleted.
+    `staying` has the members whose subscriptions count. `former_names` has the names of deleted topics.
     """
     selects = _selections(catalog)
     selected: set[bytes] = set().union(*(selects(subscription_of(member)) for member in staying.values()))

@@ -196,7 +196,7 @@ class ConsumerGroupCore:
         now_ms: int,
         client_assigned_members: Callable[[], int] = lambda: 0,
     ) -> None:
-        """`group`: from the metadata when this coordinator takes over; group_epoch 0 means that it does not exist.
+        """`group` is from the metadata when this coordinator takes over. A group_epoch of 0 means that it is new.
 
         `client_assigned_members` returns how many members the group has that assign the work themselves.
         """
@@ -400,7 +400,7 @@ class ConsumerGroupCore:
                 self.is_dirty = True
 
     def on_revocation_told(self, member_id: str, partitions: Iterable[GroupPartition], now_ms: int) -> None:
-        """A member that gets one assignment at a time hears only now of revoked partitions: its timeout starts anew."""
+        """Restart the timeout of a member that gets one assignment at a time, and only now learns of a revocation."""
         revoked = self.sessions[member_id].revoked
         revoked.update((partition, now_ms) for partition in partitions if partition in revoked)
 
@@ -638,7 +638,8 @@ class ConsumerGroupCore:
     def _claim_instance(self, newcomer: GroupMemberInfo) -> None:
         """Fence the current member of this instance. Raises INSTANCE_IN_USE if it is connected.
 
-        If it has not come to this coordinator yet, the newcomer waits for it, or for the end of its session.
+        If that member has not connected to this coordinator yet, the newcomer waits until it does, or until its session
+        ends.
         """
         instance_id = newcomer.instance_id
         if not instance_id:

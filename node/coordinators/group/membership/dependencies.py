@@ -1,4 +1,4 @@
-"""What the members' shell needs from outside: from its coordinator, and what all coordinators of a node share."""
+"""The dependencies of the membership shell: those from its coordinator, and those that a node's coordinators share."""
 
 import asyncio
 import logging

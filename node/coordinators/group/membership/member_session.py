@@ -177,7 +177,7 @@ def not_a_member(
 ) -> PenstockError:
     """Return the error for a process that is not a member, or is being removed.
 
-    `removal`: why it was removed. `returning`: it announced a restart.
+    `removal` is the reason for its removal, and `returning` says that it announced a restart.
     """
     text = f"{member_id[:SHOWN_CHARACTERS]!r} is not a member of group {group_id!r}"
     if removal is not None:

@@ -418,7 +418,8 @@ class GroupMembershipManager:
     ) -> None:
         """Wait until the condition holds.
 
-        `may_be_done`: a retry on the next coordinator could do harm, so report OUTCOME_UNKNOWN if this leadership ends.
+        `may_be_done` means that a retry on the next coordinator could do harm, so the error is OUTCOME_UNKNOWN if this
+        leadership ends.
         """
         deadline = asyncio.get_running_loop().time() + CALL_TIMEOUT_S
         while not condition():

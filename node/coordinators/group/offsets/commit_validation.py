@@ -108,8 +108,8 @@ def refusal_without_member(
 ) -> PenstockError | None:
     """Return why the group refuses a commit that comes from no member, or None.
 
-    `is_joining`: a member is about to join. `is_deleting`: the group is about to be deleted.
-    `client_assigned_members`: how many members it has that assign the work themselves.
+    `is_joining` means that a member is about to join, and `is_deleting` that the group is about to be deleted.
+    `client_assigned_members` is the number of members that use client-side assignment.
     """
     if client_assigned_members:
         return taken_by_client_assigned(group.group_id, client_assigned_members)

@@ -90,7 +90,7 @@ class PendingOffsetCommit:
     def refuse(self, errors: dict[int, PenstockError], *, in_flight: bool) -> None:
         """Record errors for offsets that were not and will not be appended.
 
-        `in_flight`: these offsets have counted as in flight until now.
+        `in_flight` says whether these offsets have counted as in flight until now.
         """
         if in_flight and errors:
             self._on_settled(self.group_id, [self.partitions[index] for index in errors])
@@ -251,9 +251,9 @@ class OffsetCommitHandler:
     ) -> "asyncio.Future[list[pb.OffsetCommitResult]]":
         """Begin a commit and return a future with one result for each offset, in order.
 
-        `may_be_beyond_end`: offsets above the high watermark are accepted, as Kafka does. `may_delete`: a negative
-        offset deletes the committed one, because it means none to Kafka's clients. The checks run now, not when the
-        future is awaited. Raises INVALID_ARGUMENT, OVERLOADED.
+        With `may_be_beyond_end`, offsets above the high watermark are accepted, as Kafka does. With `may_delete`, a
+        negative offset deletes the committed one, because it means "no offset" to Kafka's clients. The checks run now,
+        not when the future is awaited. Raises INVALID_ARGUMENT, OVERLOADED.
         """
 
         def new_call() -> PendingOffsetCommit:
@@ -268,7 +268,7 @@ class OffsetCommitHandler:
     ) -> "asyncio.Future[list[pb.OffsetCommitResult]]":
         """Like `commit`, for a request of any kind. `new_call` is called unless the request is refused as a whole.
 
-        `beside_members`: a request without a member is accepted also while the group has members (rule 20).
+        With `beside_members`, a request without a member is accepted also while the group has members (rule 20).
         """
         check_request(request)
         if self._unanswered >= WAITING_CALLS:

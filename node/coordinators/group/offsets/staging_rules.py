@@ -143,8 +143,8 @@ def end(
     open here: then that one must end first. Until the fence is in the log, the transaction is open here. So if a
     coordinator is replaced in the middle, the next one settles all of them again, with the same result.
 
-    Where nothing is staged the fence is written too (rule 36). A coordinator that was replaced and does not know it may
-    lack what was staged. It can commit nothing, so it cannot answer for the group.
+    The fence is written even if nothing is staged (rule 36). A coordinator that was replaced without knowing it may
+    lack staged offsets. Since it cannot commit the fence, it cannot give a wrong answer.
     """
     group_id, transaction = group_txn
     known = view.staged(group_id, transaction.producer_id)
@@ -174,9 +174,9 @@ def fence(group_txn: OpenGroupTransaction, now_ms: int) -> StagedOffsetsRecord:
 
 # ---- Which transactions are open in this coordinator's groups, and when their coordinators are asked about them.
 #
-# A group takes part in a transaction from the first offset that is staged until the end is committed in its log. Its
-# coordinator asks (rule 34): at once when offsets are staged or loaded, and then again and again, so that a
-# transaction whose end was never told does not stay open.
+# A group takes part in a transaction from the first offset that is staged until the end is committed in its log. The
+# group's coordinator asks the transaction's coordinator about it (rule 34): at once when offsets are staged or loaded,
+# and then periodically, so that a transaction whose end was never reported does not stay open.
 
 ASK_NAMED_MS = 1_000
 """How long a transaction whose producer names its groups is open before its coordinator is asked about it."""
@@ -212,7 +212,7 @@ class GroupTransactionTracker:
     def began(self, group_txn: OpenGroupTransaction, now_ms: int, *, is_named: bool = False) -> bool:
         """Offsets were found staged, or are being staged. Return whether to ask now: the transaction was not known.
 
-        `is_named`: the producer names the group when it ends the transaction. Then the poll can wait.
+        `is_named` means that the producer lists the group when it ends the transaction, so the poll can wait.
         """
         known = self._inquiries.get(group_txn)
         if known is not None:
@@ -268,7 +268,8 @@ class GroupTransactionTracker:
     ) -> list[tuple[OpenGroupTransaction, str]]:
         """Return the transactions whose members are being removed, and the cause, once (rule 42).
 
-        `removals`: the members of a group that are being removed, with the reason as words that follow their name.
+        `removals` has the members of a group that are being removed, each with a phrase that gives the reason after its
+        name.
         """
         found, known = [], dict[str, Mapping[str, str]]()
         for group_txn, entry in staged:

@@ -38,8 +38,8 @@ from penstock.v1 import group_service_pb2 as pb
 
 # ---- the bytes inside of JoinGroup and SyncGroup
 #
-# Kafka's consumers agree on these bytes among themselves, so a server that assigns must know them. They begin with
-# their version: 0 to 3 by now, and later ones only add fields at the end.
+# These bytes are opaque to a Kafka broker, but a server that assigns partitions must parse them. They begin with their
+# version: 0 to 3 by now, and later ones only add fields at the end.
 
 LATEST = 3
 ASSIGNMENT_VERSION = 0
@@ -57,8 +57,8 @@ Partitions = Mapping[str, Sequence[int]]
 def read_subscription(data: bytes) -> ConsumerProtocolSubscription:
     """Return a member's subscription. Raises KafkaDecodeError.
 
-    Fields that its version has and that are not there get their defaults: kafka-go states version 1, and writes what
-    version 0 has. Kafka does not notice, since its brokers let the members read each other's subscriptions.
+    Missing fields get their defaults, because kafka-go declares version 1 but writes only the fields of version 0. A
+    Kafka broker does not notice that, since only the members read each other's subscriptions.
     """
     for version in range(_version(data), 0, -1):
         with suppress(KafkaDecodeError):

@@ -21,12 +21,12 @@ from penstock.raft.metadata.image import GroupMemberInfo, GroupPartition
 # ---- generations and member epochs
 #
 # Kafka's members repeat one number in each request: the generation, or the member epoch. Penstock gives them `2 *
-# generation + 1` if the member has its whole target, and `2 * generation` if it has not. A partition is granted in
-# the generation in which it gets into a target. So a whole assignment and its number say the same, and a new
-# coordinator knows what a member was told without having told it.
+# generation + 1` if the member has its whole target, and `2 * generation` if it has not. A partition is granted in the
+# generation in which it gets into a target. So an odd number identifies the assignment, and a new coordinator can tell
+# from it what the former one has told the member.
 #
-# A member that may still read a deleted topic keeps a number from before its successor was granted. Commits name
-# topics by their names, so only the number tells every coordinator which of the two a commit means.
+# A member that may still read a deleted topic keeps a number from before the new topic of that name was granted to it.
+# Commits identify topics by name, so only this number shows a coordinator which of the two topics a commit means.
 
 
 class MemberAssignmentView(NamedTuple):
@@ -77,12 +77,12 @@ def was_told(number: int, view: MemberAssignmentView) -> bool:
 
 # ---- late requests (rule 46)
 #
-# A client that gets no answer in time closes its connection and asks again by another one. What it wrote to the first
+# A client that gets no answer in time closes its connection and asks again on another one. What it wrote to the first
 # may still arrive later. Kafka's protocol does not say which of two requests is the later one, but their connections
 # do.
 #
 # Only the requests by which a member joins, leaves or reports its partitions are ordered in this way. Each client sends
-# all of these by the same connection, while heartbeats of the classic protocol may come by another one (franz-go).
+# all of these on the same connection, while heartbeats of the classic protocol may come on another one (franz-go).
 
 # ---- the classic protocol: JoinGroup, SyncGroup, Heartbeat
 #
@@ -108,7 +108,7 @@ heartbeat tells them, which Kafka's clients send every 3 s. Without the wait, ea
 def released_by_join(view: MemberAssignmentView, owned: Container[GroupPartition]) -> list[GroupPartition]:
     """Return what a JoinGroup gives up. `owned`: the partitions that the member still reads.
 
-    An eager member names none, but keeps what it is to have: else every rebalance would cause the next one.
+    An eager member claims no partitions, but keeps its target. Otherwise every rebalance would cause the next one.
     """
     return sorted(partition for partition in view.revoked if partition not in owned)
 
@@ -166,7 +166,7 @@ class ClassicMember:
         return {one: granted for one, granted in owned.items() if granted > latest and one not in heard_of}
 
     def on_sync(self, number: int, view: MemberAssignmentView) -> Mapping[GroupPartition, int] | None:
-        """Return the partitions to tell the member. None: it must join again."""
+        """Return the partitions to send to the member, or None if it must join again."""
         promised = self._promised
         if promised is None or number != self._number:
             return None
@@ -218,7 +218,8 @@ IDLE_INTERVAL_MS = 3_000
 BUSY_INTERVAL_MS = 250
 """The heartbeat interval while partitions move. It is short, since members learn of moves only by heartbeats."""
 PATIENCE = 40
-"""For how many heartbeats new partitions wait behind pending ones. A client never names a topic that it cannot find."""
+"""For how many heartbeats new partitions wait until the member acknowledges the pending ones. There is a limit because
+a client never acknowledges a topic that it cannot find."""
 TURN = 4
 """For how many heartbeats WITHDRAWING sends each of its two assignments."""
 
@@ -284,8 +285,8 @@ class ConsumerMember:
     def is_unknown(self, beat: MemberHeartbeat) -> bool:
         """Return whether requests or answers may have been lost since the member last said everything.
 
-        A member that has named all that it was told has missed nothing. It is not asked: franz-go 1.20 would start
-        afresh.
+        A member that has acknowledged all that it was told has missed nothing. So it is not asked for a full request,
+        at which franz-go 1.20 would start over.
         """
         is_settled = self.connection is not None and self.named == self.told == self.may_read
         return not beat.is_full and not is_settled and beat.connection != self.connection

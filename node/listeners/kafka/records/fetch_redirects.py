@@ -1,4 +1,4 @@
-"""Which follower a leader sends one of Kafka's consumers to (KIP-392), and how often (rules 90, 91). Pure."""
+"""Decides to which follower a leader redirects a Kafka consumer (KIP-392), and how often (rules 90, 91). Pure."""
 
 from collections import OrderedDict
 from typing import NamedTuple

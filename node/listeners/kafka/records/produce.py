@@ -330,7 +330,7 @@ class _DelayedProduce:
         self.answer.set_result(new(ProduceResponse, (self._topics, 0, nodes)))
 
     def _finish_silently(self) -> None:
-        """Without acknowledgements there is no response. Only the end of the connection tells of an error."""
+        """Finish a request with acks=0, which has no response. An error is signaled by closing the connection."""
         failed = next((one for topic in self._topics for one in topic.partition_responses if one.error_code), None)
         if failed is None:
             self.answer.set_result(None)

@@ -20,12 +20,12 @@ from penstock.protocol.tuples import new
 # ---- refused batches
 #
 # The log usually says which batch comes next. Sometimes it cannot: it has forgotten a producer that was idle, or a
-# batch may be one that was stuck in a connection since long ago. Kafka's clients send a batch again when all before it
+# batch may have been stuck in an old connection for a long time. Kafka's clients send a batch again when all before it
 # are answered, and in order. A late batch is never retried, as its client has closed the connection. So a batch that is
 # retried on the same connection, with no earlier batch since then, is next.
 #
-# Loop thread only. Invariant: each batch that is refused before it is appended is noted here, whatever the reason.
-# Else the one behind it could be taken in its place.
+# Invariant: each batch that is refused before it is appended is noted here, whatever the reason. Otherwise the batch
+# after it could be accepted in its place. Loop thread only.
 
 REMEMBERED = 100_000
 """For how many producer-partition pairs refusals are remembered. The oldest are forgotten, and refused once more."""
@@ -133,8 +133,8 @@ def refused_batches(services: HandlerDependencies) -> RefusedBatchTracker:
 # In Penstock each transaction has an epoch of its own (rule 32), and its sequences begin with 0. So the leader asks the
 # coordinator for the producer's present transaction before it appends the first batch of one, and stamps the batch with
 # that. The log says whether this batch is really the next one, and not a late one of a former transaction: it knows how
-# the last transaction has ended, and with which sequence. Late batches of aborted transactions may be missing in the
-# log, so a batch that may be one must be retried (rule 45).
+# the last transaction has ended, and with which sequence. The log may not know all batches of an aborted transaction,
+# so a batch that may be a late one of those is accepted only when it is retried (rule 45).
 
 REMEMBERED_PRODUCERS = 100_000
 """How many of the most recently used producers are remembered."""
@@ -244,10 +244,10 @@ def epoch_stamper(services: HandlerDependencies) -> TransactionEpochStamper:
 
 
 def _next_sequence(partition: Partition, kept: TransactionKey, present: TransactionKey) -> int | None:
-    """Return the sequence with which the producer goes on in this partition. None: the log does not say it.
+    """Return the producer's next sequence in this partition, or None if the log does not show it.
 
-    After a commit, it goes on behind the last batch. After an abort, it may not know that this was written, and use its
-    sequence again.
+    After a commit, the producer continues after its last batch. After an abort, it may not know that this batch was
+    written, and may use its sequence again.
     """
     for producer_id in (present.producer_id, kept.producer_id):  # its epochs may have run out
         over = partition.producer_epoch(producer_id)

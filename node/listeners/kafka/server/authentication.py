@@ -123,8 +123,8 @@ class ConnectionAuthenticator:
 #
 # A client logs in, and re-authenticates before its login expires (KIP-368).
 #
-# A login that fails is answered late, so that guessing passwords takes long. After that the connection is where it
-# was: without a login it may ask for nothing else.
+# A login that fails is answered late, so that guessing passwords takes long. Afterwards the connection is in its former
+# state: without a login it may make no other request.
 #
 # After version 0 of SaslHandshake, which aiokafka up to 0.12 sends, the mechanism's messages come without a request
 # around them. They have no field for an error, so a login that fails ends the connection.

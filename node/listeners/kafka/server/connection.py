@@ -589,8 +589,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _send(self) -> None:
         """Send what was answered in this turn of the loop.
 
-        With TLS, asyncio sees only what waits to be encrypted. It encrypts a piece as soon as the one before is almost
-        sent, so large ones would wait unseen. And its buffer never shrinks, so the other pieces wait here.
+        With TLS, asyncio counts only the data that waits to be encrypted. It encrypts a piece as soon as the one before
+        is almost sent, so a large piece would be buffered without being counted. Its buffer also never shrinks. So the
+        other pieces wait here.
         """
         unsent, self._unsent = self._unsent, []
         if unsent and self._phase is _OPEN:
@@ -747,8 +748,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def probe(self) -> None:
         """Find out whether the client has closed the connection, although its EOF would wait behind unread requests.
 
-        A closed socket answers any byte with a reset. The response to the Produce that waits is shorter than 16 MiB,
-        so its first byte is known.
+        If the client has closed its socket, any byte that is sent to it causes a reset. The response to the waiting
+        Produce is shorter than 16 MiB, so its first byte is known in advance.
         """
         if not self._may_read and not self._has_probed and self.has_answered:
             self._has_probed = True

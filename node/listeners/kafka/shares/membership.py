@@ -110,7 +110,7 @@ class ShareGroups:
         return group, member
 
     def leave(self, name: str, term: int, beat: ShareHeartbeat, now_ms: int) -> None:
-        """Remove a member, unless it has been heard on a later connection."""
+        """Remove a member, unless it has used a newer connection since."""
         group = self.find(name, term, now_ms)
         member = None if group is None else group.members.get(beat.member_id)
         if member is not None and member.order.admits(beat.connection_id):

@@ -1,4 +1,4 @@
-// JSON as text. Numbers stay as they are written: a browser's own would lose digits.
+// Formats JSON as text. Numbers keep their written form, because JavaScript's numbers would lose digits.
 
 import { h } from "./dom.js";
 import { visible } from "./bytes.js";

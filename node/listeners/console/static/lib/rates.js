@@ -1,4 +1,4 @@
-// What this browser has seen of numbers in the last minutes. It is kept while people go from page to page.
+// The recent history of the numbers that this browser has seen. It is kept when the user moves between pages.
 
 const KEPT_MS = 300_000;
 const RATE_MS = 60_000;

@@ -1,4 +1,4 @@
-// Addresses of the console's pages. They are behind the #, so that nothing of them reaches a log: they have keys in them.
+// Addresses of the console's pages. They may contain records' keys, so they follow the #, which never reaches a log.
 
 /** Return the address of a page. Parameters that are empty are left out. */
 export function address(path, params = {}) {

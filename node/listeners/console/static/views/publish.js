@@ -1,4 +1,4 @@
-// Publishing a record by hand, or one again.
+// Publishing a new record by hand, or publishing an existing one again.
 
 import { call } from "../lib/api.js";
 import { fromHex, hex, textOf, toBase64 } from "../lib/bytes.js";

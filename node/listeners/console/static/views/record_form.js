@@ -1,4 +1,4 @@
-// What is searched in a topic: a form whose fields are in the page's address.
+// The form for searching a topic. Its fields are stored in the page's address.
 
 import { fromHex, toBase64 } from "../lib/bytes.js";
 import { choice, field } from "../lib/dialog.js";

@@ -1,4 +1,4 @@
-// Users and ACLs. The node tells no secret: of a password or a token only that there is one.
+// Users and ACLs. The node reveals no secrets: it only says whether a password or a token exists.
 
 import { all } from "../lib/api.js";
 import { visible } from "../lib/bytes.js";
