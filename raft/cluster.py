@@ -56,8 +56,8 @@ INBOX_MESSAGES = 10_000  # reading from peers pauses when this many messages wai
 HANDOVER_S = 0.2  # how long a transfer of leadership waits until another voter has the complete log
 MARGIN_S = 0.001  # added to a sleep, so that a timer is really due when the thread wakes up
 RETRY_S = 0.02  # pause before a command is tried again that was refused because there was no leader
-FAREWELL_S = 1.0  # a node with an old journal lives this long, so that the leader hears why it ends
-OUTDATED_FILE = "outdated"  # marks such a node's data directory, since a later leader could not tell
+FAREWELL_S = 1.0  # a node with an outdated journal runs this much longer, to tell the leader why it stops
+OUTDATED_FILE = "outdated"  # marks such a node's data directory, since a later leader could not detect it
 _WORTH_RETRYING = frozenset({FAIL_REASON.MISSING_LEADER, FAIL_REASON.NOT_LEADER, FAIL_REASON.DISCARDED})
 _NAMES = {value: name for name, value in vars(FAIL_REASON).items() if isinstance(value, int)}
 
@@ -79,8 +79,8 @@ class RaftConfig:
     node_id: int
     data_dir: Path  # the journal is in data_dir/"raft", created by RaftJournal.format
     voters: Mapping[int, str]
-    """Node id -> "host:port" of its peer listener. Only a journal without voters adopts them. But the current voters
-    are looked for at these addresses, too.
+    """The initial voters: the "host:port" of each node id's peer listener. Only a journal that has no voters yet adopts
+    them. Later the addresses still serve as hints for reaching the current voters.
     """
     dial_overrides: Mapping[int, str] = field(default_factory=dict)  # addresses to connect to instead
     observer: bool = False  # receives the log, but does not vote or count until it is added as a voter
@@ -90,7 +90,7 @@ class RaftConfig:
     snapshot_entries: int = 8192  # a snapshot is due this many applied entries after the last one
     snapshot_tail: int = 1024  # entries kept before a snapshot, so that followers slightly behind do not need it
     registered: Callable[[int], str | None] = lambda _: None
-    """Returns the peer address that a node has told the cluster. Called on the event loop."""
+    """Returns the peer address with which a node has registered. Called on the event loop."""
     applied_uuid: Callable[[], str] = lambda: UNKNOWN
     """Returns what the state machine knows of the cluster's UUID. Called on the consensus thread."""
     credentials: Credentials = None
@@ -162,7 +162,7 @@ class RaftNode:
 
     @property
     def stalled_s(self) -> float:
-        """How long no round has ended, as when the journal's disk hangs. The status is that old."""
+        """The time since the last round ended, and so the age of the status. It grows if the journal's disk hangs."""
         return self._loop.time() - self._status.at_s
 
     @property
@@ -229,12 +229,12 @@ class RaftNode:
         return self._transport.connected_channel(node_id)
 
     def look_for(self, lost: Mapping[int, str]) -> None:
-        """Name the nodes that are lost, with their addresses. While this node leads, it connects to observers too."""
+        """Set the nodes that have lost contact, with their addresses. A leader connects to them, even to observers."""
         others = {peer: address for peer, address in lost.items() if peer != self.config.node_id}
         self._transport.look_for(others if self.is_leader else {})
 
     def _newer_addresses(self, node_id: int) -> Iterable[str]:
-        """Return what registration and configuration say. The journal's addresses are as old as the voter's admission.
+        """Return a node's registered and configured addresses, which may be newer than the one in the journal.
 
         The registration comes first because it is the same on all nodes. If a copy of a voter is running, the nodes
         must not ask different copies for their votes.
@@ -438,8 +438,8 @@ class RaftNode:
     async def submit(self, command: bytes, timeout_s: float, term: int | None = None) -> AppliedRaftEntry:
         """Replicate a command, and wait until this node has applied it. Other nodes forward it to the leader.
 
-        `term`: refuse the command unless this node leads in this term, and never forward it. Raises SubmitRefused or
-        OutcomeUnknown.
+        With `term`, the command is refused unless this node leads in this term, and is never forwarded. Raises
+        SubmitRefused or OutcomeUnknown.
         """
         if len(command) > MAX_COMMAND_BYTES:
             raise SubmitRefused(f"the command has {len(command)} bytes, above the limit of {MAX_COMMAND_BYTES}")

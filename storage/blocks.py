@@ -1,6 +1,7 @@
 """Blocks: consecutive batches of one log, which are stored and read together. Pure.
 
-A block has two parts, so that heads can be read without payloads:
+A block has two parts, so that the heads (each batch's metadata: offsets, epoch, times, producer) can be read without
+the payloads:
 
     heads      1 byte: 0 plain, 1 Zstandard. Then: the number of batches (u32), their base offsets (u64), where each
                head ends and where each payload ends (u32), and the heads with their undo data, as in `layout`
@@ -33,7 +34,7 @@ COMPRESSED_FROM = 4
 INLINE = 0
 """The pseudo segment id of blocks that are in the state store."""
 LEGACY = 1
-"""The pseudo segment id of batches in the file of format 3 to 5. Such a block has any size, and no sums."""
+"""The pseudo segment id of batches in the file of format 3 to 5. Such a block has any size, and no totals."""
 FIRST_SEGMENT = 2
 
 _PLAIN, _ZSTD = b"\0", b"\1"
@@ -42,7 +43,7 @@ _BLOCK = struct.Struct(">QQIIIIQQqqq")
 
 
 class BlockIndexEntry(NamedTuple):
-    """A row of `blocks`: where the batches of [base, end) are, and their sums."""
+    """A row of `blocks`: where the batches of [base, end) are stored, and their totals."""
 
     base: int
     end: int
@@ -138,7 +139,7 @@ class DecodedBlock:
     """A block that was read. Each method yields the batches from the one that contains `start` on, below `end`."""
 
     def __init__(self, data: int, block: BlockIndexEntry, heads: bytes, payloads: bytes = b"") -> None:
-        """Without `payloads`, only `heads` may be called. Raises DamagedStoreError."""
+        """`data` is the log's data id. Without `payloads`, only `heads` may be called. Raises DamagedStoreError."""
         if len(heads) != block.heads_bytes or google_crc32c.value(heads) != block.heads_crc:
             raise layout.damaged("the checksum of a block is wrong")
         plain = heads[1:] if heads[:1] == _PLAIN else bytes(cramjam.zstd.decompress(heads[1:]))
@@ -176,7 +177,7 @@ class DecodedBlock:
             yield OFFSET_KEY.pack(self._data, batch.base_offset), self._head(index), batch.payload
 
     def unchecked_rows(self, start: int, end: int) -> Iterator[BatchRow]:
-        """Like `rows`. A damaged payload is yielded as it is, with the head whose CRC goes on showing the damage."""
+        """Like `rows`, but yield a damaged payload as it is. The CRC in its head then still shows the damage."""
         for index in self._indexes(start, end):
             size = self._payload_bounds[index + 1] - self._payload_bounds[index]
             yield OFFSET_KEY.pack(self._data, self._bases[index]), self._head(index), self._payload(index).ljust(size)

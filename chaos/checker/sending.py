@@ -24,7 +24,7 @@ class NonmonotonicSend:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        return (_send(facts, self.kind, pair) for pair in _disordered(facts) if _is_told(facts, pair.earlier))
+        return (_send(facts, self.kind, pair) for pair in _disordered(facts) if _is_acked(facts, pair.earlier))
 
 
 class SendSkip:
@@ -38,7 +38,7 @@ class SendSkip:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        return (_send(facts, self.kind, pair) for pair in _disordered(facts) if not _is_told(facts, pair.earlier))
+        return (_send(facts, self.kind, pair) for pair in _disordered(facts) if not _is_acked(facts, pair.earlier))
 
 
 class IntSendSkip:
@@ -95,7 +95,7 @@ def _placed(facts: Facts) -> Iterator[tuple[int, int]]:
             if op == former_op:
                 continue
             former_op = op
-        if _is_told(facts, row):
+        if _is_acked(facts, row):
             yield row, writes.offsets[row]
         elif writes.read_spots[row] == writes.spots[row]:
             yield row, writes.read_offsets[row]
@@ -110,7 +110,7 @@ def _size(facts: Facts, row: int) -> int:
     return end - row
 
 
-def _is_told(facts: Facts, row: int) -> bool:
+def _is_acked(facts: Facts, row: int) -> bool:
     writes = facts.writes
     return writes.outcomes[row] == OK and bool(writes.flags[row] & SURVIVES) and writes.offsets[row] != UNKNOWN
 

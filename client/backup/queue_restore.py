@@ -32,7 +32,8 @@ class _QueueToRestore(NamedTuple):
     settings: Mapping[str, Any] | None
     """None if the queue exists already."""
     has_other_topics: bool
-    """The queue has other topics in the cluster, so it knows best which dead letters were retried."""
+    """Whether the queue also reads topics that are not restored. Then its own record of retried dead letters is more
+    reliable than the backup's."""
 
 
 @contextlib.contextmanager
@@ -85,11 +86,11 @@ class QueueRestore:
         self._found, self._present = found, present
         names = {target.topic.name for target in found}
         wanted = [one for one in manifest.queues if not names.isdisjoint(one.topics) or (every and not one.topics)]
-        of_letters = [
+        with_dead_letters = [
             one for one in manifest.queues if one.settings["dead_letter_topic"] in names and one not in wanted
         ]
-        existing = await self._existing(wanted) if wanted or of_letters else set()
-        for saved in [*wanted, *(one for one in of_letters if one.name in existing)]:
+        existing = await self._existing(wanted) if wanted or with_dead_letters else set()
+        for saved in [*wanted, *(one for one in with_dead_letters if one.name in existing)]:
             with _restoring(saved.name):
                 if saved.name in existing:
                     self._plan_existing(saved, (await self._cluster.describe_queue(saved.name)).summary)
@@ -116,7 +117,8 @@ class QueueRestore:
     def _plan_existing(self, saved: QueueBackup, queue: QueueSummary) -> None:
         """Plan for an existing queue.
 
-        It gets no copy of a topic that it still reads: dead letters would mix up the two.
+        If a topic is restored under a new name while the queue still reads the original, the queue does not get the
+        copy: its dead letters could not distinguish the two.
         """
         others = set(queue.topics) - {target.name for target in self._found}
         topics = [target for target in self._topics_of(saved) if target.topic.name not in others]
@@ -152,7 +154,7 @@ class QueueRestore:
         self._planned.append(_QueueToRestore(saved, topics, settings, has_other_topics=False))
 
     async def run(self) -> None:
-        """Create the planned queues, and give them their states. Their topics must have all records, and be closed."""
+        """Create the planned queues, and restore their states. Their topics must be complete, and still `restoring`."""
         for topic in self._missing_topics:
             with contextlib.suppress(TopicExistsError):
                 await self._cluster.create_topic(topic, 1)

@@ -30,19 +30,19 @@ class BlockingClient:
         self._check_settings: Callable[[], object] = lambda: None
         self._thread: EventLoopThread | None = None
         self._opening: Callable[[], Coroutine[Any, Any, None]] | None = None
-        """Opens the client with its first call."""
+        """The coroutine function that opens the client at its first call, or None if the client is not open."""
         self._starting = threading.RLock()
-        self._former: int | None = None
+        self._parent_pid: int | None = None
         """The id of the parent process, if it had used this client before the fork."""
 
     def _note_settings(self, bootstrap: str | Sequence[str], credentials: object, address_map: object) -> None:
-        """Keep these settings for the first call to check. An error while opening on the loop would reach no caller."""
+        """Keep settings for the first call to check, since an error during the deferred opening would reach nobody."""
         self._check_settings = partial(resolve_settings, bootstrap, credentials, address_map, os.environ)
 
     def _start(self, opening: Callable[[], Coroutine[Any, Any, None]]) -> None:
         notice()
         _started.add(self)
-        self._thread, self._former = EventLoopThread.acquire(), None
+        self._thread, self._parent_pid = EventLoopThread.acquire(), None
         try:
             self._thread.run(opening())
         except BaseException:
@@ -52,10 +52,10 @@ class BlockingClient:
 
     def _start_later(self, opening: Callable[[], Coroutine[Any, Any, None]]) -> None:
         if self._thread is None:
-            self._opening, self._former = opening, None
+            self._opening, self._parent_pid = opening, None
 
     def _begin(self) -> None:
-        """Start now if the client is open and has not started."""
+        """Perform the deferred start, if the client is open and has not started yet."""
         notice()
         if self._thread is None and self._opening is not None:
             refuse_reentry(self._starting)
@@ -65,7 +65,7 @@ class BlockingClient:
             check()
             self._check_settings()
             _started.add(self)
-            thread, self._former = EventLoopThread.acquire(), None
+            thread, self._parent_pid = EventLoopThread.acquire(), None
             thread.call_soon(partial(_run_at_once, self._opening))  # runs before all other calls of the client
             with log_relay.diverted():  # a handler may use this client
                 self._started_on(thread)
@@ -93,13 +93,13 @@ class BlockingClient:
 
     def _not_open(self) -> PenstockError:
         name = type(self).__name__
-        return not_open(name, is_async=False) if self._former is None else made_elsewhere(name, self._former)
+        return not_open(name, is_async=False) if self._parent_pid is None else made_elsewhere(name, self._parent_pid)
 
     def _leave(self, pid: int) -> None:
         """Become unusable in a child of process `pid`, because the thread and the connections stay in the parent."""
         self._thread = self._opening = None
         self._starting = threading.RLock()  # a thread of the parent may have held the lock
-        self._former = pid
+        self._parent_pid = pid
 
     def _share(self, other: "BlockingClient") -> None:
         """Run on another client's thread until `_release`, even if that client is closed meanwhile."""

@@ -88,7 +88,7 @@ class Transaction(BlockingRecordSender[V, K]):
     # -- inside
 
     def _not_open(self) -> PenstockError:
-        return super()._not_open() if self._former is not None else self._refusal or super()._not_open()
+        return super()._not_open() if self._parent_pid is not None else self._refusal or super()._not_open()
 
     def _refuse(self) -> None:
         with self._changed:

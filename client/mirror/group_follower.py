@@ -122,7 +122,10 @@ class GroupOffsetFollower:
         return errors
 
     def _wait(self, groups: Sequence[SourceGroup], now_ms: int) -> _Waiting:
-        """Wait at a barrier. The oldest offsets keep theirs, so that a copy which always lags still passes one."""
+        """Return the offsets that wait at a barrier.
+
+        Newer ones do not replace them, so a lagging copy still passes it.
+        """
         offsets = {(one.group_id, at): offset.offset for one in groups for at, offset in one.offsets.items()}
         if self._waiting is None:
             self._waiting = _Waiting(now_ms, offsets, OutputBarrier(self._source, self._target, self._topics))

@@ -30,8 +30,8 @@ HELD_JOBS = 500
 """The most jobs that are held at once. It is reached only while the output is fast."""
 LOOK_INTERVAL_S = 0.5
 STILL_LOOKS = 5
-"""How many checks must pass without a job. The queue's counts do not distinguish ready jobs from those behind delayed
-ones, but ready ones would arrive by then."""
+"""With --exit-at-end, stop after this many idle checks in which all waiting jobs may be held up by delayed ones. The
+queue's counts cannot prove that, but a ready job would have arrived by then."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -197,7 +197,7 @@ def _initial_config(asked: v1.TopicConfig, replication_factor: int) -> TopicConf
 
 
 def _storable(image: MetadataImage, config: TopicConfig) -> TopicConfig:
-    """Drop the list of explicit settings if the cluster's feature level lacks it: raising the level has a price."""
+    """Drop the list of explicit settings if the cluster's feature level lacks it: they are not worth raising it."""
     return config if image.feature_level >= EXPLICIT_LEVEL else replace(config, explicit=frozenset())
 
 

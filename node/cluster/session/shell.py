@@ -42,7 +42,7 @@ DURABILITIES = {
 """v1.Durability by its name in the configuration file."""
 RegistrationSource = Callable[[], pb.Registration]
 """Returns the current registration; the start ids change over time."""
-_NOT_HEARD = {Reason.NO_CONTROLLER, Reason.OUTCOME_UNKNOWN, Reason.OVERLOADED, Reason.INTERNAL}
+_NOT_REFUSALS = {Reason.NO_CONTROLLER, Reason.OUTCOME_UNKNOWN, Reason.OVERLOADED, Reason.INTERNAL}
 
 
 class RaftJournalStatus(Protocol):
@@ -184,7 +184,7 @@ class BrokerLifecycleManager:
         return self._core.lag(self._clock())
 
     def hear_version(self, version: int) -> None:
-        """Other nodes have applied this version of the metadata."""
+        """Note that other nodes have applied this version of the metadata, to detect that this one lags."""
         self._core.on_version(version, self._clock())
 
     async def start(self) -> None:
@@ -194,7 +194,7 @@ class BrokerLifecycleManager:
         self._spawn(self._run())
 
     def tell(self) -> None:
-        """Something that heartbeats report has changed: send one now."""
+        """Send a heartbeat now, because something that heartbeats report has changed."""
         self._core.hurry(self._clock())
         self._changed.set()
 
@@ -273,7 +273,7 @@ class BrokerLifecycleManager:
 
     def _is_refusal(self, error: PenstockError) -> bool:
         """Return whether the controller refused the request. Each new reason is logged once."""
-        refused = error.reason not in _NOT_HEARD
+        refused = error.reason not in _NOT_REFUSALS
         if refused and str(error) != self._told:
             _log.error("the controller refuses this node: %s", error)
         self._told = str(error) if refused else self._told
@@ -289,7 +289,7 @@ class BrokerLifecycleManager:
         if response.HasField("present_node_epoch"):
             self._core.on_overtaken(response.present_node_epoch, self._clock())
             return
-        self._hear_time(response, sent_ms, image)  # before this node serves, and so before it stamps anything
+        self._hear_time(response, sent_ms, image)  # before this node serves and sets any timestamp
         self.hear_version(response.node_epoch)
         remark = "" if response.kept_places else " as a new store, without in-sync replicas"
         _log.info("registered with node_epoch %d%s", response.node_epoch, remark)
@@ -317,18 +317,21 @@ class BrokerLifecycleManager:
     def _hear_time(
         self, response: controller.RegisterResponse | controller.HeartbeatResponse, sent_ms: int, image: MetadataImage
     ) -> None:
-        """Take the cluster's time from an answer. `image` predates the request, so the answer knew all its nodes."""
+        """Pass on the cluster's time from a response.
+
+        `image` is from before the request, so the controller knew all its nodes when it answered.
+        """
         now_ms = self._clock()
         at_ms = (sent_ms + now_ms) // 2
         is_agreed = bool(response.wall_time_ms) and not response.clocks_disagree
         cluster_ms = response.wall_time_ms if is_agreed else response.median_high_ms
         if not cluster_ms and response.wall_time_ms and sum(not node.fenced for node in image.nodes.values()) == 2:
-            # A controller of version 0.9.0 tells only the middle between the two clocks.
+            # A controller of version 0.9.0 reports only the midpoint of the two clocks. Derive the later one from it.
             own_ms = self.wall_clock() - (now_ms - at_ms)
             cluster_ms = response.wall_time_ms + abs(response.wall_time_ms - own_ms)
         is_final = bool(cluster_ms and response.wall_time_ms)
         cluster_ms = cluster_ms or response.wall_time_ms
-        if cluster_ms and (response.wall_time_ms or not self._has_time):  # a few clocks are better than this one alone
+        if cluster_ms and (response.wall_time_ms or not self._has_time):  # even a few clocks beat this one alone
             self._call(self.on_cluster_time, cluster_ms, at_ms, not is_agreed, len(image.nodes) < 2)
         if is_final:
             self._has_time = True
@@ -350,7 +353,7 @@ class BrokerLifecycleManager:
         self._announce()
 
     def _register_setting(self, setting: str, level: int, image: MetadataImage) -> None:
-        """The metadata lacks a setting of this node: register again as soon as the cluster can keep it."""
+        """Register again for a setting that the metadata lacks, as soon as all nodes support it."""
         if all_support(image, level):
             self._core.correct(self._clock())
         elif self.serving and setting not in self._warned_of:

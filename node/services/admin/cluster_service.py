@@ -78,7 +78,7 @@ class UndrainBrokerHandler:
         return pb.UndrainBrokerResponse(was_draining=node.draining, metadata_version=self.reader.view.image.version)
 
     async def _until_registered(self, former_epoch: int, timeout_s: float) -> None:
-        """The node serves when it has both the metadata and the controller's answer, which come in any order."""
+        """Wait until the node serves again. That needs the metadata and the controller's answer, in any order."""
         view = self.reader.view
         try:
             async with asyncio.timeout(timeout_s):
@@ -217,7 +217,7 @@ def _info(log: Log, partition: Partition | None, dirty_bytes: int) -> pb.LogInfo
 
 DEFAULT_TIMEOUT_S, HEALTH_TIMEOUT_S = 30.0, 1.0
 RESERVE_TIMEOUT_S = 3.0
-"""A caller is told to wait if the controller takes longer."""
+"""The timeout for reserving a downtime. If the controller takes longer, the caller is told to wait."""
 
 
 class CompactStoreCallback(Protocol):
@@ -355,7 +355,7 @@ class ClusterService(services.ClusterServiceServicer):
         return await self.scrubber.step(request.topic_id, request.page_token)
 
     async def GiveUpRecords(self, request: pb.GiveUpRecordsRequest, _: Context) -> pb.GiveUpRecordsResponse:  # noqa: N802
-        """Give up what no replica has. If the caller goes away, the audit log has only what was damaged."""
+        """Give up the records that no replica has. If the caller disconnects, the audit log shows only the damage."""
         partition = self.locator.leader_of(request.topic_id, request.partition)
         note = partial(note_settings, {}, partition=partition.name)
         ranges = [one for one in self.scrubber.damages() if (one.topic_id, one.partition) == partition.key]
@@ -432,7 +432,7 @@ class ClusterService(services.ClusterServiceServicer):
         return await list_logs(self._node_id, self._logs, request)
 
     def _checked_metadata(self, image: MetadataImage, selection: pb.TopicSelection | None) -> pb.ClusterMetadata:
-        """Outdated metadata must not report a topic as unknown or denied."""
+        """Return the metadata. If a topic is missing, raise unless this node serves: its metadata may be outdated."""
         metadata = self._metadata(image, selection)
         if selection is not None and len(metadata.topics) < len(set(selection.names) - {""}):
             self._reader.check_serving()
