@@ -26,6 +26,9 @@ MESSAGE_BYTES = 1024 * 1024
 """No further call or answer is added to a message of this size."""
 MAX_CALLS = 200_000
 """The maximum number of unanswered calls on one stream. Further ones are refused."""
+MAX_TIMEOUT_MS = 2**32 - 1
+"""The longest timeout that a message can say."""
+_BROKEN = "the connection to the other node has broken"
 
 MultiplexedHandler: TypeAlias = Callable[[bytes, float], Awaitable[bytes]]
 """Takes a request and the seconds that its caller waits. Raises PenstockError."""
@@ -93,10 +96,12 @@ class _ClientStream:
         except grpc.aio.AioRpcError as error:
             if _is_from_stranger(error):
                 self.abort("another node or program has the address of that node", is_refused=True)
+            else:
+                self.abort(f"{_BROKEN}: {from_call(error).message}")
         except (grpc.aio.UsageError, asyncio.InvalidStateError):
             pass  # the channel or the call had ended
         finally:
-            self.abort("the connection to the other node has broken")
+            self.abort(_BROKEN)
 
     async def _exchange(self, call: Any) -> None:
         writer = asyncio.create_task(self._write(call))
@@ -124,18 +129,28 @@ class _ClientStream:
             future.set_result(answer.response)
 
     async def _write(self, call: Any) -> None:
-        while True:
-            await self._changed.wait()
-            while self._unsent or self._cancelled:
-                message, size = pb.MultiplexRequest(cancelled=self._cancelled), 0
-                self._cancelled = []
-                for number in list(self._unsent):
-                    method, request, timeout_s = self._unsent.pop(number)
-                    message.calls.add(number=number, method=method, request=request, timeout_ms=int(1000 * timeout_s))
-                    size += len(request)
-                    if size >= MESSAGE_BYTES:
-                        break
-                await call.write(message)
+        try:
+            while True:
+                await self._changed.wait()
+                while self._unsent or self._cancelled:
+                    await call.write(self._next_message())
+        except (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError):
+            pass  # the stream has ended, and its reader learns why
+        except Exception:  # noqa: BLE001  the boundary: without a writer, all later calls would wait in vain
+            _log.exception("unexpected error in writing calls to another node")
+            self.abort("internal error; see the node's log for details")
+
+    def _next_message(self) -> pb.MultiplexRequest:
+        message, size = pb.MultiplexRequest(cancelled=self._cancelled), 0
+        self._cancelled = []
+        for number in list(self._unsent):
+            method, request, timeout_s = self._unsent.pop(number)
+            timeout_ms = int(min(1000 * timeout_s, MAX_TIMEOUT_MS))
+            message.calls.add(number=number, method=method, request=request, timeout_ms=timeout_ms)
+            size += len(request)
+            if size >= MESSAGE_BYTES:
+                break
+        return message
 
 
 def _is_from_stranger(error: grpc.aio.AioRpcError) -> bool:
@@ -202,22 +217,29 @@ class _ServerStream:
         self._changed = Wakeup()
 
     async def run(self) -> None:
-        writer = asyncio.create_task(self._write())
+        """Serve the stream until its reader or its writer ends."""
+        sides = asyncio.create_task(self._read()), asyncio.create_task(self._write())
         try:
-            while (request := await self._context.read()) is not grpc.aio.EOF:
-                for call in request.calls:
-                    work = self._answer(call.number, call.method, call.request, call.timeout_ms / 1000)
-                    self._tasks[call.number] = asyncio.create_task(work)
-                for number in request.cancelled:
-                    if (task := self._tasks.pop(number, None)) is not None:
-                        task.cancel()
-                        self._answers.append((number, PenstockError(Reason.OUTCOME_UNKNOWN, "it was cancelled")))
-                        self._changed.set()
+            await asyncio.wait(sides, return_when=asyncio.FIRST_COMPLETED)
+            for side in sides:
+                if side.done():
+                    side.result()
         finally:
-            tasks = [writer, *self._tasks.values()]
+            tasks = [*sides, *self._tasks.values()]
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _read(self) -> None:
+        while (request := await self._context.read()) is not grpc.aio.EOF:
+            for call in request.calls:
+                work = self._answer(call.number, call.method, call.request, call.timeout_ms / 1000)
+                self._tasks[call.number] = asyncio.create_task(work)
+            for number in request.cancelled:
+                if (task := self._tasks.pop(number, None)) is not None:
+                    task.cancel()
+                    self._answers.append((number, PenstockError(Reason.OUTCOME_UNKNOWN, "it was cancelled")))
+                    self._changed.set()
 
     async def _answer(self, number: int, method: str, request: bytes, timeout_s: float) -> None:
         answer: bytes | PenstockError

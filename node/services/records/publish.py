@@ -289,6 +289,8 @@ class PublishHandler:
         try:
             first = await self._forwarder.call(owner, partial(send, batch), batch.deadline, effect)
         except PenstockError as error:
+            if error.reason is Reason.UNSUPPORTED:  # it went back to an older version, and has not registered yet
+                raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"node {info.leader} is starting") from error
             if error.reason not in _GONE:
                 raise
             # One of the two nodes has old metadata. If it is this one, the next attempt finds nothing here either.

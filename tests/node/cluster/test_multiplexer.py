@@ -24,7 +24,10 @@ async def connected(handler):
         await channel.channel_ready()
         client = MultiplexClient()
         try:
-            yield lambda request, on_late=None: client.call("Call", request, channel, 60, on_late), server
+            yield (
+                lambda request, on_late=None, wait_s=60: client.call("Call", request, channel, wait_s, on_late),
+                server,
+            )
         finally:
             client.close()
             await server.stop(None)
@@ -82,6 +85,42 @@ async def test_a_call_that_has_reached_a_stranger_has_had_no_effect(is_node):
             await MultiplexClient().call("Call", b"", channel, 60)
     await server.stop(None)
     assert raised.value.reason is Reason.LEADER_NOT_AVAILABLE
+
+
+async def test_a_timeout_of_years_is_cut_to_what_a_message_can_say():
+    async def tell(_, timeout_s):
+        return b"%d" % timeout_s
+
+    async with connected(tell) as (call, _):
+        assert await call(b"", wait_s=1e10) == b"4294967"
+
+
+@pytest.mark.parametrize("asked", ["a request that is not bytes", b"gets an answer that is not bytes"])
+async def test_a_stream_that_cannot_be_written_ends_and_the_next_call_has_a_new_one(asked, caplog):
+    async def answer(request, _):
+        return request if request == b"next" else request.decode()
+
+    async with connected(answer) as (call, _):
+        with pytest.raises(PenstockError) as raised:
+            await asyncio.wait_for(call(asked), 10)
+        assert raised.value.reason is Reason.OUTCOME_UNKNOWN
+        assert await call(b"next") == b"next"
+    assert "TypeError" in caplog.text
+
+
+async def test_the_error_of_a_broken_stream_says_what_the_other_node_has_said():
+    class Refusing(MultiplexService):
+        async def Multiplex(self, request_iterator, context):  # noqa: N802  the generated name
+            await context.abort(grpc.StatusCode.PERMISSION_DENIED, "the certificate is not a node's")
+
+    server = grpc.aio.server()
+    add_MultiplexServiceServicer_to_server(Refusing({}), server)
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+        with pytest.raises(PenstockError, match="PERMISSION_DENIED: the certificate is not a node's"):
+            await MultiplexClient().call("Call", b"", channel, 60)
+    await server.stop(None)
 
 
 async def test_an_answer_that_crosses_the_cancellation_is_reported():

@@ -115,6 +115,11 @@ async def test_only_small_batches_travel_on_the_stream_and_only_to_a_leader_that
     assert (leader.asked, leader.multiplexed) == (1, int(takes_them and size == 100))
 
 
+async def test_a_leader_that_went_back_to_an_older_version_is_asked_again_until_it_has_registered(leader: Any) -> None:
+    leader.refusals = [PenstockError(Reason.UNSUPPORTED, f"this node does not offer {FORWARD_METHOD}")]
+    assert [record.offset for record in (await publish(leader)).records] == [7]
+
+
 async def test_a_topic_that_is_deleted_meanwhile_is_unknown(leader: Any) -> None:
     leader.on_unknown = lambda: setattr(leader.view, "image", MetadataImage())
     with pytest.raises(PenstockError) as caught:
