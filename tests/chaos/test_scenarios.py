@@ -15,6 +15,12 @@ from penstock.chaos.toxiproxy import ToxiproxyMissingError, find_binary
 from tests.chaos.waits import leads_again, longest_wait_after_return_s
 
 SEED = int(os.environ.get("CHAOS_SEED", "1"))
+LONGER_S = 120.0
+
+
+def has_met_a_segment(document: dict) -> bool:
+    """Whether a loss of power has struck a disk with segments on it."""
+    return any(re.search(r"[1-9]\d* were segments", one["evidence"] or "") for one in document["measures"]["faults"])
 
 
 @pytest.fixture(autouse=True)
@@ -49,8 +55,11 @@ def test_valid(name: str, tmp_path: Path) -> None:
         assert queue["clients"].keys() == set(SCENARIOS[name].workload.workers[0].clients), queue
     faults = document["measures"]["faults"]
     assert not [fault for fault in faults if fault["status"] == "failed"], tmp_path
-    if name == "quick-power" and any(fault["hit"] for fault in faults):
-        assert any(re.search(r"[1-9]\d* were segments", fault["evidence"] or "") for fault in faults), faults
+    if name == "quick-power" and any(fault["hit"] for fault in faults) and not has_met_a_segment(document):
+        # On a slow machine the nodes spend the short run starting, and write no segment between its faults.
+        longer = Run(RunOptions(SCENARIOS[name], SEED, tmp_path / "longer", LONGER_S, say=print)).perform()
+        assert longer["verdict"] == VALID, (tmp_path, longer["reasons"], longer["anomalies"])
+        assert has_met_a_segment(longer), longer["measures"]["faults"]
     if name in {"quick-control", "quick-changes"}:
         records = document["measures"]["records"]
         assert records["unknown"] == records["failed"] == 0, records
