@@ -1,6 +1,7 @@
-"""Begins, cancels and checks reassignments, and elects preferred leaders, on request of users. Any node can do it.
+"""Handles users' requests to begin, cancel or check reassignments, and to elect preferred leaders.
 
-The controller decides. Each partition has its own result, so one that is refused does not stop the others.
+Any node takes such a request, and the controller decides. Each partition has its own result, so one that is refused
+does not stop the others.
 """
 
 from collections.abc import Sequence
@@ -46,7 +47,7 @@ def check_count(count: int) -> None:
 
 
 def problem(image: MetadataImage, asked: v1.PartitionReassignment) -> PenstockError | None:
-    """Return what is wrong with a request that the metadata would accept."""
+    """Return the error for an invalid request that the metadata's own checks would let through, or None."""
     if asked.cancel == bool(asked.replicas):
         text = f"partition {asked.partition}: give either replicas, the preferred leader first, or cancel"
         return PenstockError(Reason.INVALID_ARGUMENT, text)

@@ -1,4 +1,4 @@
-"""gRPC channels to the peer listeners of other nodes. One for each node, opened on first use."""
+"""The gRPC channels from this node to the other nodes of the cluster: one for each node, opened on first use."""
 
 import asyncio
 import contextlib
@@ -51,11 +51,11 @@ CHANNEL_OPTIONS = (
 )
 
 FOR_RECORDS: ChannelOptions = (*BETWEEN_NODES, ("grpc.keepalive_timeout_ms", 9_000))
-"""Options for channels that send megabytes. Their socket timeout is longer, because it also runs while a slow proxy
-keeps the TCP window closed. It must not be longer still: TCP doubles the pause between retransmissions, so after an
-outage a connection may stay idle for half of this time.
+"""Options for channels that send megabytes.
 
-It cannot be longer: TCP doubles its pauses, so after a silence a connection may rest for half of this time.
+Their socket timeout is longer, because it also runs while a slow proxy keeps the TCP window closed. It must not be
+longer still: TCP doubles the pause between retransmissions, so after an outage a connection may stay idle for half of
+this time.
 """
 
 MAX_STREAMS_BETWEEN_NODES = 1_000_000

@@ -1,6 +1,6 @@
 """Producer ids, taken from blocks that the controller allocates, so that not every id needs a Raft command.
 
-The controller counts from 0 in every cluster. An id is that count plus the cluster's base (ADR 66).
+The controller counts from 0 in every cluster. An id is that count plus a base that differs between clusters (ADR 66).
 """
 
 import asyncio
@@ -19,7 +19,7 @@ END = 2**53
 
 
 def producer_id_base(image: MetadataImage) -> int:
-    """Return where the cluster's producer ids begin. It is as random as the UUID, and changes only with that."""
+    """Return where the cluster's producer ids begin: a number derived from a hash of the cluster's id and UUID."""
     digest = sha256(f"{image.cluster_id}/{image.cluster_uuid}".encode()).digest()
     return SPAN + int.from_bytes(digest) % (END - 2 * SPAN)
 
@@ -31,7 +31,7 @@ class ProducerIdManager:
         self._allocate = allocate
         self._base = base
         self._block: range = range(0)
-        self._sorted: dict[int, range] = {}
+        self._by_remainder: dict[int, range] = {}
         """For `next_with`: the unused ids of a separate block for each remainder."""
         self._modulus = 0
         self._lock = asyncio.Lock()
@@ -49,21 +49,21 @@ class ProducerIdManager:
     async def next_with(self, remainder: int, modulus: int, timeout_s: float | None = None) -> int:
         """Return a new producer id that leaves this remainder. Raises the same as `next`.
 
-        The coordinator of a transaction is found by that remainder.
+        A transaction's coordinator is found by the producer id modulo the number of partitions of __transactions.
         """
         deadline = _deadline(timeout_s)
         async with self._lock:
             base = self._base()
             remainder = (remainder - base) % modulus
             if self._modulus != modulus:
-                self._modulus, self._sorted = modulus, {}
-            if not self._sorted.get(remainder):
+                self._modulus, self._by_remainder = modulus, {}
+            if not self._by_remainder.get(remainder):
                 block = await self._new_block(max(BLOCK, modulus), deadline)
                 for first in block[:modulus]:
-                    if first % modulus == remainder or not self._sorted.get(first % modulus):
-                        self._sorted[first % modulus] = block[first - block[0] :: modulus]
-            ids = self._sorted[remainder]
-            self._sorted[remainder] = ids[1:]
+                    if first % modulus == remainder or not self._by_remainder.get(first % modulus):
+                        self._by_remainder[first % modulus] = block[first - block[0] :: modulus]
+            ids = self._by_remainder[remainder]
+            self._by_remainder[remainder] = ids[1:]
             return base + ids[0]
 
     def is_own(self, producer_id: int) -> bool:
@@ -75,5 +75,5 @@ class ProducerIdManager:
 
 
 def _deadline(timeout_s: float | None) -> float:
-    """Return a deadline that includes waiting for other callers, or the tenth would wait ten times its timeout."""
+    """Return the deadline of a call. Its wait behind other callers counts, or their timeouts would add up."""
     return loop_s() + (DEFAULT_TIMEOUT_S if timeout_s is None else timeout_s)

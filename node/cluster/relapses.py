@@ -1,4 +1,4 @@
-"""Counts how often a node has failed soon after it rejoined, so that it waits longer each time. Pure."""
+"""Counts relapses: failures of a node soon after it rejoined. Callers keep it out longer after each one. Pure."""
 
 
 class Relapses:
@@ -13,11 +13,14 @@ class Relapses:
         self._back_ms: int | None = None
 
     def on_back(self, now_ms: int) -> None:
-        """The node was let back in."""
+        """Note that the node has rejoined."""
         self._back_ms = now_ms
 
     def on_failed(self, now_ms: int, weight: int = 1) -> None:
-        """The node has failed. That counts once for each return. Of a first failure, only the weight above 1 counts."""
+        """Note a failure. The first one after a rejoin adds `weight` if it is a relapse, or else resets the count.
+
+        In any case, the count is at least `weight - 1` afterwards.
+        """
         if self._back_ms is not None:
             self.count = self.count + weight if now_ms - self._back_ms < self._forgiven_ms else 0
             self._back_ms = None

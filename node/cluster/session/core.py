@@ -1,4 +1,4 @@
-"""Decides when to register, when to send heartbeats, and whether this node may serve. A pure core.
+"""Decides when this node registers with the controller, sends heartbeats, and may serve. A state machine without I/O.
 
 Owns the node_epoch, and the time of the controller's last answer. Invariants: at most one request is in flight. The
 session counts from when the answered request was *sent*, so this node's session never outlasts the controller's view of
@@ -36,14 +36,14 @@ LONGEST_PAUSE_SESSIONS = 4
 
 @dataclass(frozen=True, slots=True)
 class SendRegistration:
-    """An order to register with the controller, naming the node's latest registration that is known here (rule 27)."""
+    """The output that registers with the controller. It names this node's latest known registration (rule 27)."""
 
     previous_node_epoch: int
 
 
 @dataclass(frozen=True, slots=True)
 class SendBrokerHeartbeat:
-    """An order to send a heartbeat. `draining`: this node wants to stop, and its leaderships should move."""
+    """The output that sends a heartbeat. `draining`: this node wants to stop, and its leaderships should move."""
 
     node_epoch: int
     draining: bool
@@ -51,7 +51,7 @@ class SendBrokerHeartbeat:
 
 @dataclass(frozen=True, slots=True)
 class RegistrationAccepted:
-    """The notice that a registration was answered: start ids before the current one can be forgotten (rule 27)."""
+    """The output for an answered registration: the store may forget the ids of earlier starts (rule 27)."""
 
     node_epoch: int
 
@@ -112,7 +112,7 @@ class BrokerLifecycleCore:
 
     @property
     def heartbeat_timeout_ms(self) -> int:
-        """How long an answer is waited for: a busy controller is late. Two intervals are left for another attempt."""
+        """How long to wait for an answer. A busy controller answers late, but two intervals are left for a retry."""
         interval_ms = self._heartbeat_interval_ms
         return max(2 * interval_ms, self._session_timeout_ms - 3 * interval_ms)
 
@@ -121,7 +121,7 @@ class BrokerLifecycleCore:
         return self._may_serve() and self._is_heard(now_ms) and (self._awaited is None or not self.lag(now_ms))
 
     def is_resting(self, now_ms: int) -> bool:
-        """Return whether this node waits after a relapse before it registers again."""
+        """Return whether this node is backing off before it registers again, because it was fenced repeatedly."""
         return now_ms < self._resume_ms
 
     def lag(self, now_ms: int) -> str:
@@ -162,7 +162,10 @@ class BrokerLifecycleCore:
         )
 
     def _is_held(self, now_ms: int) -> bool:
-        """Return whether lag holds requests back. A voter with a new disk goes on: it must register to get metadata."""
+        """Return whether metadata lag holds requests back. It never does if the metadata lacks this node.
+
+        Such a node, like a voter with a new disk, must register before it gets any metadata.
+        """
         return self._in_view is not None and bool(self.lag(now_ms))
 
     def _is_heard(self, now_ms: int) -> bool:
@@ -193,11 +196,11 @@ class BrokerLifecycleCore:
         return [RegistrationAccepted(node_epoch)]
 
     def on_time(self) -> None:
-        """An answer had the cluster's time."""
+        """Note that an answer of the controller contained the cluster's time."""
         self._time_due_ms = None
 
     def on_overtaken(self, present_node_epoch: int, now_ms: int) -> None:
-        """This node was not registered, because it has a later registration than it named: name that one."""
+        """The registration was refused, because the controller has a later one than it named. Retry with that one."""
         self._sent_ms = None
         self._latest_node_epoch = present_node_epoch
         self._due_ms = now_ms
@@ -240,12 +243,12 @@ class BrokerLifecycleCore:
             self._awaited = None
 
     def correct(self, now_ms: int) -> None:
-        """The metadata lacks something that this node's registration says, and would take it now: register again."""
+        """Register again, because the metadata lacks a part of this node's registration and would now accept it."""
         if self.is_registered and self._in_view is not None and self._in_view.node_epoch == self.node_epoch:
             self._register_again(now_ms)
 
     def end_rest(self) -> None:
-        """A partition needs this node."""
+        """End the back-off, so that this node may register at once."""
         self._resume_ms = 0
 
     def hurry(self, now_ms: int) -> None:

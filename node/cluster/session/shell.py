@@ -1,4 +1,7 @@
-"""The shell of a session: sends the core's requests, watches the metadata, and reports changes. Loop thread only."""
+"""Runs this node's session with the controller, like Kafka's BrokerLifecycleManager. Loop thread only.
+
+`core` decides. This module sends its registrations and heartbeats, watches the metadata, and reports changes.
+"""
 
 import asyncio
 import contextlib
@@ -289,7 +292,7 @@ class BrokerLifecycleManager:
         if response.HasField("present_node_epoch"):
             self._core.on_overtaken(response.present_node_epoch, self._clock())
             return
-        self._hear_time(response, sent_ms, image)  # before this node serves and sets any timestamp
+        self._pass_on_time(response, sent_ms, image)  # before this node serves and sets any timestamp
         self.hear_version(response.node_epoch)
         remark = "" if response.kept_places else " as a new store, without in-sync replicas"
         _log.info("registered with node_epoch %d%s", response.node_epoch, remark)
@@ -307,14 +310,14 @@ class BrokerLifecycleManager:
         )
         sent_ms, image = self._clock(), self._view.image
         response = await self._controller.heartbeat(request, self._core.heartbeat_timeout_ms / 1000)
-        self._hear_time(response, sent_ms, image)
+        self._pass_on_time(response, sent_ms, image)
         self.hear_version(response.metadata_version)
         known = response.status == controller.HEARTBEAT_STATUS_OK
         if not known:
             _log.warning("the controller no longer knows this node's registration: registering again")
         self._core.on_heartbeat(self._clock(), response.leaderships, known=known)
 
-    def _hear_time(
+    def _pass_on_time(
         self, response: controller.RegisterResponse | controller.HeartbeatResponse, sent_ms: int, image: MetadataImage
     ) -> None:
         """Pass on the cluster's time from a response.
@@ -331,7 +334,7 @@ class BrokerLifecycleManager:
             cluster_ms = response.wall_time_ms + abs(response.wall_time_ms - own_ms)
         is_final = bool(cluster_ms and response.wall_time_ms)
         cluster_ms = cluster_ms or response.wall_time_ms
-        if cluster_ms and (response.wall_time_ms or not self._has_time):  # even a few clocks beat this one alone
+        if cluster_ms and (response.wall_time_ms or not self._has_time):  # a few clocks are better than ours alone
             self._call(self.on_cluster_time, cluster_ms, at_ms, not is_agreed, len(image.nodes) < 2)
         if is_final:
             self._has_time = True

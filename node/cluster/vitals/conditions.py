@@ -1,4 +1,4 @@
-"""The health conditions of a node: how each is detected from measurements, and how it is worded. Pure."""
+"""The health conditions of a node: each `of_...` function turns measurements into conditions with messages. Pure."""
 
 import datetime as dt
 from collections.abc import Iterable, Iterator, Sequence
@@ -65,7 +65,7 @@ def of_clock(node_id: int, trust: ClockSkewDetector) -> Iterator[HealthCondition
 
 
 def of_certificates(node_id: int, files: Iterable[CertificateStatus], now: dt.datetime) -> Iterator[HealthCondition]:
-    """Yield conditions for certificates that expire or have expired, that some refuse, or that are new and unusable."""
+    """Yield conditions for certificates that expire soon, have expired, are unsuitable, or are new and unusable."""
     for one in files:
         own = next(iter(one.validities))
         for number, (begins, ends) in (one.further or {}).items():
@@ -119,7 +119,7 @@ def of_damage(
 
 
 def of_wear(node_id: int, ages_ms: Iterable[int], unchecked_ms: int, interval_ms: int) -> Iterator[HealthCondition]:
-    """Yield conditions if damage is found too often, or is not checked for. `ages_ms` has each finding's age."""
+    """Yield conditions if disk damage is frequent, or was not checked for. `ages_ms` has the age of each finding."""
     if (count := sum(age_ms < 24 * HOUR_MS for age_ms in ages_ms)) >= FAILING_FILES:
         yield HealthCondition("DISK_FAILING", f"broker {node_id} has found damage in {count} files within a day")
     if interval_ms and unchecked_ms > max(2 * interval_ms, HOUR_MS):
@@ -152,7 +152,7 @@ def _span(time: dt.timedelta) -> str:
     return f"{seconds:.0f} s"
 
 
-# ---- Takes the counts that have a limit: those of the metadata, and the highest where many have the same limit.
+# ---- Counts that have a limit. Of many counts with the same limit, only the highest is reported.
 
 
 def highest(limit: CountLimit, most: int, kind: str, counts: Iterable[tuple[int, str]]) -> Count:
@@ -179,7 +179,7 @@ def of_metadata(image: MetadataImage) -> Iterator[Count]:
 
 
 def of_groups(groups: Sequence[ConsumerGroupMetadata]) -> Iterator[Count]:
-    """Yield the highest counts of what the metadata shows of some groups."""
+    """Yield the highest number of members, and of assigned partitions, among these groups."""
     busy = [group for group in groups if group.members]
     members = ((len(group.members), group.group_id) for group in busy)
     yield highest(CountLimit.GROUP_MEMBERS, limits.MAX_GROUP_MEMBERS, "group", members)

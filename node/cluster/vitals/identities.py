@@ -1,4 +1,4 @@
-"""Reports what consensus has found out about peers: duplicate node ids, and voters on old disks. Loop thread only."""
+"""Health conditions that Raft detects: two processes with one node id, and voters on old disks. Loop thread only."""
 
 from collections.abc import Iterator
 
@@ -15,11 +15,11 @@ class NodeIdentityMonitor:
 
     def __init__(self, raft: RaftNode) -> None:
         self._raft = raft
-        self._twins: dict[int, tuple[str, int]] = {}  # by node id: the text, and when it was refused last
+        self._twins: dict[int, tuple[str, int]] = {}  # by duplicate node id: the message, and the last refusal's time
         raft.claims.on_twin = lambda node_id, text: self._twins.update({node_id: (text, monotonic_ms())})
 
     def conditions(self) -> Iterator[HealthCondition]:
-        """Yield what holds now."""
+        """Yield the conditions that hold now."""
         for node_id, (text, refused_ms) in self._twins.items():
             if monotonic_ms() - refused_ms < TWIN_REPORT_MS:
                 yield HealthCondition("NODE_ID_REUSED", text, about=self._about(node_id))

@@ -1,4 +1,4 @@
-"""Watches this node: takes measurements, remembers since when each condition holds, and logs its beginning and end.
+"""Monitors this node's health: takes measurements, and logs when each health condition begins and ends.
 
 Loop thread only.
 """
@@ -22,7 +22,7 @@ from penstock.storage.durations import SlowCommitStats
 _log = logging.getLogger("penstock.node.cluster.vitals.shell")
 
 FILES_INTERVAL_MS = 10_000
-"""How often certificates, open files and counts are looked at while nobody asks."""
+"""How often certificates, open files and counts are checked while nobody asks for the node's health."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,7 @@ class NodeHealthMonitor:
         self._dependencies = dependencies
         self._loop = loop
         self.disk = SlowDiskDetector()
-        self._seen_closely: list[HealthCondition] = []
+        self._costly_conditions: list[HealthCondition] = []
         """The conditions that are too expensive to check on every tick."""
         self._due_ms = 0
         self._lasting: dict[tuple[str, str], ActiveHealthCondition] = {}
@@ -69,32 +69,32 @@ class NodeHealthMonitor:
             _log.warning("%s", stall)
         self.disk.observe(now_ms, self._dependencies.slow_commits(), self._loop.frozen_ms)
         if now_ms >= self._due_ms:
-            self._look_closely(now_ms)
+            self._run_costly_checks(now_ms)
         self._follow(now_ms)
 
     def present(self, now_ms: int) -> list[ActiveHealthCondition]:
         """Return the current conditions, checked anew, so that a replaced certificate shows at once."""
-        self._look_closely(now_ms)
+        self._run_costly_checks(now_ms)
         self._follow(now_ms)
         return list(self._lasting.values())
 
-    def _look_closely(self, now_ms: int) -> None:
+    def _run_costly_checks(self, now_ms: int) -> None:
         parts, now = self._dependencies, dt.datetime.fromtimestamp(machine_ms() / 1000, dt.UTC)
         self._due_ms = now_ms + FILES_INTERVAL_MS
-        self._seen_closely = [
+        self._costly_conditions = [
             *conditions.of_certificates(parts.node_id, [files.in_use() for files in parts.certificates], now),
             *conditions.of_files(parts.node_id, *parts.open_files()),
             *parts.of_store(),
         ]
         former = {one.condition.limit: one.condition.reason for one in self._lasting.values()}
         for count in parts.counts():
-            self._seen_closely += conditions.of_count(count, former.get(count.limit.label, ""))
+            self._costly_conditions += conditions.of_count(count, former.get(count.limit.label, ""))
 
     def _conditions(self) -> Iterator[HealthCondition]:
         parts = self._dependencies
         yield from conditions.of_pace(parts.node_id, self._loop, self.disk)
         yield from conditions.of_clock(parts.node_id, parts.clock)
-        yield from self._seen_closely
+        yield from self._costly_conditions
         yield from parts.others()
 
     def _follow(self, now_ms: int) -> None:

@@ -51,7 +51,7 @@ class EventLoopLagDetector:
         self.is_slow = False
 
     def observe(self, now_ms: int, busy_ms: int) -> None:
-        """A tick has come. `busy_ms`: the processor time that the loop's thread has used since it began."""
+        """Record a tick of the timer. `busy_ms`: the processor time that the loop's thread has used since it began."""
         ticks = self._ticks
         late_ms = max(0, now_ms - ticks[-1].at_ms - self._tick_ms) if ticks else 0
         if len(ticks) == TICKS:
@@ -62,14 +62,14 @@ class EventLoopLagDetector:
 
     @property
     def frozen_ms(self) -> int:
-        """For how long the process did not run before the last tick, if that was long."""
+        """How long the process was paused before the last tick. 0 if the delay was short, or due to its own work."""
         last = self._ticks[-1]
         if last.late_ms < STALL_MS or last.busy_ms - self._ticks[-2].busy_ms >= BUSY_SHARE * last.late_ms:
             return 0
         return last.late_ms
 
     def stall(self) -> str | None:
-        """Say for how long and why nothing was done before the last tick, if that was long and was not reported yet."""
+        """Return a log message if the last tick was STALL_MS late, unless the loop is already known to be slow."""
         late_ms = self._ticks[-1].late_ms
         if late_ms < STALL_MS or self.is_slow:
             return None
@@ -77,7 +77,7 @@ class EventLoopLagDetector:
         return f"this node answered nobody for {late_ms / 1000:.1f} s: {cause}"
 
     def text(self) -> str:
-        """Say how slow it is, and whether its own work or others are the cause."""
+        """Describe how late the event loop runs, and whether its own work or its machine is the cause."""
         first, last = self._ticks[0], self._ticks[-1]
         share = (last.busy_ms - first.busy_ms) / max(1, last.at_ms - first.at_ms)
         late_ms = median(tick.late_ms for tick in self._ticks if tick.late_ms >= self._slow_ms)
@@ -95,11 +95,11 @@ class SlowDiskDetector:
         self._seen: deque[tuple[int, SlowCommitStats]] = deque()
         """The totals at each change. The first entry is from before the window."""
         self._frozen: deque[tuple[int, int]] = deque()
-        """When the process ran again, and for how long it had not. A commit that lasted meanwhile ends a bit later."""
+        """The end and length of each pause of the process. A commit that spans a pause ends a little after it."""
         self.is_slow = False
 
     def observe(self, now_ms: int, totals: SlowCommitStats, frozen_ms: int = 0) -> None:
-        """Take the totals since the node started. `frozen_ms`: time in which nothing ran is not the disk's fault."""
+        """Record the totals since the node started. `frozen_ms` is a pause of the process, not the disk's fault."""
         seen, frozen = self._seen, self._frozen
         if frozen_ms:
             frozen.append((now_ms, frozen_ms))
@@ -126,7 +126,7 @@ class SlowDiskDetector:
         return f"its disk takes {total_s / count:.1f} s for a write"
 
     def text(self) -> str:
-        """Say how slow it is."""
+        """Describe how slow the disk is."""
         first, last = self._seen[0][1], self._seen[-1][1]
         count, total_s = last.commits - first.commits, last.total_s - first.total_s
         if last.waiting_s >= total_s:

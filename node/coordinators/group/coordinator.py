@@ -1,6 +1,7 @@
-"""The coordinator of the groups of one __offsets partition, for one leadership of this node.
+"""The group coordinator for one partition of __offsets (Kafka's __consumer_offsets), during one leader epoch.
 
-Owns the table of committed offsets, the log writer and the members' shell. Loop thread only.
+Owns the table of committed offsets, the log writer and the managers of the groups' members. A transaction's offsets are
+"staged" until it ends. Loop thread only.
 
 Invariant, besides those of `internal_log.coordinator`: when a group is deleted, its committed offsets are deleted
 before a new group of that name can see them.
@@ -75,15 +76,15 @@ class GroupCoordinatorDependencies:
     ends: LogEndOffsetSource
     wall: RetentionClock
     new_membership: "Callable[[GroupCoordinator], GroupMembershipManager]"
-    """Creates the shell of its members."""
+    """Creates the manager of the members of the coordinator's groups."""
     commit_timeout_ms: int
     retention_ms: int
     registrar: TransactionRegistrar
-    """Asks the coordinators of transactions."""
+    """Registers groups with transaction coordinators, and asks those how transactions have ended."""
     producer_expiry_ms: int
     """How long a group remembers that a producer's transaction has ended."""
     pace: LoopWorkBudget = field(default_factory=LoopWorkBudget)
-    """The work budget. Like the following fields, it is shared by all coordinators of the node."""
+    """The budget of event loop time. Like the following field, it is shared by all coordinators of the node."""
     differences: GroupMetadataDeltaCache = field(default_factory=GroupMetadataDeltaCache)
 
 
@@ -166,7 +167,7 @@ class GroupCoordinator(BaseCoordinator):
         """Return the groups that this coordinator is responsible for."""
         return self._dependencies.image().groups_of(self.index)
 
-    # ---- for the members' shell
+    # ---- called by GroupMembershipManager
 
     def committed(self, group_id: str, partition: GroupPartition) -> pb.CommittedOffset | None:
         """Return a durable committed offset, or None."""
@@ -241,7 +242,7 @@ class GroupCoordinator(BaseCoordinator):
         return pb.StageOffsetsResponse(results=await self._outside_stream(request, begin))
 
     async def copy_offsets(self, request: CopyOffsetsRequest) -> CopyOffsetsResponse:
-        """Commit what a mirror has copied (rules 65, 66). Creates the group as a commit does, if a token holds."""
+        """Commit offsets that a mirror has copied (rules 65, 66). Creates the group if the mirror's token is valid."""
         call = PendingOffsetCopy(request, self._dependencies.image, self.membership.commit_ended)
         if call.answer.done():
             return call.response(call.answer.result())
@@ -360,14 +361,13 @@ class GroupCoordinator(BaseCoordinator):
             raise
 
     def check_unused(self, group_id: str) -> None:
-        """Raise GROUP_NOT_EMPTY if anybody is in the group, GROUP_IN_TRANSACTION while a transaction has staged offsets
-        in it."""
+        """Raise GROUP_NOT_EMPTY if the group has members, GROUP_IN_TRANSACTION if it has staged offsets."""
         self.membership.check_unused(group_id)
         if self._staging.has_staged(group_id):
             raise in_transaction(group_id)
 
     def counts(self) -> list[Count]:
-        """Return the highest counts of what the metadata does not show of the groups. [] while this does not serve."""
+        """Return the highest counts of client-assigned members and of producers in a group. [] unless active."""
         if self.state is not CoordinatorState.ACTIVE:
             return []
         return [

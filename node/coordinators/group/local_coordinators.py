@@ -1,4 +1,7 @@
-"""Finds the coordinator of a group, on this node or by its address. Loop thread only."""
+"""This node's group coordinators. Finds the one of a group, or raises an error that says where it is.
+
+Loop thread only.
+"""
 
 from penstock.node.coordinators.group.client_assigned.core import ClientAssignedGroupCore
 from penstock.node.coordinators.group.coordinator import GroupCoordinator, GroupCoordinatorDependencies
@@ -36,7 +39,7 @@ class LocalGroupCoordinators(Local[GroupCoordinator]):
         return self._host.node_id
 
     def client_assigned_groups(self) -> dict[str, ClientAssignedGroupCore]:
-        """Return this node's groups that have members which assign the work themselves."""
+        """Return this node's groups that have members with client-side assignment."""
         topic = self.topic
         if topic is None:
             return {}

@@ -1,5 +1,5 @@
-"""Tables that a leader keeps in a partition of an internal topic: the offsets of groups, the state of transactions.
+"""What all coordinators share: each keeps its state as a table in a partition of an internal topic that it leads.
 
-`log` writes a table's changes and reads them when a new leader takes over, `coordinator` is the life cycle of its
-coordinator, and `local_coordinators` starts and ends that with the leaderships of this node.
+`log` writes a table's changes and replays them for a new leader, `coordinator` is the life cycle of a coordinator, and
+`local_coordinators` starts and closes coordinators as this node gains and loses leaderships.
 """

@@ -37,7 +37,7 @@ class CoordinatorState(Enum):
 
 
 class BaseCoordinator(ABC):
-    """The base of the group and the transaction coordinator: serves one partition in one leadership.
+    """The base of the group, transaction and queue coordinators: serves one partition in one leadership.
 
     A subclass ends its constructor by spawning the task that calls `_load_table` and then sets `state` to ACTIVE.
     """

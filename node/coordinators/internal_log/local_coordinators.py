@@ -1,6 +1,6 @@
-"""Finds the coordinator of an id, on this node or by its address. Creates and closes the coordinators of this node.
+"""Creates and closes the coordinators of this node, and finds the one of a group, transactional id or queue.
 
-An id belongs to a partition of an internal topic. The partition's leader coordinates it. Loop thread only.
+Each such id belongs to a partition of an internal topic, whose leader coordinates it. Loop thread only.
 """
 
 import asyncio

@@ -113,7 +113,7 @@ class CoordinatorBatchBuilder(ABC, Generic[Record]):
 
 
 class _Restatement(Generic[Record]):
-    """The write of a whole table, a batch at a time. The table does not apply it, since it may be ahead by then."""
+    """A write that appends the whole table again, a batch at a time. The table, which may be ahead, ignores it."""
 
     starts_batch = True
 

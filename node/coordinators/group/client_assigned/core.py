@@ -1,4 +1,4 @@
-"""One classic group with client-side assignment, on its coordinator. A pure core; times are monotonic milliseconds.
+"""One classic group with client-side assignment, on its coordinator. A state machine without I/O; times are monotonic.
 
 The members agree on a protocol, and one of them, the leader, assigns the work. Phases:
 
@@ -12,8 +12,8 @@ The members agree on a protocol, and one of them, the leader, assigns the work. 
 Invariants:
 
 - No member is told an assignment before it is stored, so that a new coordinator continues with it.
-- A process that takes the place of a static member is told so only when that is stored. So the log has the holder of
-  each instance_id, and any coordinator can tell a process that was replaced from its successor.
+- A process that replaces a static member gets its answer only when the replacement is stored. So the log has the
+  holder of each instance_id, and any coordinator can tell a process that was replaced from its successor.
 """
 
 from collections import Counter
@@ -83,14 +83,14 @@ class ClassicMemberStatus(Enum):
     STALE = "stale"  # it names another generation
     UNKNOWN = "unknown"  # it is not a member
     FENCED = "fenced"  # another process has joined with its instance_id
-    IN_USE = "in use"  # the process that has its instance_id may be at work: try again
+    IN_USE = "in use"  # the process that has its instance_id may still be running: try again
     INCONSISTENT = "inconsistent"  # it shares no protocol with the other members
     FULL = "full"
 
 
 @dataclass(frozen=True, slots=True)
 class JoinGroupResult:
-    """The answer to a join. Only the leader gets the other members: it assigns."""
+    """The answer to a join. Only the leader gets the list of members, because it computes the assignment."""
 
     member_id: str
     generation: int
@@ -442,7 +442,7 @@ class ClientAssignedGroupCore:
 
 
 def _shared(requests: Sequence[ClassicJoinRequest]) -> set[str]:
-    """Return the protocols that all of them know."""
+    """Return the names of the protocols that all these members support."""
     return set.intersection(*({protocol.name for protocol in request.protocols} for request in requests))
 
 

@@ -1,7 +1,7 @@
-"""The client-assigned groups of one coordinator: the shell around their cores. Loop thread only.
+"""Serves the classic groups with client-side assignment at one coordinator. Loop thread only.
 
-Owns the requests that wait for an answer, one for each member. `save` stores a group and then calls back with whether
-that has succeeded.
+Each group has a state machine (`core`). This module performs its outputs, and holds each member's JoinGroup or
+SyncGroup request until it is answered. The callback `save` stores a group, and then reports whether that succeeded.
 """
 
 import asyncio
@@ -163,7 +163,7 @@ class ClientAssignedGroupManager:
             self._perform(group_id, core.on_leave(member_id, self._now_ms()))
 
     def tick(self, now_ms: int, *, is_serving: bool = True) -> None:
-        """Called every few hundred ms. No session runs out while this node refuses heartbeats, or stands still."""
+        """Called every few hundred ms. No session expires while this node refuses heartbeats, or is stalled."""
         passed_ms, self._ticked_ms = now_ms - self._ticked_ms, now_ms
         for group_id, core in list(self._cores.items()):
             if not is_serving or passed_ms > PAUSE_MS:

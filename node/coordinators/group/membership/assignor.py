@@ -1,4 +1,4 @@
-"""The assignors and the target assignment: how a group's partitions are distributed among its members. Pure.
+"""The server-side assignors (sticky, range, round-robin), which compute a group's target assignment. Pure.
 
 Each partition of a subscribed topic goes to exactly one member that subscribes to the topic. The same input gives the
 same result on every node, because members are processed in the order of their keys.
@@ -33,7 +33,7 @@ def sticky(
     previous: Previous,
     leaving: Leaving = frozenset(),
 ) -> Held:
-    """Return the partitions of each member. `subscribers`: by topic, in order; each topic has at least one."""
+    """Return each member's partitions. `subscribers` has the sorted members of each topic, at least one."""
     held, free = _kept(subscribers, members, partitions, previous)
     if all(len(those) == len(members) for those in subscribers.values()):
         _level(held, free, leaving)

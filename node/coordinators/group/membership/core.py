@@ -1,14 +1,14 @@
-"""One consumer group on its coordinator, in one leader epoch. A pure core.
+"""The state machine of one consumer group with server-side assignment, at its coordinator in one leader epoch. No I/O.
 
-Owns what the coordinator knows about the group beyond the metadata, and decides each change of the group. Times are
-monotonic milliseconds, except `wall_ms`. Invariants:
+Members and assignments are in the cluster's metadata. This module has the rest, such as sessions, and decides each
+change that is proposed to the controller. Times are monotonic milliseconds, except `wall_ms`. Invariants:
 
 - Decisions are made one at a time, on the group as the metadata has it.
 - Members are told what the metadata says, never what is only proposed.
 - No partition is taken from a member that may still believe that it owns it (rule 21).
 - No partition changes its owner while a commit for it is in flight (rule 31).
-- This is the one place that knows who is in the group. A group may have members that assign the work themselves (see
-  node/coordinators/group/client_assigned). While it has any, none of another kind join, and the reverse.
+- This is the one place that knows who is in the group. Members with client-side assignment (see
+  node/coordinators/group/client_assigned) and other members are never in a group at the same time.
 """
 
 from collections import Counter
@@ -88,7 +88,7 @@ class InFlightGroupChange:
 
     @property
     def admits(self) -> bool:
-        """Whether a change is under way with which members join, although they may have gone meanwhile."""
+        """Whether the change in flight adds members, even if they have disconnected since."""
         return self.is_under_way and bool(self._joins) and not self._has_moved
 
     def is_possible(self, now_ms: int) -> bool:
@@ -121,7 +121,7 @@ class InFlightGroupChange:
         return PenstockError(Reason.INTERNAL, f"the controller refused a change of the group: {result.detail}")
 
     def take_joins(self) -> tuple[str, ...]:
-        """Return the members that join with the last change, once."""
+        """Return the members that the last change would add, and forget them."""
         joins, self._joins = self._joins, ()
         return joins
 
@@ -202,7 +202,7 @@ class ConsumerGroupCore:
         """
         self.group = group
         self.is_dirty = True
-        """`decide` may return a change."""
+        """Whether `decide` may have a change to return."""
         self.sessions: dict[str, MemberSession] = {}
         self._coordinator = coordinator
         self._limits = limits
@@ -247,7 +247,7 @@ class ConsumerGroupCore:
         return self.is_committing if partitions is None else any(one in self._committing for one in partitions)
 
     def removals(self) -> dict[str, str]:
-        """Return the members that are being removed, and why, as words that follow their name."""
+        """Return the members that are being removed, each with a cause such as "was silent for 10 s"."""
         removed = ((member_id, session.removal) for member_id, session in self.sessions.items())
         return {member_id: removal.cause for member_id, removal in removed if removal is not None}
 
@@ -344,7 +344,7 @@ class ConsumerGroupCore:
         return [] if former is None else [EndMemberStream(former.stream, stream_replaced(request.member))]
 
     def on_client_assigned_join(self) -> Outputs:
-        """A member joins that assigns the work itself. Raises GROUP_NOT_EMPTY if the group has others.
+        """A member with client-side assignment joins. Raises GROUP_NOT_EMPTY if the group has members of another kind.
 
         This ends a deletion of the group, unless it is on its way to the controller.
         """
@@ -598,9 +598,7 @@ class ConsumerGroupCore:
         session = self.sessions[member.member_id]
         if session.removal is not None:
             raise self._not_a_member(member.member_id)
-        if (
-            client_assigned_members := self._client_assigned_members()
-        ):  # it was added by a change that everybody had given up
+        if client_assigned_members := self._client_assigned_members():  # a change that was given up added this member
             raise taken_by_client_assigned(self.group_id, client_assigned_members)
         if request.member.instance_id != member.instance_id:
             raise invalid(

@@ -1,4 +1,4 @@
-"""Derives the next change of a group: members, targets and owned partitions. Pure.
+"""Decides the next change of a consumer group: its members, their target partitions, and the ones they own now. Pure.
 
 One change contains everything that can be done now. A decision must stay valid while its outcome is unknown. That
 holds, because the removal of a member is final, a released partition stays released, and both refuse commits. So a

@@ -1,4 +1,4 @@
-"""The dependencies of the membership shell: those from its coordinator, and those that a node's coordinators share."""
+"""What GroupMembershipManager needs from its coordinator, and the caches that all coordinators of a node share."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""When each group needs attention next: a heap that may contain outdated entries. Pure.
+"""The time at which the timers of each consumer group are checked next: a heap that may have outdated entries. Pure.
 
 A heartbeat postpones a group's due time without touching the heap. When the old entry comes up, the group is put in
 again. So heartbeats cost nothing here, and each group is checked about once per session timeout.

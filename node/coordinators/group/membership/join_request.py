@@ -1,4 +1,4 @@
-"""Reads a JoinStart and checks its values. Pure.
+"""Validates a JoinStart, the first message of the gRPC stream with which a consumer joins its group. Pure.
 
 Owns the defaults and limits of what a member may ask for.
 """

@@ -1,10 +1,10 @@
-"""A member's session, and the texts and errors that say why it began or ended. Pure.
+"""The session of a consumer group's member, and the messages that explain rebalances, removals and refusals. Pure.
 
 The session is what a coordinator knows about a member beyond the metadata. It is lost with the coordinator.
 
 Invariants: the removal of a member is final once it has begun. A released partition stays released until the metadata
-shows it without an owner or granted again. A member that is being removed gets no more acknowledgements. Its own
-session counts from when it sent the last acknowledged heartbeat, so by `removable_ms` it knows that it owns nothing.
+shows it without an owner or granted again. A member that is being removed gets no more acknowledgements. It times its
+session from when it sent the last acknowledged heartbeat, so by `removable_ms` it knows that it owns nothing.
 """
 
 from collections import OrderedDict
@@ -38,10 +38,11 @@ class MemberSession:
     """One member's session on its coordinator: heartbeats, polls and stream. Times are monotonic ms."""
 
     heard_ms: int
-    """When the last acknowledged heartbeat arrived; later after a pause of this process or a takeover."""
+    """When the last acknowledged heartbeat arrived. It is moved forward after a pause of this process or a failover."""
     polled_ms: int
     """When `polls` last changed; later after a pause of this process."""
     polls: int = -1
+    """The member's count of its polls, from its last heartbeat."""
     stream: int = NO_STREAM
     """The current Join stream."""
     is_awaited: bool = False

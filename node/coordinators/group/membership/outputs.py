@@ -1,4 +1,7 @@
-"""What a group's core tells its shell to do. The shell performs the outputs in order. Streams are named by number."""
+"""The outputs of ConsumerGroupCore: messages for the members' streams, which GroupMembershipManager sends in order.
+
+Each stream is identified by a number.
+"""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

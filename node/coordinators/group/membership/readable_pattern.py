@@ -1,7 +1,7 @@
 """Restricts a member's pattern subscription to the matching topics that its user may read.
 
-The group's metadata then has their names instead of the pattern, because the group does not know which user each member
-is.
+The group's metadata then has the names of those topics instead of the pattern, because the group does not know the user
+of each member.
 """
 
 from collections.abc import Iterable
@@ -24,7 +24,7 @@ class AuthorizedPatternResolver:
     def resolve(
         self, names: Iterable[str], pattern: str, permissions: CallerPermissions, catalog: SubscribableTopics
     ) -> tuple[tuple[str, ...], str]:
-        """Return names and a pattern that select the same, without what the user may not read.
+        """Return topic names and a pattern that select the same topics, except those that the user may not read.
 
         Only the pattern is changed: names must have been checked. Raises INVALID_SUBSCRIPTION.
         """

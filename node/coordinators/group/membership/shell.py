@@ -1,7 +1,7 @@
-"""The members of all groups of one __offsets partition, in one leader epoch: the shell around the groups' cores.
+"""Manages the members of all consumer groups of one __offsets partition, in one leader epoch. Loop thread only.
 
-Owns the Join streams and the session timers, and sends the groups' changes to the controller (see GroupChangeSender).
-It ends with `close`. Loop thread only.
+Each group has a state machine without I/O (`core`). This module does the I/O: it owns the members' gRPC Join streams
+and the session timers, and sends the groups' changes to the controller (see GroupChangeSender).
 """
 
 import asyncio
@@ -45,8 +45,9 @@ TICK_MS = 500
 TICKED_GROUPS = 50
 """The number of groups whose timers are checked at a time. After a takeover, all are due at once."""
 TURN_ASSIGNMENTS = 64
-"""The number of members of large groups that are sent their assignments in one turn of the event loop. Each generation
-concerns all members. A member that has waited gets only the latest.
+"""How many members of large groups are sent their assignments in one iteration of the event loop.
+
+Each new generation is sent to all members. A member that had to wait gets only the latest assignment.
 """
 PAUSE_MS = 500
 """If the event loop was blocked for longer than this, all sessions are extended."""
@@ -164,20 +165,20 @@ class GroupMembershipManager:
         self._limits = limits
         self._error: PenstockError | None = None
         self.streams = MemberStreamRegistry()
-        """The members' streams. Those of another protocol are opened and closed by that protocol's package."""
+        """The members' streams. Those of Kafka's clients are opened and closed by the Kafka listener."""
         self._cores: dict[str, ConsumerGroupCore] = {}
         """The cores by group id. Each group with members has one; other groups get one on their next event."""
         self._due = GroupDeadlineHeap()
         self._wake = asyncio.Event()
         self._assignment_turns = asyncio.Semaphore(TURN_ASSIGNMENTS)
         self._ticked_ms = dependencies.now_ms()
-        self._deaf_ms = 0
+        self._not_serving_ms = 0
         """How long this node has not served, and so has refused heartbeats. No session expires meanwhile."""
         self._waiting: dict[asyncio.Event, None] = {}
         """One event for each call that waits for a change."""
         self._change_sender = GroupChangeSender(dependencies, self._cores, self.perform)
         self.client_assigned_members: Callable[[str], int] = lambda _: 0
-        """Returns how many members a group has that assign the work themselves. The coordinator sets it."""
+        """Returns how many members of a group use client-side assignment. The coordinator sets it."""
         self._start(dependencies.image())
         self._tasks = [asyncio.create_task(self._run_timers()), asyncio.create_task(self._change_sender.run())]
         for task in self._tasks:
@@ -372,7 +373,7 @@ class GroupMembershipManager:
         return core is not None and core.is_committing
 
     def removals(self, group_id: str) -> dict[str, str]:
-        """Return the members of a group that are being removed, and why, as words that follow their name."""
+        """Return the members of a group that are being removed, each with a cause such as "was silent for 10 s"."""
         core = self._cores.get(group_id)
         return {} if core is None else core.removals()
 
@@ -530,7 +531,7 @@ class GroupMembershipManager:
         while True:
             now_ms = self._dependencies.now_ms()
             if not self.is_serving():
-                self._deaf_ms += now_ms - self._ticked_ms
+                self._not_serving_ms += now_ms - self._ticked_ms
                 self._ticked_ms = now_ms
                 self._wake.clear()
                 await wait_with_timeout(self._wake, TICK_MS / 1000)
@@ -540,7 +541,7 @@ class GroupMembershipManager:
                 core = self._cores.get(group_id)
                 if core is not None:
                     self.perform(core, core.tick(now_ms))
-                    self._due.put(group_id, core.due_ms(now_ms))  # also what has become due since `now_ms`
+                    self._due.put(group_id, core.due_ms(now_ms))  # includes timers that have become due since `now_ms`
             next_ms = self._due.next_ms()
             wait_ms = TICK_MS if next_ms is None else max(1, min(TICK_MS, next_ms - now_ms))
             self._wake.clear()
@@ -548,7 +549,7 @@ class GroupMembershipManager:
 
     def _check_pause(self, now_ms: int) -> None:
         pause_ms = now_ms - self._ticked_ms - TICK_MS
-        self._ticked_ms, lost_ms, self._deaf_ms = now_ms, self._deaf_ms, 0
+        self._ticked_ms, lost_ms, self._not_serving_ms = now_ms, self._not_serving_ms, 0
         if pause_ms > PAUSE_MS:
             lost_ms += pause_ms
             if self._cores:

@@ -1,4 +1,4 @@
-"""The streams between a coordinator and its members: their registry, and both sides of a Join stream.
+"""The streams between a group coordinator and its members: their registry, and the reader and writer of each.
 
 A member's stream is a Join stream of gRPC, or its equivalent for members of another protocol. Nothing is
 decided here: requests go to the group's core, and its outputs come back. Loop thread only.

@@ -1,4 +1,4 @@
-"""Subscriptions: which topics they select, and their checks. Pure.
+"""The subscriptions of group members: validates them, and finds the topics they select in the catalog of topics. Pure.
 
 A subscription names topics, or has a pattern that must match the whole name, or both. Patterns use RE2, which takes
 linear time whatever clients send. Internal topics are never selected.
@@ -19,15 +19,15 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import TopicInfo
 
 PATTERN_BYTES = 128 << 10
-"""Memory limit of a compiled pattern. It limits time too: compiling can take the square of the size."""
+"""The memory limit of a compiled pattern. It limits time too: compile time can be quadratic in the size."""
 WIDE_PATTERN_BYTES = 512 << 10
 MAX_WIDE_COPIES = 10_000
 """A pattern may use WIDE_PATTERN_BYTES if the product of its repetition counts is at most this.
 
-It is then large because of its Unicode classes, which compile fast. Long runs of repetitions take the time.
+Such a pattern is large because of its Unicode classes, which compile fast. Only many repetitions compile slowly.
 """
 STORED_PATTERN_BYTES = 2 << 20
-"""The limit for a pattern in the metadata. Earlier versions accepted 1 MiB, and RE2's tables of Unicode grow."""
+"""The limit for a pattern in the metadata. Earlier versions accepted 1 MiB, and RE2's Unicode tables grow over time."""
 MAX_UNICODE_CLASSES = 16
 """The limit on Unicode classes in a pattern. Each takes several KiB, which RE2 ignores if it compiles it away."""
 COMPILED_PATTERNS = 256

@@ -1,7 +1,8 @@
-"""Offsets that a mirror copies into a group (rules 65, 66).
+"""Commits the group offsets that a mirror has copied from another cluster (rules 65, 66).
 
 They are handled like commits without a member. Whether one may replace a stored offset is decided when its batch is
-built, and therefore in log order. Loop thread only.
+built, and therefore in log order. Each carries the topic's token, which fences an outdated mirror. An offset is "final"
+if it was copied when the group moved to this cluster. Loop thread only.
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,8 @@
-"""The states of all mirrored partitions, at the coordinator of MIRRORS_KEY: updates, reads and deletion.
+"""Stores how far each partition has been mirrored from another cluster. Loop thread only.
 
-Invariants: the token is checked and an update is merged when its batch is built, and therefore in log order. Every
-answer to an update follows a committed write, so a coordinator that was replaced cannot answer. Loop thread only.
+The states are in __offsets, at the coordinator of the group name MIRRORS_KEY. Invariants: the mirror's fencing token is
+checked and an update is merged when its batch is built, and therefore in log order. Every answer to an update follows a
+committed write, so a coordinator that was replaced cannot answer.
 """
 
 import asyncio
@@ -31,7 +32,7 @@ MIRRORS_KEY = "mirrors"
 PART_PARTITIONS = 200
 """The maximum number of updates or deletions in one write."""
 _PROOF = MirrorStateRecord(GroupPartition(b"", 0), None)
-"""A record without effect: no topic has this id."""
+"""A record without effect, since no topic has this id. Committing it proves that this coordinator still leads."""
 
 States = Mapping[bytes, Mapping[int, MirrorState]]
 
@@ -51,7 +52,7 @@ class MirrorStateWrite:
         self.results: asyncio.Future[list[pb.MirrorStateResult]] = asyncio.get_running_loop().create_future()
 
     def build(self, view: OffsetsBatchBuilder) -> Sequence[MirrorStateRecord]:
-        """Return the states that change, or else a record that only the present leader can commit."""
+        """Return the records of the changed states. If there are none, return _PROOF."""
         records, topics, now_ms = [], self._image().topics, self._now_ms()
         for update in self._updates:
             try:
@@ -126,7 +127,7 @@ class MirrorStateManager:
         self._image = image
         self._now_ms = now_ms
         self._has_written = False
-        self._delete(states)  # a former coordinator may have failed before it could
+        self._delete(states)  # a former coordinator may have failed before it deleted obsolete states
 
     async def update(self, updates: Sequence[pb.MirrorStateUpdate], timeout_s: float) -> list[pb.MirrorStateResult]:
         """Merge the updates, and return the states when they are committed. Raises OVERLOADED, OUTCOME_UNKNOWN."""

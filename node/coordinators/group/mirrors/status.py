@@ -1,4 +1,4 @@
-"""Status and lag of a mirrored topic, from the reports of its mirror. Pure.
+"""Computes the status and lag of a topic that is mirrored from another cluster, from the reports of its mirror. Pure.
 
 ListMirrors, metrics, health and the console all show what `mirror_status` returns.
 """

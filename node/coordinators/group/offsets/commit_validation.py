@@ -1,4 +1,4 @@
-"""Which offsets may be committed or staged: the checks of a request, and the fencing of members. Pure."""
+"""Validates offset commits, plain or staged in a transaction: the request itself, and who may commit. Pure."""
 
 from collections.abc import Container, Mapping
 

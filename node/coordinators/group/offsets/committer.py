@@ -1,4 +1,4 @@
-"""The commits of one coordinator: it checks them, keeps their order, appends them and answers.
+"""Handles offset commits at one group coordinator: checks them, appends them to __offsets in order, and answers.
 
 Invariants: a partition counts as in flight from the membership check until the outcome of the commit is known (rule
 31). Commits of one group are appended in the order in which they arrived. Loop thread only.

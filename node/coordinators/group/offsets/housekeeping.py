@@ -1,4 +1,4 @@
-"""Writes to __offsets that no client asked for: the history of rebalances, and the deletion of offsets.
+"""The group coordinator's own writes to __offsets: the history of rebalances, and the deletion of offsets.
 
 What to delete is decided when the batch is built, from the table at that time. Offsets of deleted groups and topics
 must be deleted before any later commit is written; if the write fails, it is retried first. Otherwise a new group of
@@ -23,7 +23,7 @@ from penstock.protocol.errors import PenstockError
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupPartition, MetadataImage
 
 TOMBSTONES = 200
-"""The number of deleted topics' offsets that one batch deletes. All coordinators may encode theirs in one turn."""
+"""How many tombstones go into one batch. It is small: all coordinators may encode one in the same loop iteration."""
 _NOTHING: Mapping[GroupPartition, OffsetCommitValue] = MappingProxyType({})
 
 
@@ -173,7 +173,7 @@ class OffsetHousekeeper:
         return self._table.is_deletable(group, now_ms, retention_ms)
 
     def expire_fences(self, now_ms: int, expiry_ms: int) -> None:
-        """Forget transactions that ended long ago."""
+        """Delete the old fences: records that keep late offsets of an ended transaction out of a group (rule 39)."""
         expired = partial(self._table.staged.expired_fences, now_ms, expiry_ms, TOMBSTONES)
         if expired():
             self._log.submit_internal(_HousekeepingWrite(expired, must_retry=False))

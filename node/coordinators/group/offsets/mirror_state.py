@@ -1,4 +1,4 @@
-"""What __offsets keeps of a mirrored partition, and how an update is merged into it. Pure."""
+"""The state that __offsets keeps for a partition mirrored from another cluster: merging and encoding. Pure."""
 
 from typing import NamedTuple
 
@@ -8,7 +8,7 @@ from penstock.v1 import mirror_service_pb2 as pb
 
 
 class MirrorReport(NamedTuple):
-    """A v1.MirrorProgress, and when it arrived, by the coordinator's wall clock."""
+    """A mirror's progress report (v1.MirrorProgress), and when it arrived by the coordinator's wall clock."""
 
     arrived_ms: int
     end_offset: int = 0
@@ -32,7 +32,7 @@ _REPORTED = MirrorReport._fields[1:]
 
 
 class MirrorState(NamedTuple):
-    """See v1.MirrorPartitionState."""
+    """The stored state of one mirrored partition. v1.MirrorPartitionState explains the fields."""
 
     source_epoch: int | None = None
     may_lack_tombstones: bool = False

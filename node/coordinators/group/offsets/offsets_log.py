@@ -1,4 +1,4 @@
-"""Writes and reads one partition of __offsets. What a batch contains is decided on the offsets committed by then."""
+"""Writes and loads one partition of __offsets, the internal topic in which group coordinators keep their state."""
 
 import asyncio
 import logging
@@ -67,7 +67,7 @@ class OffsetsBatchBuilder(CoordinatorBatchBuilder[OffsetsRecord]):
         return self._staged[key] if key in self._staged else self._table.staged.of_producer(group_id, producer_id)
 
     def staged_partitions(self, group_id: str) -> set[GroupPartition]:
-        """Return the partitions for which open transactions have staged offsets in the group."""
+        """Return the partitions for which open transactions have staged (provisionally committed) offsets."""
         producers = {*self._table.staged.open_in(group_id), *(one for group, one in self._staged if group == group_id)}
         entries = (self.staged(group_id, producer_id) for producer_id in producers)
         return {partition for entry in entries if entry is not None for partition, _ in entry.offsets}
@@ -116,7 +116,7 @@ class LeadershipProofWrite:
         return False
 
 
-# ---- Reads the records of a partition of __offsets: all of them when a new coordinator starts, or those of a batch.
+# ---- Reading a partition of __offsets: all of it when a new coordinator starts, or one batch.
 
 
 async def load(partition: Partition, leader_epoch: int) -> CommittedOffsetTable:

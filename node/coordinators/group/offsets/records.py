@@ -121,7 +121,10 @@ class RebalanceRecord(NamedTuple):
 
 
 class StagedTransactionOffsets(NamedTuple):
-    """What a producer's latest transaction in the group has staged, or the fence that it left behind (rule 39)."""
+    """The offsets that a producer's open transaction has staged (committed provisionally) in a group.
+
+    Once the transaction has ended, the entry stays without offsets, as a fence against late requests (rule 39).
+    """
 
     producer_epoch: int
     offsets: tuple[tuple[GroupPartition, OffsetCommitValue], ...] = ()

@@ -1,11 +1,12 @@
-"""Handles transactional offset commits at one coordinator: stages offsets, settles them, and polls transactions.
+"""Handles transactional offset commits (Kafka's TxnOffsetCommit) at one group coordinator.
 
-Decisions are in `staging_rules`. Invariants:
+Offsets are first "staged": stored, but not visible. When their transaction ends they are "settled": committed or
+dropped. The decisions are in `staging_rules`. Invariants:
 
 - A partition counts as in flight from the check of its offset until the end of the transaction is committed, also for a
   coordinator that finds the offset staged when it loads (rule 31).
-- A request is answered when its offsets are committed as staged, and the transaction's coordinator has registered the
-  group, or the producer will name it (rule 33).
+- A request is answered when its staged offsets are committed in the log, and the transaction's coordinator has
+  registered the group, or the producer will name the group when it ends the transaction (rule 33).
 
 Loop thread only.
 """
@@ -162,8 +163,8 @@ class StagedOffsetsWrite:
 class TransactionEndWrite:
     """The write that settles what a transaction has staged, in as many batches as it takes.
 
-    `next_part` returns the records of the next one, from the number of offsets that are settled. `done` gets the
-    partitions that the transaction had staged, or the error.
+    `next_part` returns the records of the next batch, given how many offsets are settled. `done` gets the partitions
+    that the transaction had staged, or the error.
     """
 
     starts_batch = False
@@ -184,7 +185,7 @@ class TransactionEndWrite:
         self._refusal: PenstockError | None = None
 
     def build(self, offsets: GroupOffsetsView) -> Sequence[OffsetsRecord]:
-        """Return plain commits, if the transaction is committed, and the fence after the last one (rule 39)."""
+        """Return the next plain commits, if the transaction is committed, and at last its end record (rule 39)."""
         known = offsets.staged(self._group_txn.group_id, self._group_txn.transaction.producer_id)
         settled = self._part.settled if known is self._staged else None  # else a late request has staged something
         self._staged = known
@@ -218,12 +219,12 @@ class StagingMembershipChecks(CommitMembershipChecks, Protocol):
     """The checks of who may stage offsets, and who is being removed (see GroupMembershipManager)."""
 
     def removals(self, group_id: str) -> Mapping[str, str]:
-        """Return the members that are being removed, and why, as words that follow their name."""
+        """Return the members that are being removed, each with a cause such as "was silent for 10 s"."""
         ...
 
 
 class TransactionalOffsetManager:
-    """The manager of the offsets that transactions stage at one coordinator. Created when that has loaded its log."""
+    """The manager of the offsets that transactions stage at one coordinator. Created once the log is loaded."""
 
     def __init__(
         self,
@@ -284,7 +285,7 @@ class TransactionalOffsetManager:
     def staged(self, call: PendingTxnOffsetCommit, indexes: Sequence[int], added: Sequence[GroupPartition]) -> None:
         """See StagingWriteListener."""
         if added:
-            self._membership.commit_began(call.group_id, added)  # before the request lets go of them
+            self._membership.commit_began(call.group_id, added)  # first, so that they stay in flight throughout
         call.release(indexes)
         self._inquire(call.group_txn, is_named=call.is_named)
         if self._open.may_answer(call.group_txn):

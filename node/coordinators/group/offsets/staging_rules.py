@@ -1,6 +1,7 @@
 """Decides the fate of offsets that a transaction has staged (committed provisionally) in a group (rules 37, 39). Pure.
 
-The decisions depend only on the group's log, so every coordinator of the group makes the same ones.
+The decisions depend only on the group's log, so every coordinator of the group makes the same ones. An ended
+transaction leaves a "fence" there: a record that makes the group refuse its late offsets.
 """
 
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence

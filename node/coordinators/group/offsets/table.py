@@ -1,4 +1,4 @@
-"""The committed offsets of one partition of __offsets. Pure.
+"""The in-memory table of one partition of __offsets: the committed offsets of its groups, and their other state. Pure.
 
 Invariant: the table is the replay of the log up to some offset, so every reader of the log gets the same table. Records
 are applied in log order, each after the high watermark has passed it.
@@ -47,10 +47,10 @@ class OpenGroupTransaction(NamedTuple):
 
 
 class StagedOffsetTable:
-    """The offsets that transactions have staged, by group and producer. A part of CommittedOffsetTable.
+    """The offsets that transactions have staged (committed provisionally). A part of CommittedOffsetTable.
 
-    Each producer has one entry in a group: the offsets of its open transaction, or the fence that its last one has left
-    behind (rule 39).
+    Each producer has one entry in a group: the offsets of its open transaction, or else a fence, which is an entry
+    without offsets that makes the group refuse late requests of the ended transaction (rule 39).
     """
 
     def __init__(self) -> None:
