@@ -1,6 +1,6 @@
-"""The coordinators of queues: they read topics as consumers do, and lease their records to workers as jobs.
+"""The coordinators of queues (Kafka's share groups): they read topics, and lease the records to workers as jobs.
 
-Pure: `partition` has the open records of one partition and their transitions, `queue` gives them to waiting calls,
-`core` makes steps of all queues of a partition of __queues, and `records` writes and replays these steps. `coordinator`
-is the shell around them, and `administration` answers operators.
+These modules do no I/O: `partition` has the unfinished jobs of one partition, `queue` gives jobs to waiting calls,
+`core` processes all queues of a partition of __queues in steps, and `records` has the log record of each step.
+`coordinator` does the I/O for them, and `administration` answers operators.
 """

@@ -1,6 +1,7 @@
-"""Answers the calls of operators at a queue's coordinator: looks up offsets, and submits changes to the queue's steps.
+"""Handles the administrative calls for a queue (a share group) at its coordinator. Loop thread only.
 
-Each function takes the coordinator, the request, and the seconds that the caller waits. Loop thread only.
+A handler takes the coordinator, the request and a timeout in seconds. It reads the offsets and dead letters ("letters")
+that it needs, and then has the coordinator run a function of `operations` in its next step, which is one log write.
 """
 
 import contextlib
@@ -33,7 +34,7 @@ TOKEN_CHARACTERS = 500
 RETRY_LETTERS = 2_000
 """The maximum number of dead letters that one step retries."""
 FEW_NOTES = 1_000
-"""A reset or restore skips reading dead letters if the queue then has at most this many notes of retired ones."""
+"""A reset or restore skips reading dead letters if that leaves at most this many notes (see `operations.retire`)."""
 Position = TypeVar("Position", JobPosition, StatePosition)
 
 
@@ -50,7 +51,7 @@ def _queue(coordinator: QueueCoordinator, name: str) -> Queue:
     return coordinator.core.view(queue_info(coordinator, name))
 
 
-# ---- looking
+# ---- reading
 
 
 def description(coordinator: QueueCoordinator, name: str, *, with_details: bool) -> v1.DescribeQueueResponse:
@@ -174,7 +175,7 @@ async def _letter_ends(at: QueueCoordinator, info: QueueInfo, timeout_s: float) 
 async def _search(
     at: QueueCoordinator, info: QueueInfo, records: list[tuple[int, ...]], retried: operations.LetterEnds, wait_s: float
 ) -> operations.LetterSearch:
-    """Find the dead letters of some records, as time allows. An unsearched partition costs one note per record."""
+    """Find the dead letters of some records, as time allows. Each record needs a note per unsearched partition."""
     ends = await _letter_ends(at, info, wait_s)
     unsearched = {dlq: end for dlq, end in ends.items() if end > retried.get(dlq, 0)}
     search: dict[tuple[int, ...], dict[TopicPartition, int]] = {(): unsearched}
@@ -254,7 +255,7 @@ async def retry(at: QueueCoordinator, request: v1.RetryJobsRequest, timeout_s: f
     response = v1.RetryJobsResponse()
     for dlq, end in (await _letter_ends(at, info, timeout_s)).items():
         stored = _queue(at, info.name).retried.get(dlq, 0)
-        position = stored if stored <= end else 0  # an unclean election has cut the letters
+        position = stored if stored <= end else 0  # an unclean election has truncated the dead-letter topic
         while position < end:
             if loop_s() >= deadline_s:
                 response.more = True

@@ -1,4 +1,4 @@
-"""Splits stored batches of either form into records, with their keys' hashes and their delays. Pure."""
+"""Splits stored batches, in Kafka's format or Penstock's, into the records that a queue delivers as jobs. Pure."""
 
 import hashlib
 from collections.abc import Iterator, Sequence

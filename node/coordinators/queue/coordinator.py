@@ -1,10 +1,10 @@
-"""The shell of a queue coordinator: loads its partition of __queues, and performs the steps of its core.
+"""Runs the queues (share groups) of one partition of __queues: loads the log, and does the I/O for `core`.
 
-Invariants:
+The core works in steps. Each step handles the calls that have arrived, and yields at most one batch. Invariants:
 
-- One batch is written at a time, and nothing of a step but its reads happens before that is committed (rule 47).
-- The core has changed when a batch is built. So a refused batch is repeated as it is, and nobody is served meanwhile.
-  If its outcome is unknown, the leadership ends.
+- One batch is written at a time. A step's answers and dead letters are sent only once it is committed (rule 47).
+- The core's state has already changed when a batch is built. So a refused batch is retried unchanged, and nobody is
+  served meanwhile. If its outcome is unknown, the leadership ends.
 
 Loop thread only.
 """
@@ -81,7 +81,7 @@ class QueueCoordinator(BaseCoordinator):
         self.dependencies = dependencies
         self._neighbours = neighbours
         self.core = QueueCoordinatorCore(leader_epoch)
-        self.core.context.open_limit = dependencies.open_jobs  # a queue may be looked at before any step
+        self.core.context.open_limit = dependencies.open_jobs  # a queue may be described before the first step
         self._writing: Step | None = None
         self.refusal: PenstockError | None = None
         """Why the batch of `_writing` cannot be committed. One that was refused is tried again at each tick."""
@@ -319,7 +319,7 @@ class QueueCoordinator(BaseCoordinator):
         for order in step.parcels:
             self._spawn(self._send(order))
         if step.dropped:
-            self._complain(step.dropped)
+            self._log_dropped(step.dropped)
         if step.log_start_offset is not None:
             self._log_start_offset = step.log_start_offset
             asyncio.get_running_loop().call_soon(self._guarded, partial(self.tick, monotonic_ms()))
@@ -346,7 +346,7 @@ class QueueCoordinator(BaseCoordinator):
         self._timer = self._timer_ms = None
         self._plan_step()
 
-    def _complain(self, dropped: Sequence[Entry]) -> None:
+    def _log_dropped(self, dropped: Sequence[Entry]) -> None:
         entry = dropped[0]
         partition = entry.partition
         topic = self.dependencies.image().topics.get(partition.topic_id)
@@ -377,7 +377,7 @@ class QueueCoordinator(BaseCoordinator):
         self._plan_step()
 
     async def _publish(self, order: ParcelOrder) -> None:
-        """Publish the letters of a parcel as one batch. Its request_id makes a repetition harmless (rule 54)."""
+        """Publish a parcel: a batch of dead letters. Its request_id makes a repetition harmless (rule 54)."""
         parcel, dependencies = order.parcel, self.dependencies
         contents = {job.offset: job.content for job in order.jobs if job.content is not None}
         lacking = [job.offset for job in order.jobs if job.content is None]

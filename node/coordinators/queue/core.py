@@ -1,8 +1,8 @@
-"""The core of a queue coordinator, for one leader epoch. It handles all calls that have arrived in one step. Pure.
+"""The state machine of all queues (share groups) of one partition of __queues, for one leader epoch. No I/O.
 
-The core has all queues of one partition of __queues. A step changes the state at once, and returns one record and the
-answers. The shell appends the record, and sends the answers when it is committed (rule 47). Until then no other step is
-made, and whatever arrives waits.
+It works in steps. A step handles the calls that have arrived, changes the state at once, and returns one log record and
+the answers. The shell (`coordinator`) appends the record, and sends the answers when it is committed (rule 47). Until
+then no other step is made, and whatever arrives waits. To "restate" is to write the whole state to the log again.
 """
 
 from collections import deque
@@ -92,6 +92,7 @@ class Step(NamedTuple):
     outcomes: Sequence[tuple[Reply, object]]
     """The results of operations, each with its reply callback."""
     parcels: Sequence[ParcelOrder]
+    """The batches of dead letters to publish."""
     dropped: Sequence[Entry]
     """The jobs that were given up without a dead-letter topic."""
     log_start_offset: int | None
@@ -109,7 +110,7 @@ class _Input(NamedTuple):
 
 
 class QueueCoordinatorCore:
-    """The state machine of a queue coordinator. Its methods only note what has arrived, except `step`."""
+    """The state machine of a queue coordinator. Inputs are only queued when they arrive; `step` processes them."""
 
     def __init__(self, leader_epoch: int) -> None:
         self.context = CoordinatorContext(leader_epoch)
@@ -188,7 +189,7 @@ class QueueCoordinatorCore:
         self._later(read.partition, lambda queue: queue.reads.on_read(read, result))
 
     def on_parcel(self, order: ParcelOrder, error: PenstockError | None) -> None:
-        """A parcel was published, or refused."""
+        """A batch of dead letters was published, or refused."""
         self._later(order.parcel.source, lambda queue: queue.on_parcel(order.parcel, error))
 
     def _later(self, partition: QueuePartition, action: Callable[[Queue], None]) -> None:

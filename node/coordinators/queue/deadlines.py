@@ -1,4 +1,4 @@
-"""Timers for very many items, most of which are cancelled before their time. Pure."""
+"""Timers for the leases, delays and waiting calls of queues: very many, and mostly cancelled early. Pure."""
 
 import heapq
 from collections.abc import Hashable
@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 Item = TypeVar("Item", bound=Hashable)
 
 SPARE_TIMES = 1_000
-"""The heap may hold this many times without items, plus one for each time that has items."""
+"""The heap is rebuilt when its stale times, whose items were removed, exceed the live ones by this many."""
 
 
 class Deadlines(Generic[Item]):

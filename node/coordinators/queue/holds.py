@@ -1,4 +1,8 @@
-"""Computes from which offsets on a queue still needs the records of its topics, and why (rule 82). Loop thread only."""
+"""Finds a queue's holds: in each partition, the lowest offset that retention must keep for it (rule 82).
+
+A record is needed while its job is unfinished, or has a dead letter ("letter") that can still be retried. The
+dead-letter topic is scanned in ranges of offsets, whose results are cached. Loop thread only.
+"""
 
 import asyncio
 from dataclasses import dataclass, field
@@ -22,19 +26,19 @@ READING_SHARE = 0.25
 
 @dataclass(slots=True)
 class LetterRange:
-    """What is known of RANGE_OFFSETS offsets of a dead-letter topic: the lowest records that a retry would open."""
+    """The scan of one range of a dead-letter topic: per partition, the retryable letter with the lowest record."""
 
     next_offset: int
     lowest: dict[QueuePartition, Letter] = field(default_factory=dict)
 
     def is_outdated(self, start: int) -> bool:
-        """Return whether all its letters are below `start`, or a minimum has lost its letter or its record."""
+        """Return whether the range ends below `start`, or one of its lowest letters, or their records, is gone."""
         is_gone = (one.letter_offset < start or one.offset < own.lowest_offset for own, one in self.lowest.items())
         return self.next_offset <= start or any(is_gone)
 
 
 async def find_holds(at: QueueCoordinator, request: QueueHolds, timeout_s: float) -> QueueHolds:
-    """Find the offsets that a queue needs. Jobs stay open until their dead letters commit, so read them first."""
+    """Return the queue's holds. Open jobs are read first, as a job stays open until its dead letter is committed."""
     info = queue_info(at, request.queue)
     look = partial(_of_jobs, request)
     queue, retried, found = await at.operate(info, look) if request.committed else look(at.core.view(info))
@@ -64,7 +68,7 @@ def _of_jobs(request: QueueHolds, queue: Queue) -> tuple[Queue, object, QueueHol
 
 
 async def _given_up(at: QueueCoordinator, queue: Queue, dlq: TopicPartition) -> list[tuple[QueuePartition, Letter]]:
-    """Return the minima of all ranges of letters. What was read is kept, also if the call is cancelled."""
+    """Return the lowest retryable letters of each range. Progress is cached, even if the call is cancelled."""
     log, first = at.dependencies.image().partition(*dlq), queue.retried.get(dlq, 0)
     basis = log and log.leader_epoch, dict(queue.retried), [(one, one.floor) for one in queue.all_partitions()]
     if dlq not in queue.letter_scans or queue.letter_scans[dlq][0] != basis:  # other letters may count now

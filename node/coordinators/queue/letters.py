@@ -13,7 +13,7 @@ _DIGITS = 18
 
 
 class DyingJob(NamedTuple):
-    """A record in a parcel."""
+    """A job that was given up, and whose dead letter is not written yet."""
 
     offset: int
     deliveries: int
@@ -23,12 +23,12 @@ class DyingJob(NamedTuple):
 
 
 class LetterOrigin(NamedTuple):
-    """The partition that the records of a parcel are from."""
+    """The queue and the partition that a batch of dead letters comes from."""
 
     queue: str
     topic: str
     source: bytes
-    """Names this topic in this queue, also after a restore has given both new ids."""
+    """An id of this topic in this queue. It stays the same when a restore gives both new ids."""
     partition: int
 
 

@@ -1,4 +1,4 @@
-"""Finds the coordinator of a queue, on this node or by its address."""
+"""This node's queue coordinators. Finds the one of a queue, or raises an error that says where it is."""
 
 from penstock.node.coordinators.internal_log.local_coordinators import (
     CoordinatorHostNode,

@@ -1,4 +1,7 @@
-"""The requests of workers of any protocol to a queue's coordinator, the answers, and their encoding. Pure."""
+"""The messages between a queue's coordinator and its workers, for any protocol, and their encoding. Pure.
+
+A queue is Kafka's share group, a worker its consumer, a job an acquired record, and a settlement an acknowledgement.
+"""
 
 import struct
 from collections.abc import Sequence
@@ -17,7 +20,7 @@ OK, GONE, LOST = v1.SETTLEMENT_RESULT_OK, v1.SETTLEMENT_RESULT_GONE, v1.SETTLEME
 ANSWER_BYTES = 1024 * 1024
 """The size limit for the jobs of one answer. A single job may exceed it."""
 NUMBER = struct.Struct(">IQ")
-"""A lease or parcel number: the coordinator's leader epoch and a counter, so numbers never repeat (rule 49)."""
+"""The number of a lease or of a batch of dead letters: leader epoch and counter, so it never repeats (rule 49)."""
 
 Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
 TopicPartition: TypeAlias = tuple[bytes, int]
@@ -40,7 +43,7 @@ class Settlement(NamedTuple):
 
 
 class WorkerRequest(NamedTuple):
-    """A worker's call: its settlements are made, and then it takes jobs."""
+    """A worker's call: it settles jobs, and then takes new ones."""
 
     queue: str
     queue_id: int
@@ -57,9 +60,9 @@ class WorkerRequest(NamedTuple):
     """The lease duration, or 0 for the queue's default."""
     wait_ms: int = 0
     yield_ms: int | None = None
-    """After this time the call waits no longer while other partitions of its topics have jobs."""
+    """After this time, the call stops waiting if partitions of its topics that it did not ask for have jobs."""
     is_busy: bool = False
-    """Whether the worker is busy, and so must not get a job that is suspected of killing workers."""
+    """Whether the worker has other jobs, and so must not get one that is suspected of crashing workers."""
 
 
 class Job(NamedTuple):
@@ -91,7 +94,7 @@ class WorkerResponse(NamedTuple):
     waited_ms: int = 0
     """The leases began no earlier than this long after the call."""
     is_suspect: bool = False
-    """The single job is suspected of killing workers. With no job: a suspect waits for a call that is not busy."""
+    """The single job is suspected of crashing workers. Without a job: such a job waits for an idle worker."""
     is_repeated: bool = False
     """An earlier attempt went unanswered, so it may have caused the results GONE and LOST."""
 

@@ -1,6 +1,8 @@
-"""The operators' reads and changes of a queue, each done within one step. Pure.
+"""The administrative operations on a queue: describe, purge, reset, retry, back up and restore. Pure.
 
-A function that changes a queue raises PenstockError before any effect.
+Each runs within one step of the coordinator, and raises PenstockError before it changes anything. `partition` explains
+cursors and open jobs. A "letter" is a dead letter, and a retry opens its job again. A letter that must not be retried
+is "retired" by a "note": a row in `Queue.retried`.
 """
 
 import struct
@@ -30,9 +32,11 @@ _RECORDS = struct.Struct(">16s16sIq?")
 """The ids of the dead-letter topic and of a topic, a partition, an offset, and whether all later ones count too."""
 LetterEnds: TypeAlias = Mapping[TopicPartition, int]
 LetterSearch: TypeAlias = Mapping[tuple[int, ...], LetterEnds]
-"""Where the dead letters end that no retry has passed yet. The keys are a record's `(partition,)` and `(partition,
-offset)`. The key `()` has the partitions of the dead-letter topic that were not searched, and so may have letters of
-any record."""
+"""For some records, the end offsets of the dead-letter partitions that may have letters of them still to retry.
+
+A key is `(partition,)` or `(partition, offset)`. The key `()` has the dead-letter partitions that were not searched,
+and so may have letters of any record.
+"""
 ACTIONS = {
     "drop": (QueuePartition.cancel, {"waiting", "delayed", "blocked", "leased", "oversized", "dead"}),
     "retry": (QueuePartition.hasten, {"delayed", "dead"}),
@@ -74,7 +78,7 @@ def _named(queue: Queue) -> list[tuple[str, QueuePartition]]:
     return [(name, partition) for name, met in topics for partition in queue.partitions.get(met.topic_id, ())]
 
 
-# ---- looking
+# ---- reading
 
 
 def describe(queue: Queue, now_ms: int, wall_ms: int, *, with_details: bool) -> v1.DescribeQueueResponse:
@@ -243,7 +247,7 @@ def reset(
     *,
     validate_only: bool,
 ) -> None:
-    """Begin anew at these offsets, and forget these topics. In a new topic, other partitions begin at their start."""
+    """Restart at these offsets, and forget these topics. A new topic's other partitions begin at their log start."""
     queue.check_unused()
     image = queue.context.coordinator.image
     topics = [topic_named(image, *named) for named in {(one.topic, one.topic_id): None for one in offsets}]
@@ -320,7 +324,7 @@ def retryable(
 def _reopen(partition: QueuePartition, letter: Letter) -> None:
     hashed = letter.key_hash if partition.queue.info.settings.ordered else 0
     entry = Entry(partition, letter.offset, letter.size, hashed, partition.queue.coordinator.wall_ms)
-    entry.has_expired = True  # a worker by Kafka's protocol may still have an earlier delivery (rule 56)
+    entry.has_expired = True  # a Kafka client may still hold an earlier delivery (rule 56)
     partition.add(entry)
 
 
@@ -475,7 +479,7 @@ def copy_state(request: v1.CopyQueueStateRequest, queue: Queue) -> None:
     if own:
         queue.check_unused(with_letters=False)
     if not request.validate_only:
-        for partition in own:  # the page may lack some, and their cursors must not pass for the source's
+        for partition in own:  # the page may lack some partitions, whose cursors must not look like the source's
             partition.clear()
         restore_state(request.state, {}, queue, is_copy=True)
 
@@ -531,7 +535,7 @@ def _check_state(state: v1.QueuePartitionState, topic: TopicInfo, queue: Queue, 
 def _restore_partition(state: v1.QueuePartitionState, topic: TopicInfo, search: LetterSearch, queue: Queue) -> None:
     queue.meet(topic)
     if state.source:
-        for name, met in list(queue.topics.items()):  # an earlier copy must not answer for this topic's letters
+        for name, met in list(queue.topics.items()):  # no other topic may claim this topic's dead letters
             if met.source == state.source and name != topic.name:
                 queue.name_topic(name, QueueTopic(met.topic_id, queue.own_source(met.topic_id)))
         queue.name_topic(topic.name, QueueTopic(topic.topic_id, state.source))

@@ -1,6 +1,7 @@
-"""The open records of one partition in one queue, and each of their transitions. Pure.
+"""The delivery state of one partition in one queue, like Kafka's share-partition. Pure.
 
-A record becomes open when the cursor passes it. It is then waiting, leased or dying, until its entry goes:
+A record is delivered as a job. It becomes "open", and gets an entry, when the cursor (the next offset to hand out)
+passes it. It is then waiting, leased or dying (given up, with its dead letter unwritten), until its entry is removed:
 
     waiting --lease--> leased --DONE--> gone
     leased --AGAIN, UNTOUCHED, expiry--> waiting
@@ -11,7 +12,7 @@ Invariants:
 
 - Below the cursor, a record without an entry is settled. The cursor passes a record in the step that writes its entry
   (rule 50).
-- Each change of an entry is noted in `changed`, so it is in the batch of its step.
+- Each change of an entry is noted in `changed`, so it is written in the same step (one log write, see `core`).
 - Each entry that may be delivered is in `_ready` or `lacking`. These also hold offsets that are no longer deliverable.
 """
 
@@ -116,10 +117,10 @@ class Entry:
     has_expired: bool = False
     """A worker may still believe that it holds the record (rule 56)."""
     is_suspect: bool = False
-    """A worker has died or closed without settling it: it may be what ends workers."""
+    """A worker has died or closed without settling this job, so the job may be what crashes workers."""
     due_ms: int = 0
     backoff_ms: int = 0
-    """The delay with which it was put back."""
+    """The delay with which a worker put the job back."""
     is_dated: bool = False
     """Whether the wall time was known when the back-off began, so the next coordinator may trust `due_ms` (rule 52)."""
     lease: Lease | None = None
@@ -168,7 +169,7 @@ class CoordinatorContext:
         return 2 * self.cached_bytes < self.cache_limit
 
     def is_too_early(self, entry: Entry) -> bool:
-        """Whether the content of a delayed job must leave its room in the cache to others."""
+        """Whether a delayed job is due so late that its content should not take up room in the cache."""
         return entry.due_ms > self.wall_ms + SOON_MS and 4 * self.cached_bytes >= self.cache_limit
 
 
@@ -227,7 +228,7 @@ class QueuePartition:
         self._coordinator = queue.coordinator
         self.topic_id = topic_id
         self.index = index
-        # What is stored:
+        # The stored state:
         self.cursor = LOG_START
         self.cursor_epoch = NO_EPOCH
         self.floor = 0
@@ -235,10 +236,10 @@ class QueuePartition:
         self.log_start_offset = 0
         self.totals = [0] * len(Total)
         self.entries: dict[int, Entry] = {}
-        # What this step has to write:
+        # The changes that this step must write:
         self.changed: dict[int, None] = {}
         self.is_cleared = False
-        # What follows from the entries:
+        # Derived from the entries:
         self.leased: dict[int, Entry] = {}
         self.put_back = self.delayed = self.dying = 0
         self._ready: list[int] = []
@@ -250,7 +251,7 @@ class QueuePartition:
         self._stale: list[int] = []
         self._parcel: Parcel | None = None
         """This step's parcel, which still accepts records."""
-        # What was read:
+        # The records that were read from the partition:
         self._contents: dict[int, JobContent] = {}
         self.ahead: deque[JobContent] = deque()
         """The records from the cursor to `read_offset`."""
@@ -444,7 +445,7 @@ class QueuePartition:
         """All changes are in the batch of this step."""
         self.changed, self.is_cleared, self._parcel = {}, False, None
 
-    # ---- giving
+    # ---- delivering
 
     @property
     def lowest_offset(self) -> int:
@@ -661,7 +662,7 @@ class QueuePartition:
                 coordinator.cached_bytes += content.size + CACHED_BYTES
                 self._offer(entry)
         while (offset := self.first_lacking()) is not None and first_offset <= offset < next_offset:
-            if offset in found:  # the drop of an earlier record has freed its key
+            if offset in found:  # it has just become deliverable, as an earlier record of its key was dropped
                 return
             self._discard(self.entries[offset])
 
@@ -682,7 +683,7 @@ class QueuePartition:
         self.generation += 1
         self.queue.to_plan[self] = None
 
-    # ---- records that go without a settlement
+    # ---- records that are removed without a settlement
 
     def cancel(self, entry: Entry) -> None:
         """An operator drops a job. One that is dying is alone in its parcel, and was counted as given up."""
@@ -733,7 +734,7 @@ class QueuePartition:
         self.queue.to_plan[self] = None
 
     def sweep(self) -> bool:
-        """Drop waiting entries that are too low, as far as this step has room. Return whether none is left.
+        """Drop waiting entries below `lowest_offset`, as far as this step has room. Return whether none is left.
 
         Leases go on (rule 48), and dead letters are still written.
         """

@@ -1,4 +1,8 @@
-"""One queue: its topics, the calls that wait for jobs, and its parcels of dead letters. Pure."""
+"""One queue (Kafka's share group) at its coordinator: its topics, waiting workers and unsent dead letters. Pure.
+
+Workers take records as jobs, and settle (acknowledge) them. A "parcel" is a batch of dead letters. A "step" is one
+round of `core`, whose changes are one log write.
+"""
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -85,7 +89,7 @@ class QueueTopic(NamedTuple):
 
     topic_id: bytes
     source: bytes
-    """See LetterOrigin."""
+    """The id by which dead letters refer to the topic. See LetterOrigin."""
 
 
 class ParcelOrder(NamedTuple):
@@ -98,7 +102,7 @@ class ParcelOrder(NamedTuple):
 
 
 class Queue:
-    """A queue at its coordinator. `waits` and `answers` are the core's: answers leave when the step is committed."""
+    """A queue at its coordinator. `waits` and `answers` belong to the core; answers are sent after the commit."""
 
     def __init__(
         self,
@@ -164,7 +168,7 @@ class Queue:
                 raise PenstockError(Reason.QUEUE_IN_USE, f"queue {self.info.name!r} has {what.format(count)}")
 
     def warnings(self) -> Iterator[tuple[str, str]]:
-        """Yield reasons of health, with texts that follow the queue's name. They name no topic, which may be secret."""
+        """Yield health warnings as (reason, text after the queue name). No text names a topic, which may be secret."""
         context, topics = self.context, self._coordinator.image.topics
         if context.scheduled and not self._coordinator.trusted_ms:
             yield "QUEUE_WAITS_FOR_CLOCK", "holds back its delayed jobs, because its coordinator does not know the time"
@@ -176,7 +180,7 @@ class Queue:
     # ---- topics
 
     def meet(self, topic: TopicInfo, cursors: Sequence[int] = ()) -> None:
-        """Start in a topic, unless the queue knows its name. Partitions without a cursor begin at their log start."""
+        """Start to read a topic, unless its name is known. Partitions without a cursor begin at their log start."""
         if topic.name not in self.topics:
             self.check_room([topic])
             self._begin(topic, cursors)
@@ -460,7 +464,7 @@ class Queue:
             del turns[-1 if has_given else 0]
 
     def end_waits(self) -> None:
-        """Answer the calls that wait for reads which have brought nothing, or that would find jobs at other nodes."""
+        """Answer the calls whose reads have found no jobs, or whose topics have jobs in other partitions."""
         now_ms = self._coordinator.now_ms
         for selection in [selection for selection in self._awaited if selection.yielding]:
             if self._is_coming(selection):
@@ -497,7 +501,7 @@ class Queue:
     # ---- dead letters
 
     def parcels_to_send(self) -> list[ParcelOrder]:
-        """Return the parcels that are next. One whose target was deleted gets a new address."""
+        """Return the parcels to publish next. One whose dead-letter topic was recreated is readdressed."""
         context, image, orders = self.context, self._coordinator.image, []
         name = self.info.settings.dead_letter_topic
         while context.unsent and self._sending < SENDING_PARCELS and self._coordinator.changes < 3 * STEP_CHANGES:

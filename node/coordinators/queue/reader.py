@@ -1,4 +1,7 @@
-"""Reads the records of a partition for a queue: asks its leader, and splits the batches. Loop thread only."""
+"""Reads the records that a queue delivers: fetches batches from the partition's leader, and splits them.
+
+A "strict" read returns no batch above its size limit; others return at least one. Loop thread only.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -119,7 +122,7 @@ class _KeptContents:
         return len(self.contents) >= KEPT_RECORDS or self._bytes >= self._most_bytes
 
     async def take(self, splitter: BatchSplitter, data: bytes, first: int) -> bool:
-        """Return False if records are left."""
+        """Keep the batch's records from offset `first` on. Return False if not all of them fit."""
         for piece in splitter.pieces(data, first):
             size = sum(content.size for content in piece)
             if self._bytes + size < self._most_bytes and len(self.contents) < KEPT_RECORDS:

@@ -1,8 +1,8 @@
 """Decides which partitions of a queue are read, and how much, and processes the results of the reads. Pure.
 
-A partition is active while workers ask for it. Only active ones have records in memory. The others are watched, so that
-their ends and log starts are known. Only a few partitions read their backlog at a time, in turns; a partition without a
-backlog has one small read that waits at its leader.
+A partition is active while workers ask for it. Only active ones have records in memory. The others are "watched" by
+reads that return only the log's start and end. Only a few partitions read their backlog at a time, in turns; a
+partition without a backlog has one small long poll at its leader.
 """
 
 from collections.abc import Callable, Sequence
@@ -43,7 +43,7 @@ class ReadKind(Enum):
 
 
 class QueueRead(NamedTuple):
-    """A read that the shell makes at the partition's leader. See QueueReadRequest."""
+    """A read that the coordinator makes at the partition's leader. QueueReadRequest explains the fields."""
 
     partition: QueuePartition
     generation: int
@@ -82,7 +82,7 @@ class ReadPlanner:
         self.unknown: dict[QueuePartition, None] = {}
         """The active partitions whose backlog no read has reported since they became active."""
         self.stocked: dict[QueuePartition, None] = {}
-        """Partitions that are known to have jobs which must be read first."""
+        """The partitions that are known to have jobs which are not in memory."""
         self._backlog: dict[QueuePartition, None] = {}
         """The partitions that wait for their turn at a backlog read."""
         self._backlog_reads = 0

@@ -1,4 +1,4 @@
-"""The records of __queues: writes what a step has changed, and replays such records. Pure.
+"""The log records of the internal topic __queues: writes what one step of a coordinator changed, and replays it. Pure.
 
 A record holds absolute values, never differences. So a replay may start at any offset after which the whole state was
 written again, and gives the same result (rule 55).
@@ -121,7 +121,7 @@ class StoredQueue:
 
 
 RESTATING_RECORDS = 5_000
-"""A trimmed log restates all its open jobs within this many records, unless there are over ten million."""
+"""A trimmed log writes all its open jobs again within this many records, unless there are over ten million."""
 
 
 class QueueLogTable:
@@ -194,7 +194,8 @@ LOADED_ENTRIES = 5_000
 def load_queue(queue: Queue, stored: StoredQueue, image: MetadataImage) -> Iterator[None]:
     """Move the replayed state into a new queue, emptying `stored`. Yields periodically, so that other tasks can run.
 
-    What the metadata lacks was deleted. Leases go on (rule 48), and parcels keep their numbers (rule 54).
+    Topics that the metadata lacks were deleted. Leases continue (rule 48), and batches of dead letters ("parcels") keep
+    their numbers (rule 54).
     """
     queue.topics, queue.retried = stored.topics, stored.retried
     for (topic_id, _), own in stored.partitions.items():  # the record with its topic's name may be missing too

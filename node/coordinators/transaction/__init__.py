@@ -1,5 +1,5 @@
-"""The coordinators of transactions.
+"""The transaction coordinator, which keeps the state of each transactional id in the internal topic __transactions.
 
-`states` has what a coordinator knows of a transactional id, `transitions` the table of its changes, `core` what happens
-to all ids of a partition of __transactions, and `coordinator` the shell around it.
+`states` has the state of one id, `transitions` says how requests change it, `core` is the state machine of all ids of a
+partition, and `coordinator` does the I/O for it.
 """

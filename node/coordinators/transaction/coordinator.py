@@ -1,7 +1,9 @@
 """The coordinator of the transactional ids of one partition of __transactions, for one leadership of this node.
 
-Carries out what the core asks for: writes records, tells participants, gets producer ids, answers. Loop thread only.
-Its life cycle, with its invariants, is in `internal_log.coordinator`.
+Does the I/O for the state machine in `core`: writes records, sends markers to a transaction's participants (partitions
+and groups), gets producer ids, and answers. Its life cycle is in `internal_log.coordinator`. Loop thread only.
+
+Each transaction has its own producer epoch. Older Kafka clients keep one epoch for all; `kept` is the key they send.
 """
 
 import asyncio
@@ -98,7 +100,7 @@ class TransactionCoordinatorDependencies:
     await_metadata: Callable[[int], Awaitable[object]] = _no_wait
     """Returns when the node's metadata has this version. Raises TimeoutError."""
     max_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
-    """Longest timeout that a producer may ask for. Those that have begun with a longer one keep it."""
+    """The longest timeout that a producer may ask for. Producers that began with a longer one keep it."""
     most_ids: int = MAX_TRANSACTIONAL_IDS
     """The limit on transactional ids, for all coordinators together."""
     keep_ms: int = EXPIRY_MS
@@ -176,7 +178,7 @@ class TransactionCoordinator(BaseCoordinator):
     async def take_over(
         self, transactional_id: str, request: InitProducerEvent, present: TransactionKey | None = None
     ) -> TransactionKey:
-        """Initialize a client that cannot say which takeovers it has seen. It replaces the id's current producer.
+        """Initialize a Kafka producer, which cannot say which earlier instances it knows. It replaces the current one.
 
         `present` is the client's last producer id and epoch, if it continues (KIP-360). The instance id is then derived
         from them, so that a repeated request gets the same answer. Raises PRODUCER_FENCED if there was another instance
@@ -239,7 +241,7 @@ class TransactionCoordinator(BaseCoordinator):
         return state.transaction
 
     async def find_present(self, transactional_id: str, kept: TransactionKey) -> CurrentTransaction:
-        """Like `present`, but refuse permanently only after confirming that this coordinator was not replaced."""
+        """Like `present`, but raise a final error only after confirming that this coordinator was not replaced."""
         transaction = await self._surely(transactional_id, partial(self.present, transactional_id, kept))
         return CurrentTransaction(transaction, self._table.committed_since(transactional_id))
 
@@ -265,7 +267,7 @@ class TransactionCoordinator(BaseCoordinator):
     async def _finish_kept(
         self, transactional_id: str, kept: TransactionKey, *, committed: bool
     ) -> EndTransactionResult:
-        """End the transaction that the client means. If others have aborted it, its own abort shows that it knows."""
+        """End the transaction of a client that keeps its epoch. Its abort also acknowledges one made by others."""
         ended: EndTransactionResult | None = None
         if committed or not self._has_unnoticed(transactional_id, kept):
             present = await self._surely(transactional_id, partial(self._meant, transactional_id, kept))
@@ -279,9 +281,9 @@ class TransactionCoordinator(BaseCoordinator):
         return self._find(transactional_id).unnoticed == kept
 
     def _check_decision(self, transactional_id: str, *, committed: bool) -> None:
-        """Check for a contrary decision. From a client that keeps its epoch, it refers to the next transaction.
+        """Raise TRANSACTION_ENDING if the client must mean the next transaction, and not the decided one.
 
-        The same holds for a client that has taken over: what is decided here is the transaction of its predecessor.
+        That is so if it asks for the opposite outcome, or if the decided one belongs to the producer that it replaced.
         Only a former coordinator may know that the decided one has ended everywhere, since that is written with the
         next record.
         """
@@ -290,7 +292,7 @@ class TransactionCoordinator(BaseCoordinator):
             raise PenstockError(Reason.TRANSACTION_ENDING, "the former transaction has not ended everywhere; try again")
 
     async def end(self, request: pb.EndTransactionRequest) -> pb.EndTransactionResponse:
-        """See TransactionService.EndTransaction. Answers after about a second even if not all participants show it."""
+        """See TransactionService.EndTransaction. Answers after about a second even if markers are still missing."""
         if request.partitions:
             await self._await_metadata(request.metadata_version)
         finish = messages.read_end(request, self._dependencies.image())
@@ -354,7 +356,7 @@ class TransactionCoordinator(BaseCoordinator):
         return self._core.unfinished() if self.state is CoordinatorState.ACTIVE else {}
 
     def counts(self) -> list[Count]:
-        """Return how many ids there are, and how large transactions get. [] while this does not serve."""
+        """Return the number of ids, and the size of the largest recent transaction. [] unless active."""
         if self.state is not CoordinatorState.ACTIVE:
             return []
         holder = f"the coordinator of partition {self.partition.key.partition} of {TRANSACTIONS_TOPIC}"

@@ -1,6 +1,7 @@
-"""The state machine of all transactional ids in one partition of __transactions. A pure core.
+"""The state machine of all transactional ids in one partition of __transactions. It does no I/O.
 
-Each event returns actions for the shell, which carries them out in order. Invariants:
+Each event returns actions, which `coordinator` carries out in order. A transaction's participants are its partitions
+and groups. One "shows the end" once it has stored the transaction's marker. Invariants:
 
 - One record of an id is under way at a time. What arrives meanwhile waits, and is decided on the committed state.
 - Participants are told of a decision only after it is committed (rule 35), and until all of them show it.
@@ -56,7 +57,7 @@ EXPIRED_AT_ONCE = 50
 LARGEST_KEPT_MS = 600_000
 """How long the largest transaction is remembered, since most are open only for a moment."""
 NOBODY = ""
-"""Stands for the owner of producer ids that no transactional id has: it has expired, or has used them up."""
+"""The stand-in owner of a producer id whose transactional id has expired, or has moved on to a new producer id."""
 
 
 class SendTransactionMarker(NamedTuple):
@@ -235,7 +236,7 @@ class TransactionCoordinatorCore:
         return self._advance(transactional_id, activity)
 
     def _advance(self, transactional_id: str, activity: _TransactionalIdActivity) -> list[Action]:
-        """Answer what the committed state answers. Then write, if a request asks for it."""
+        """Answer the requests that the committed state can answer. Start a write if another request needs one."""
         if activity.is_writing:
             return []
         state, actions, still = self._table.get(transactional_id), list[Action](), []
@@ -364,7 +365,7 @@ class TransactionCoordinatorCore:
         state = self._table.get(transactional_id)
         if markers.missing or state is None:
             return actions
-        # All participants have ended it. Usually the next record implies that, so it is not written at once.
+        # All participants have their markers. The next record usually implies that, so it is not written at once.
         self._table.apply(TransactionStateRecord(transactional_id, ended(state)))
         activity.markers, activity.is_end_unwritten, activity.since_ms = None, True, now_ms
         return self._advance(transactional_id, activity)

@@ -1,4 +1,4 @@
-"""Finds the coordinator of a transactional id, or of a producer id, on this node or by its address."""
+"""This node's transaction coordinators. Finds the one of a transactional id or producer id, or says where it is."""
 
 from penstock.node.coordinators.internal_log.local_coordinators import (
     CoordinatorHostNode,

@@ -1,4 +1,4 @@
-"""Checks the requests about transactional ids, and fills the messages that describe them. Pure."""
+"""Validates the gRPC requests to a transaction coordinator, and builds the descriptions of transactions. Pure."""
 
 from collections.abc import Iterator, Mapping, Set
 from typing import NamedTuple
@@ -132,7 +132,7 @@ def summary(transactional_id: str, state: TransactionMetadata, coordinator: int,
 def participants(
     state: TransactionMetadata, missing: Mapping[Participant, PenstockError | None], image: MetadataImage
 ) -> list[pb.TransactionParticipant]:
-    """Describe the participants of a transaction. `missing`: those that do not show its end."""
+    """Describe the partitions and groups of a transaction. `missing`: those that have no marker yet."""
     messages = []
     for participant in in_order(state.participants):
         error = missing.get(participant)

@@ -1,4 +1,4 @@
-"""Checks who owns a producer id. The ids are consecutive, so a user could guess one and disturb its owner.
+"""Checks that a caller may use a producer id. Ids are consecutive, so a user could guess one and disturb its owner.
 
 A producer id belongs to one transactional id for ever, so its coordinator is asked only once. The answer that no
 transactional id has it may change, so that answer expires after a while. Loop thread only.

@@ -1,7 +1,8 @@
-"""The exchange between participants of transactions and their coordinators: messages, client, server and router.
+"""The messages between a transaction's coordinator and its participants, which are partitions and groups.
 
-Participants ask coordinators about transactions, and coordinators tell them how those ended. Between nodes this is
-TransactionPeerService (internal/v1/transactions.proto). Loop thread only.
+A participant sends a "question" to register itself or to learn the outcome, and gets the transaction's "standing". A
+coordinator sends an "end", like Kafka's WriteTxnMarkers. This module has the client and server of
+TransactionPeerService (internal/v1/transactions.proto), and a router that skips them within one node. Loop thread only.
 """
 
 import asyncio
@@ -30,11 +31,6 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import NO_LEADER
 
 _log = logging.getLogger("penstock.node.coordinators.transaction.peer_service")
-
-# ---- TransactionPeerService (internal/v1/transactions.proto): its messages, its client and its server.
-#
-# Participants ask the coordinators on other nodes about transactions, and coordinators tell them how those ended.
-
 
 # ---- The messages
 
@@ -116,15 +112,15 @@ def ended_message(answer: bool | PenstockError) -> pb.ParticipantEnded:
 
 
 def error_of(message: pb.ParticipantEnded) -> PenstockError | None:
-    """Return why a participant does not show the end, or None."""
+    """Return why a participant could not store the end of the transaction, or None."""
     return from_status(message.error) if message.HasField("error") else None
 
 
 # ---- The client: sends questions and ends of transactions to other nodes.
 #
-# There is one stream to each node, opened when there is something to send. What gathers while a message is being
-# written goes into the next one. The node answers each item when it is finished, so a slow one holds up no other.
-# When the stream breaks, all unanswered items fail, and whoever sent them repeats them: the node recognizes them.
+# There is one stream to each node, opened when there is something to send. Items that arrive while a message is being
+# written go into the next one. The node answers each item when it is finished, so a slow one holds up no other. When
+# the stream breaks, all unanswered items fail, and their senders repeat them. The node recognizes repetitions.
 
 ITEMS_PER_MESSAGE = 1_000
 PATIENCE_S = 10.0
@@ -459,7 +455,7 @@ def _too_many() -> PenstockError:
     return PenstockError(Reason.OVERLOADED, f"{MAX_UNFINISHED_ITEMS} items are being worked on already; try again")
 
 
-# ---- The router: what stays on this node is called directly.
+# ---- The router: calls a target on this node directly, and others through the client.
 
 WAITING_ABORTS = 10_000
 """The limit on abort requests that wait for a coordinator. Further ones are dropped; those transactions time out."""

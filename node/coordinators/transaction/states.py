@@ -6,7 +6,7 @@ from typing import NamedTuple
 from penstock.node.partitions.transaction_ports import Participant, TransactionKey
 
 LAST_EPOCH = 32_766
-"""After the transaction of this epoch, the id gets a new producer id. Its end leaves 32,767 behind as a fence."""
+"""The last epoch of a producer id: then a new id is used. The next epoch, 32,767, only fences late requests."""
 
 
 class TransactionPhase(Enum):
@@ -28,7 +28,7 @@ class PreviousTransactionOutcome(Enum):
 
 
 class TransactionMetadata(NamedTuple):
-    """The record of a transactional id, always whole."""
+    """The state of a transactional id. Each record in __transactions has all of it."""
 
     producer_id: int
     producer_epoch: int
@@ -36,7 +36,7 @@ class TransactionMetadata(NamedTuple):
     participants: frozenset[Participant] = frozenset()
     instance_id: str = ""
     takeovers: int = 1
-    """How many instances have had this id."""
+    """How many producer instances have had this id. Each new one takes it over, and fences its predecessor."""
     timeout_ms: int = 0
     last: PreviousTransactionOutcome = PreviousTransactionOutcome.NONE
     taken: bool = False
@@ -47,17 +47,18 @@ class TransactionMetadata(NamedTuple):
     """The wall time at which the transaction began, for display. 0 if none is open."""
     updated_ms: int = 0
     next_producer_id: int | None = None
-    """The next producer id. It is set when a transaction is decided in the last epoch of a producer id, or when the id
-    is given up because it has another cluster's base."""
+    """The next producer id: set by a decision in the last epoch, or by a takeover if another cluster may use the id."""
     former_producer_id: int | None = None
     """The previous producer id, set only in epoch 0."""
     kept: TransactionKey | None = None
-    """The key that the current instance uses for all its transactions, if it keeps its first epoch, as older Kafka
-    clients do. None if it does not, or if its last transaction was aborted without its request.
+    """The producer id and epoch that the current instance uses for all its transactions, as older Kafka clients do.
+
+    None if it uses a new epoch for each, or if its last transaction was aborted without its request.
     """
     unnoticed: TransactionKey | None = None
-    """The key that it used before such an abort. Its requests are refused until it has noticed the abort, which it
-    shows by asking for an abort too, or by renewing its epoch.
+    """The value of `kept` before such an abort.
+
+    The instance's requests are refused until it shows that it has noticed: by aborting too, or by renewing its epoch.
     """
 
     @property
@@ -89,7 +90,7 @@ class InitProducerEvent(NamedTuple):
 
 
 class AddParticipantEvent(NamedTuple):
-    """The request of a participant that has this transaction open (rule 34).
+    """The request of a participant (a partition or a group) to be registered in this transaction (rule 34).
 
     With `abort_cause`, it asks for the transaction to be aborted (rule 42).
     """

@@ -74,7 +74,7 @@ async def load(partition: Partition, leader_epoch: int) -> TransactionStateTable
 def build_table(latest: Latest) -> TransactionStateTable:
     """Return the table for the last value of each key. Unreadable records are logged and skipped.
 
-    They are applied in the order of their last use, in which the table gives them up.
+    Records are applied in the order of their ids' last use, because the table evicts ids in that order.
     """
     table, records = TransactionStateTable(), list[TransactionStateRecord]()
     for key, value in latest.items():

@@ -1,4 +1,4 @@
-"""The changes of a transactional id, as a table: what each request does in each state. A pure core.
+"""The state transitions of a transactional id: what each request does in each state. Pure.
 
 A request is decided on the committed state alone. If it changes the state, it is evaluated again once the change is
 committed, and only then answered. So nothing is reported before it is committed (rules 32, 35), and a request that
@@ -33,11 +33,11 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.limits import MAX_TRANSACTION_PARTICIPANTS
 from penstock.protocol.reasons import Reason
 
-# ---- The answers of a coordinator of transactions, and its errors.
+# ---- The answers and errors of a transaction coordinator
 
 
 class EndTransactionResult(NamedTuple):
-    """The answer that a transaction has ended as it was asked to. `visible`: all its participants show that."""
+    """The answer that a transaction has ended as requested. `visible`: all its participants have their markers."""
 
     following: TransactionKey
     visible: bool
@@ -98,9 +98,7 @@ class TransactionStateChange(NamedTuple):
 
 
 class AnswerNeedingLeadershipProof(NamedTuple):
-    """An answer that is right unless this coordinator was replaced without knowing it.
-
-    Its successor may have written more.
+    """An answer that is right unless this coordinator was replaced unknowingly, and its successor has written more.
 
     A record that is committed after the request arrived proves that this coordinator was not replaced.
     """
@@ -240,7 +238,7 @@ class TransactionStateTransitions:
     def _finished(
         self, state: TransactionMetadata, request: EndTransactionEvent, new_id: int | None
     ) -> TransactionStateChange | TransactionWaitReason:
-        """Decide as the client asks. Too many participants cause an abort; those left out query it themselves."""
+        """Decide as the client asks. Too many participants cause an abort; those not stored ask for the outcome."""
         participants = state.participants | request.participants
         decision, cause = TransactionPhase.COMMITTING if request.committed else TransactionPhase.ABORTING, ""
         if len(participants) > self._most_participants:
@@ -284,7 +282,7 @@ class TransactionStateTransitions:
     def _raised(
         self, state: TransactionMetadata, last: PreviousTransactionOutcome, new_id: int | None
     ) -> TransactionStateChange | TransactionWaitReason:
-        """End a transaction in which nothing is registered: batches of it may still be on their way."""
+        """End a transaction without participants by raising the epoch, since its batches may still be in flight."""
         decided = self._decided(state, TransactionPhase.COMMITTING, "", new_id)
         if isinstance(decided, TransactionWaitReason) or decided.state is None:
             return decided
