@@ -97,7 +97,7 @@ class GrpcServers:
         return node_id in self._parts.links.table.running(monotonic_ms())
 
     def _share_budget(self) -> None:
-        """Put the connections under the node's budget. grpcio has no means for that."""
+        """Count the connections against the node's limits. Only Penstock's own gRPC server can; grpcio cannot."""
         parts, limits = self._parts, self._parts.config.limits
         if not (isinstance(self.client, LoopServer) and isinstance(self.peer, LoopServer)):
             return
@@ -176,10 +176,10 @@ class GrpcServers:
         self._peer_services.add_generic_rpc_handlers((calls,))
 
     def _add_subscriptions(self, groups: grpc.GenericRpcHandler) -> None:
-        """Serve subscribers, and the calls that other nodes make for theirs."""
+        """Add the service for subscribers, and the handlers to which other nodes relay their subscribers' calls."""
         parts = self._parts
         self.client.add_generic_rpc_handlers((parts.subscriptions.handler(),))
-        unlimited = ConsumerService(parts.locator, parts.config.limits)  # the subscriber's own node has the limits
+        unlimited = ConsumerService(parts.locator, parts.config.limits)  # the relaying node enforces the quotas
         metadata = reading_of_metadata(self.cluster_service)
         relays = relayed((metadata, unlimited.handler(), parts.subscriptions.peer_handler(), groups))
         self._peer_services.add_generic_rpc_handlers((relays,))

@@ -29,8 +29,10 @@ REPEATED_MS = 60_000
 MAX_REMEMBERED = 10_000
 """The maximum number of distinct refusals whose repetitions are counted."""
 MAX_UNKNOWN = 1_000
-"""The most distinct refusals of unauthenticated callers that are logged per REPEATED_MS. Further ones are only counted,
-so that such callers cannot push all other lines out of the files."""
+"""How many distinct refusals of unauthenticated callers are logged per REPEATED_MS.
+
+Further ones are only counted, so that such callers cannot push all other lines out of the files.
+"""
 MAX_NEEDS = 100
 """The maximum number of resources in one line."""
 _SETTINGS: ContextVar[list[dict[str, object]] | None] = ContextVar("settings", default=None)

@@ -40,7 +40,7 @@ class AccessDenialLog(Protocol):
 class Authorizer:
     """The node's evaluator of ACLs, with a cache of its decisions. Loop thread only.
 
-    `administrators` may do everything. Without `enforces`, denials are only logged.
+    `administrators` may do everything. If `enforces` is False, denials are only logged.
     """
 
     def __init__(

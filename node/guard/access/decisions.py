@@ -90,8 +90,10 @@ class ResourceNameSet(Protocol):
 
 
 def allows_all(acls: Iterable[AclInfo], operation: int, resource_type: int, names: ResourceNameSet) -> bool:
-    """Return whether this is allowed on all resources with these names, including future ones. It may say no when only
-    other names with the same prefix are denied."""
+    """Return whether this is allowed on all resources with these names, including future ones.
+
+    It may wrongly return False if only other names with the same prefix are denied.
+    """
     granting = {operation, _ALL} | _INCLUDED_IN.get(operation, frozenset())
     start, allowed = names.beginning, False
     for acl in acls:

@@ -1,6 +1,6 @@
 """Guards the public gRPC API: authenticates the caller, authorizes the call, and writes changes to the audit log.
 
-While a handler runs, `PERMISSIONS` has what its caller may do. So services can leave out or refuse parts.
+While a handler runs, `PERMISSIONS` has what its caller may do. So a service can filter or refuse parts of a call.
 """
 
 import asyncio
@@ -91,7 +91,7 @@ class CredentialLeases:
         left_s = max(0.0, (expires_ms - self._wall_ms()) / 1000)
         lease = CredentialLease(identity, asyncio.get_running_loop().time() + left_s if expires_ms else None)
         self._open.add(lease)
-        if self._is_revoked(identity):  # while the password was checked
+        if self._is_revoked(identity):  # it may have been revoked while the password was being checked
             lease.end()
         try:
             yield lease

@@ -51,7 +51,7 @@ class ScramExchange:
         self.user = name.replace("=2C", ",").replace("=3D", "=")
         credential = self.credential = self._find(self.user)
         self._nonce = nonce + self._nonce
-        self._nonces = self._nonce, nonce + self._nonce  # librdkafka before 2.6.1 repeats its own; the proof covers it
+        self._nonces = self._nonce, nonce + self._nonce  # librdkafka before 2.6.1 sends the client's nonce twice
         self._binding = base64.b64encode(header.encode()).decode()
         answer = f"r={self._nonce},s={base64.b64encode(credential.salt).decode()},i={credential.iterations}"
         self._said = f"{bare},{answer}"

@@ -1,7 +1,7 @@
-"""JSON Web Tokens (RFC 7519) of an identity provider, for gRPC's `Bearer` and Kafka's OAUTHBEARER.
+"""Verifies an identity provider's JSON Web Tokens (RFC 7519), for gRPC's `Bearer` and Kafka's OAUTHBEARER.
 
-A token must be signed by a key of the file, with the algorithm that the key is for, and never with a shared secret. Its
-issuer, audience and expiry are always checked. The file is read again when it changes; while it is not usable, the
+A token must be signed by a key from the configured key file, with that key's algorithm, and never with a shared secret.
+Its issuer, audience and expiry are always checked. The file is read again when it changes; while it is not usable, the
 former keys stay. An error message quotes a token's claims only if its signature is valid.
 """
 
@@ -80,11 +80,11 @@ def read_keys(path: Path) -> list[jwt.PyJWK]:
 
 
 def _uses_of(key: dict[str, Any]) -> list[jwt.PyJWK]:
-    """Return a key with the algorithm that it names, or with all of its kind. Raises the reason to leave it out."""
+    """Return the key once for each algorithm that it may be used with. Raises an error if it is unusable."""
     kind, named = key.get("kty"), key.get("alg")
     if key.get("use") == "enc":
         raise ValueError("it is for encryption")
-    if kind not in list(_KINDS):  # before PyJWT sees it, whose errors would show a shared secret
+    if kind not in list(_KINDS):  # checked here, because PyJWT's error would show a shared secret
         raise ValueError(f"its kty is {_shown(kind)}, not one of {_each(_KINDS)}")
     key = {name: value for name, value in key.items() if name not in _PRIVATE}
     if key.get("x5c") and not (key.get("n") or key.get("x")):

@@ -74,12 +74,12 @@ class QuotaInterceptor(grpc.aio.ServerInterceptor):
 
 
 async def pay(quotas: QuotaManager, behavior: Any, request: Any, context: Context) -> Any:
-    """Call a unary handler when its client has paid for the calls before. Raises THROTTLED."""
+    """Call a unary handler once the client's earlier usage fits its quotas. Raises THROTTLED."""
     if not (quotas.measures or quotas.table()):
         return await behavior(request, context)
     meter = meter_of(quotas, context)
     meter.count_request()
-    if not (isinstance(request, TakeRequest | SettleRequest) and request.settlements):  # its leases would run out
+    if not (isinstance(request, TakeRequest | SettleRequest) and request.settlements):  # or job leases would expire
         await _wait(meter, context, request.ByteSize() if isinstance(request, PublishRequest) else 0)
     return await timed(behavior(request, context), meter.charge_time)
 

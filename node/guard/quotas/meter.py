@@ -1,6 +1,6 @@
-"""Meters what clients use, and computes how long they must pause. Loop thread only.
+"""Meters what clients use of their quotas, and computes how long they must pause. Loop thread only.
 
-Without quotas in the metadata, and while no usage measurement runs, this costs only a look at two empty tables.
+Without quotas, and while no operator is measuring usage (see `usage`), this costs only a look at two empty tables.
 """
 
 import types
@@ -118,7 +118,7 @@ class QuotaMeter:
         return 0.0 if rule is None else self._quotas.accounts.pause_s(rule, self._quotas.now_s())
 
     def at_once(self, key: str, most: int) -> int:
-        """Return `most`, or less if the client would have to pause for that even after it was idle."""
+        """Return `most`, capped at the amount that an idle client may use at once without being throttled."""
         rule = self._rule(key)
         return most if rule is None else max(1, min(most, int(rule.limit * BURST_S)))
 

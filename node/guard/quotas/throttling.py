@@ -14,8 +14,8 @@ from penstock.raft.metadata.quotas import QuotaEntity
 #
 # A request whose client is above a quota waits, or is refused if that would take too long.
 #
-# A write is charged when its request is queued, and it begins when all earlier charges are paid off. So the
-# connections, streams and calls that share an account take turns, and none begins at the expense of a later one.
+# A write is charged when its request is queued, and it begins when the quota has covered all earlier charges. So the
+# connections, streams and calls that share a quota take turns, and none begins at the expense of a later one.
 
 THROTTLE_KEY = "penstock-throttle-time-ms"
 """The metadata key or header that says how long a call was throttled."""
@@ -42,7 +42,7 @@ def debt_of(meter: QuotaMeter, key: str) -> tuple[float, str]:
 
 
 async def paid(meter: QuotaMeter, key: str, tell: Tell = lambda *_: None) -> None:
-    """Wait until the client has paid for what it has used until now."""
+    """Wait until the client's usage so far fits its quota."""
     left_s, quota = debt_of(meter, key)
     while left_s > 0:
         tell(left_s, quota)

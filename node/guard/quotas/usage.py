@@ -1,4 +1,4 @@
-"""Usage by client. It is counted only while a measurement is running. Pure."""
+"""Measures the bytes, requests and time that each client uses at this node, while an operator asks for it. Pure."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -64,7 +64,7 @@ class UsageCounters:
 
     @property
     def is_recent(self) -> bool:
-        """Whether there is more than the time of an earlier request, such as the one that began the measurement."""
+        """Whether the client has sent requests or bytes. Time alone may be from a request before the measurement."""
         return bool(self.requests or self.produced or self.consumed)
 
     def add(self, other: "UsageCounters") -> None:

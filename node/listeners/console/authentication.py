@@ -1,4 +1,4 @@
-"""Authenticates users of the console by a session cookie, or by the browser's certificate."""
+"""Authenticates users of the web console by a session cookie, or by the browser's certificate."""
 
 import base64
 import secrets
@@ -31,7 +31,7 @@ class ConsoleAuthenticator:
         self._wall_ms = wall_ms
 
     def session_of(self, headers: Mapping[str, str]) -> str:
-        """Return the id of the request's session, or "". Python's parser of cookies can take minutes for a header."""
+        """Return the request's session id, or "". Python's cookie parser is avoided: one header can take minutes."""
         cookies = f";{headers.get('cookie', '')}".replace(" ", "")
         _, found, rest = cookies.rpartition(f";{self._cookie}=")
         return rest.partition(";")[0] if found else ""
@@ -56,7 +56,7 @@ class ConsoleAuthenticator:
         basic = base64.b64encode(f"{user}:{secret}".encode()).decode()
         authorization = f"Basic {basic}" if user else f"Bearer {secret}"
         identity = await self._guard.identify(CallerCredentials(host, authorization), "Login", admits_everybody=True)
-        if not identity.is_known:  # access control that only observes admits everybody
+        if not identity.is_known:  # if ACLs are not enforced, a failed login returns the anonymous user
             raise PenstockError(Reason.UNAUTHENTICATED, "the user or the password is wrong")
         session_id = secrets.token_urlsafe(32)
         self._sessions.open(session_id, identity, self._wall_ms())

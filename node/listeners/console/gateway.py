@@ -1,4 +1,4 @@
-"""Calls gRPC handlers of this node for the console, with JSON instead of protobuf's bytes.
+"""Calls this node's gRPC handlers for the web console, with requests and responses in JSON.
 
 The same permissions, limits and audit log hold as for callers of the gRPC API.
 """

@@ -1,4 +1,4 @@
-"""The console's HTTP port: serves its static files, which are read once, and the calls of its scripts."""
+"""The HTTP port of the web console: serves its static files, which are read once, and its JSON API."""
 
 import hashlib
 import json

@@ -1,4 +1,4 @@
-"""The calls of the console that ask all nodes: for sizes, rates and a topic's groups, and about one node.
+"""The calls of the web console that gather statistics from other nodes: sizes, rates, a topic's groups, node details.
 
 A value that a node has not reported is absent from the response, never 0.
 """
@@ -51,14 +51,14 @@ class LogSizes:
 
 
 class ConsoleNodesService:
-    """Handlers of these calls."""
+    """The handlers of the console's calls that gather statistics ("figures") from other nodes."""
 
     def __init__(self, parts: BrokerComponents, figures: FiguresService) -> None:
         self._parts = parts
         self._figures = figures
 
     def _node_ids(self) -> list[int]:
-        """A node that starts without a controller may know only the voters of its configuration."""
+        """Return the ids of all nodes. Before this node has any metadata, it knows only the configured voters."""
         config = self._parts.config
         return sorted({config.node_id, *(self._parts.view.image.nodes or config.voters)})
 
@@ -113,7 +113,7 @@ class ConsoleNodesService:
         )
 
     async def DescribeNode(self, request: pb.DescribeNodeRequest, context: Context) -> pb.DescribeNodeResponse:  # noqa: N802
-        """Return a node's links, and its replicas and moves in the topics that the caller may describe."""
+        """Return a node's connectivity, and its replicas and reassignments in the topics that the caller may see."""
         del context
         image, node_id = self._parts.view.image, request.node_id
         topics = _visible(image)

@@ -1,4 +1,4 @@
-"""Decides whether a request comes from the console's own pages. Pure.
+"""Decides whether an HTTP request comes from the web console's own pages. Pure.
 
 A page of another site can make a browser send requests here. Two checks refuse them. First, `Host` must be a name of
 this node, or an attacker could point its own name at this node's address (DNS rebinding); IP addresses are exempt, and

@@ -1,6 +1,6 @@
-"""What each call of the console needs, as one table. A call that is not in it is refused. Pure.
+"""The permissions that each call of the web console requires. A call that is not in the table is refused. Pure.
 
-For methods of the public API, these are the rules of gRPC's callers.
+Methods of the public API have the same rules as over gRPC.
 """
 
 from collections.abc import Iterable, Iterator

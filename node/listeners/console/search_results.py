@@ -1,4 +1,4 @@
-"""The results of a search for records: which ones match, how much of each is shown, and in which order. Pure."""
+"""The results of the web console's record search: which records match, how much is shown, and in which order. Pure."""
 
 import heapq
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -112,8 +112,8 @@ def _shown(
 
 # ---- pages: the records of several partitions in one order
 #
-# Records of a partition stay in the order of their offsets. Where their times run backwards, the latest time so far
-# counts.
+# Partitions are merged by timestamp, but the records of each stay in offset order. A record whose timestamp is out of
+# order is sorted as if it had that of the record before it.
 
 MAX_PAGE_BYTES = 1024 * 1024
 """The maximum bytes of keys, values and headers on a page. A page has at least one record."""

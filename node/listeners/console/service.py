@@ -1,4 +1,4 @@
-"""ConsoleService: the calls that the console needs beside the public API, such as the search for records."""
+"""ConsoleService: the calls that the web console needs beside the public API, such as the search for records."""
 
 import asyncio
 from collections import Counter
@@ -143,7 +143,7 @@ class RecordSearch:
             except PenstockError as error:
                 if error.reason is not Reason.OFFSET_BELOW_START:
                     raise
-                at = max(at + 1, int(error.metadata["log_start_offset"]))  # retention was faster
+                at = max(at + 1, int(error.metadata["log_start_offset"]))  # retention has deleted these records
                 continue
             if not batches:
                 return found, wanted.end
@@ -207,7 +207,7 @@ class ConsoleDependencies:
 
 
 class ConsoleService:
-    """Handlers of the service, except those for sessions."""
+    """The handlers of ConsoleService, except those for logins and those in `nodes`."""
 
     def __init__(self, parts: ConsoleDependencies) -> None:
         self._parts = parts

@@ -1,4 +1,4 @@
-"""The sessions of people who have logged in to this node's console. Pure.
+"""The sessions of people who have logged in to this node's web console. Pure.
 
 A session ends when it was not used for IDLE_MS, when it is LONGEST_MS old, and with its user's credentials: when the
 token is revoked or expires, or the password is changed.

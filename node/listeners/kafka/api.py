@@ -1,11 +1,11 @@
-"""What the handlers of Kafka's requests have in common.
+"""The types that all handlers of Kafka's requests share: their context, their state, and how an API is declared.
 
-An API is served by one function: `async def handle(request, context) -> response`, with the tuples of `messages/`.
-Their fields are those of all versions. It answers errors in the response's own fields, with the codes of errors.py. An
-exception from it ends the connection; after that Kafka's clients look for the leader or coordinator anew. If it returns
-None, no response is sent. When the connection ends, the handler is cancelled.
+A handler is a function `async def handle(request, context) -> response`. Request and response are named tuples from
+`messages/`, with the fields of all versions. The handler reports errors in the response, with the codes of errors.py.
+If it raises an exception, the connection is closed, and Kafka's clients then look up the leader or coordinator again.
+If it returns None, no response is sent. When the connection ends, the handler is cancelled.
 
-A module has a tuple `APIS` of what it serves, and versions.py collects them.
+Each module of handlers lists them in a tuple `APIS`, and versions.py collects those.
 """
 
 import contextlib
@@ -63,7 +63,7 @@ class HandlerState:
         """Return the value, which the first call creates."""
         if key not in self._values:
             self._values[key] = create()
-        value: Value = self._values[key]  # each Produce comes here, and `cast` is a call
+        value: Value = self._values[key]  # not `cast`, which would cost a function call for each Produce
         return value
 
     def __setitem__(self, key: StateKey[Value], value: Value) -> None:
@@ -124,9 +124,9 @@ class ConnectionState:
     on_close: list[Callable[[], None]] = field(default_factory=list)
     """Called once when the connection has ended."""
     on_next: Callable[[], None] | None = None
-    """Set by a handler that waits and could answer at once: called when another request waits behind it."""
+    """A callback of a long poll that could answer early. It is called when another request queues up behind it."""
     is_held: bool = False
-    """Set by a handler during which no other request may begin, not even one that runs side by side."""
+    """While a handler sets this, no other request of the connection begins, not even a `side_by_side` one."""
     may_wait: bool = True
     """Whether the current long poll has the memory to wait for as long as its client wishes."""
     rest_s: float = 0.0

@@ -1,4 +1,4 @@
-"""DescribeClientQuotas and AlterClientQuotas: quotas of users, clients and addresses (KIP-546)."""
+"""Kafka's DescribeClientQuotas and AlterClientQuotas: quotas of users, clients and addresses (KIP-546)."""
 
 from collections.abc import Callable, Sequence
 from typing import NamedTuple

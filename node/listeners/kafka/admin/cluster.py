@@ -1,4 +1,4 @@
-"""The APIs that show and change the cluster's layout: its nodes, where replicas are, and which of them lead."""
+"""Kafka's admin APIs for the cluster's layout: brokers, partitions, log directories, reassignments and elections."""
 
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

@@ -1,5 +1,6 @@
-"""DescribeConfigs, AlterConfigs and IncrementalAlterConfigs: settings of topics and share groups, and the read-only
-settings of nodes.
+"""Kafka's DescribeConfigs, AlterConfigs and IncrementalAlterConfigs.
+
+The settings of topics and share groups can be changed. Those of nodes are read-only.
 """
 
 import contextlib
@@ -64,7 +65,7 @@ class ConfigEntry(NamedTuple):
 
 
 def shown(config: TopicConfig, replication_factor: int) -> list[ConfigEntry]:
-    """Return all settings of a topic. Programs compare those that were set with the ones that they want."""
+    """Return all settings of a topic, each with its source: tools compare those that were set with what they want."""
     ordinary, found = defaults(replication_factor), []
     for name, setting in SETTINGS.items():
         value = value_of(name, config, replication_factor)

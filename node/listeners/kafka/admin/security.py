@@ -1,4 +1,4 @@
-"""The APIs that administer access control: ACLs, and the SCRAM credentials of users."""
+"""Kafka's admin APIs for access control: ACLs, and the SCRAM credentials of users."""
 
 import logging
 from collections import Counter
@@ -61,9 +61,8 @@ from penstock.v1 import access_service_pb2 as v1
 
 # ---- CreateAcls, DescribeAcls, DeleteAcls
 #
-# What kafka-acls.sh shows and changes. gRPC clients have the same ACLs.
-#
-# Resources of the schema registry are left out: Kafka's clients do not know them.
+# These are the ACLs that gRPC clients see too, except those of the schema registry, whose resource type Kafka's clients
+# do not know.
 
 _log = logging.getLogger("penstock.node.listeners.kafka.acls")
 

@@ -1,4 +1,4 @@
-"""CreateTopics, DeleteTopics, CreatePartitions, DeleteRecords, and automatic topic creation.
+"""Kafka's CreateTopics, DeleteTopics, CreatePartitions and DeleteRecords, and Metadata, which may create topics.
 
 The controller decides; this node answers when its own metadata shows the change.
 """

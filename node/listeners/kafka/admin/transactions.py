@@ -1,4 +1,4 @@
-"""The APIs with which tools find open and hanging transactions (KIP-664)."""
+"""Kafka's ListTransactions, DescribeTransactions and DescribeProducers, which find hanging transactions (KIP-664)."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
@@ -51,7 +51,7 @@ def _code(error: PenstockError) -> ErrorCode:
 async def list_transactions(
     request: listing.ListTransactionsRequest, context: RequestContext
 ) -> listing.ListTransactionsResponse:
-    """List the ids that the client may see. Filters narrow the list, each on its own."""
+    """List the transactional ids that the client may see, and that match all filters of the request."""
     names = set(request.state_filters)
     unknown = sorted(names - _STATES.keys() - _UNUSED)
     if names and not names & _STATES.keys():
@@ -70,7 +70,7 @@ async def list_transactions(
                 )
                 if is_wanted and context.permissions.may(TRANSACTIONAL_ID, one.transactional_id):
                     found.append(listing.TransactionState(one.transactional_id, one.producer_id, _NAMES[one.state]))
-    except PenstockError as error:  # a part of the list would look like the whole
+    except PenstockError as error:  # a partial list would be mistaken for the whole
         return listing.ListTransactionsResponse(0, _code(error), unknown)
     return listing.ListTransactionsResponse(0, ErrorCode.NONE, unknown, found)
 
@@ -134,7 +134,7 @@ def _unfinished(answer: pb.DescribeTransactionResponse) -> Iterator[tuple[str, i
 
 # ---- DescribeProducers: the producers that a replica remembers, and their open transactions
 #
-# Flink finds the transactions that a former run has left open in this way, and tools find those that hang.
+# Flink uses this API to find the transactions that an earlier run left open, and tools to find hanging ones.
 
 MOST_PRODUCERS = 100_000
 """The most producers without an open transaction in one response. Those with one are always reported."""
@@ -164,7 +164,7 @@ async def describe_producers(
 
 
 def _log_of(name: str, index: int, context: RequestContext) -> Log:
-    """Return this node's log of a partition. As in Kafka a follower answers too: tools ask a node about all it has."""
+    """Return this node's log of a partition. As in Kafka, followers answer too: tools ask a node about all its logs."""
     locator = context.services.locator
     topic, info = locator.known(valid_topic_of(context, name).topic_id, index)
     locator.check_serving()
