@@ -28,6 +28,6 @@ class Allowance(Protocol):
 
 
 def at(facts: Facts, kind: str, message: str, spot: int, *operations: Operation) -> Anomaly:
-    """Return an anomaly of a partition."""
+    """Return an anomaly of a partition. `spot` is the partition's number in `facts.spots`."""
     topic, partition = facts.spots[spot]
     return Anomaly(kind, message, topic, partition, operations)

@@ -1,4 +1,4 @@
-"""The transactions of a history, and what readers of committed records saw of them."""
+"""The checker's facts about the transactions of a chaos run, and what read_committed consumers saw of them."""
 
 from collections import defaultdict
 from dataclasses import dataclass, field
@@ -16,9 +16,9 @@ class Transaction:
     outcome: int = OPEN
     """OK if the transaction was committed, and FAIL if it was aborted. Any other value means that it may be either."""
     asked: float = NEVER
-    """When the program asked to commit it."""
+    """When the program asked to commit the transaction."""
     is_replaced: bool = False
-    """It was committed although another instance had taken over before the program asked."""
+    """Whether it was committed although another instance had taken over its transactional id before `asked`."""
 
 
 @dataclass(slots=True)
@@ -40,7 +40,7 @@ class Transactions:
     by_row: dict[int, Transaction] = field(default_factory=dict)
     """The transaction of each row in Writes that belongs to one."""
     spots: set[int] = field(default_factory=set)
-    """The partitions that were written to in transactions."""
+    """The partitions that were written to in transactions, by their numbers in `Facts.spots`."""
     seen: dict[int, int] = field(default_factory=dict)
     """The first poll at read_committed that returned each value."""
     copies: Copies = field(default_factory=Copies)

@@ -1,4 +1,4 @@
-"""Anomalies of topic descriptions that clients get after they have changed a topic."""
+"""Checks read-your-writes for metadata: a client that has changed a topic must see the change when it describes it."""
 
 from bisect import bisect_right
 from collections import defaultdict
@@ -39,7 +39,7 @@ class StaleMetadataRead:
                 yield from self._of_topic(facts, names[name], descriptions)
 
     def _of_topic(self, facts: Facts, topic: "_Topic", told: list[Description]) -> Iterator[Anomaly]:
-        """Check the descriptions in order, each against the last changes that its process had acknowledged before."""
+        """Check each description, in order, against the last changes that were acknowledged to its process before."""
         topic.learn(told)
         last: dict[tuple[int, str], Change] = {}
         acknowledged = sorted((one for one in topic.changes if one.outcome == OK), key=lambda one: one.completed)
@@ -70,9 +70,9 @@ class _Topic:
     def __init__(self) -> None:
         self.changes: list[Change] = []
         self._deletions: list[float] = []
-        """When the deletions were invoked, in order."""
+        """The times at which the deletions were invoked, in order."""
         self._latest: list[float] = []
-        """Until when one of the deletions so far may take effect."""
+        """For each deletion: the latest time at which it or an earlier one may take effect."""
         self.known: dict[str, float] = {}
         """When each topic id was first known."""
 

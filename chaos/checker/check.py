@@ -1,4 +1,4 @@
-"""Checks a history: reads it, runs every check, and lists what cannot be known."""
+"""Checks the history of a chaos run: reads it, runs every check, and says why the verdict may be unknown."""
 
 from itertools import islice
 from pathlib import Path
@@ -57,7 +57,7 @@ def _reasons(facts: Facts) -> list[str]:
 
 
 def _due_spots(facts: Facts) -> list[int]:
-    """Return the partitions that may have records and that certainly were not deleted."""
+    """Return the numbers ("spots") of partitions that may have records and that certainly were not deleted."""
     writes = facts.writes
     written = {spot for spot, outcome in zip(writes.spots, writes.outcomes, strict=True) if outcome != FAIL}
     return [spot for spot in sorted(written) if not facts.is_deletable(spot)]

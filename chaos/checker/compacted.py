@@ -1,4 +1,4 @@
-"""Determines which records compaction may remove from a partition, and from when on.
+"""Tells the checker which records compaction may remove from a partition, and from what time on.
 
 A record may be removed once the log has a later one with its key. A tombstone may also be removed without a later
 record (after some time, which is not checked, since clocks jump). A record is later if it has a higher offset, or if
@@ -13,11 +13,11 @@ from collections.abc import Sequence
 from penstock.chaos.checker.writes import NEVER, UNKNOWN, Writes
 
 _ANY_TIME = -NEVER
-"""Stands in for a time if there is no known record."""
+"""The removal time of an offset without a known record: it may be missing at any time."""
 
 
 class CompactedLog:
-    """One partition. Call `add_write` for all its writes that did not fail, then `finish`."""
+    """The compacted log of one partition. Call `add_write` for all its writes that did not fail, then `finish`."""
 
     def __init__(self) -> None:
         self.rows: dict[int, list[tuple[int, int]]] = defaultdict(list)

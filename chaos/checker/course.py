@@ -1,4 +1,4 @@
-"""The timeline of a run: when writers stalled, when leaders changed, and what nodes reported as their health. Pure."""
+"""The timeline that `liveness` checks: when writers stalled, when leaders changed, and what health nodes reported."""
 
 from collections import Counter
 from math import inf
@@ -8,7 +8,7 @@ from penstock.chaos.measure.windows import Faults
 from penstock.chaos.measure.writes import REFUSALS
 
 BOUND_S = 30.0
-"""Within this time, clients must go on despite a fault of one node, or health must report that they do not."""
+"""After a fault of one node, clients must make progress within this time, or the nodes must report a problem."""
 GAP_S = 5.0
 """A client without a request for this long has stopped waiting. A history without a line for this long has paused."""
 
@@ -20,13 +20,13 @@ class Course:
         self.answers: list[Entry] = []
         self.faults = Faults()
         self.repairs: dict[int, float] = {}
-        """When the healing of each lasting fault began."""
+        """When the healing of each lasting fault began, by its id. Clients must make progress during such a fault."""
         self.pauses: list[float] = []
-        """When the history went on after it had stood still."""
+        """The times at which the history continued after a pause of more than GAP_S."""
         self.changes: list[tuple[float, str]] = []
         """Each new controller, and each change of a partition's leader or ISR."""
         self.short: list[tuple[float, set[int]]] = []
-        """From each time on, these nodes are missing from an ISR, or do not lead where they are preferred."""
+        """Times, each with the nodes that were then missing from an ISR, or were preferred leaders but did not lead."""
         self.stalls: dict[tuple[str, float], float] = {}
         """The end of each stall longer than BOUND_S, keyed by the names of client and partition, and by its start."""
         self._waits: dict[str, tuple[float, float]] = {}

@@ -1,4 +1,8 @@
-"""Anomalies of a log's contents: changed, duplicate and invented records. Missing ones are in `missing`."""
+"""Finds changed, duplicate and invented records in the history of a chaos run. `missing` finds the missing ones.
+
+A "spot" is the number that `Facts` gives to one partition of one topic. The numbered rules are in
+docs/replication-rules.md.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterator
@@ -68,7 +72,7 @@ class InconsistentOffsets:
 class Duplicate:
     """The value of an idempotent send, or of an append, is at two offsets of the partition it was sent to.
 
-    In reads, or in acknowledgements with acks=all. Jepsen's Kafka workload, `duplicate`; rule 25.
+    The offsets come from reads, or from acknowledgements with acks=all. Jepsen's Kafka workload, `duplicate`; rule 25.
     """
 
     kind: ClassVar[str] = "duplicate"
@@ -80,7 +84,7 @@ class Duplicate:
         for row, polls in moved.items():
             if not writes.flags[row] & ONCE:
                 continue
-            offsets = {writes.read_offsets[row], *polls} if self._is_home(facts, row) else set(polls)
+            offsets = {writes.read_offsets[row], *polls} if self._was_read_where_sent(facts, row) else set(polls)
             acknowledged = self._acknowledged_at(facts, row)
             offsets |= acknowledged
             if len(offsets) > 1:
@@ -90,10 +94,10 @@ class Duplicate:
         for row in writes.acknowledged:
             if row in moved or not writes.flags[row] & ONCE or writes.read_offsets[row] == writes.offsets[row]:
                 continue
-            if self._is_home(facts, row):
+            if self._was_read_where_sent(facts, row):
                 yield self._anomaly(facts, row, [writes.offsets[row], writes.read_offsets[row]], [])
 
-    def _is_home(self, facts: Facts, row: int) -> bool:
+    def _was_read_where_sent(self, facts: Facts, row: int) -> bool:
         return facts.writes.read_spots[row] == facts.writes.spots[row]
 
     def _acknowledged_at(self, facts: Facts, row: int) -> set[int]:

@@ -1,10 +1,10 @@
-"""Answers of leaders to requests for the end or the start of a partition."""
+"""The checker's record of a leader's answer to a request for the latest or earliest offset of a partition."""
 
 from typing import NamedTuple
 
 
 class End(NamedTuple):
-    """One answer."""
+    """One answer. `spot` is the partition's number in `Facts.spots`, and `line` is the line of the history."""
 
     process: int
     spot: int

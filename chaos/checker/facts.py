@@ -1,6 +1,7 @@
-"""The contents of a history, in the form that the checks use. Only `ingest` writes it.
+"""The contents of a chaos run's history, in the form that the checks use. Only `ingest` writes it.
 
-Processes and partitions are represented by numbers. A "spot" is the number of one partition of one topic.
+Processes and partitions are represented by numbers. A "spot" is the number of one partition of one topic. The "final
+reading" reads every partition at the end of a run, after all faults are healed.
 """
 
 from collections import Counter, defaultdict
@@ -92,7 +93,7 @@ class Facts:
         return self.spots[spot].topic in self._deletable
 
     def is_tiered(self, spot: int) -> bool:
-        """Whether the topic may have a tier, which keeps no aborted records."""
+        """Whether the topic may use tiered storage, which keeps no aborted records."""
         return bool(self.metadata.settings(self.spots[spot].topic, "remote_storage"))
 
     def is_complete(self, spot: int) -> bool:

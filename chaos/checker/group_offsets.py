@@ -1,7 +1,8 @@
 """Anomalies of a consumer group's committed offsets: skipped records, and offsets that go back.
 
 A committed offset is visible when a member starts to read a newly assigned partition, and at the end of the run, when
-the coordinator is asked for all of them.
+the coordinator is asked for all of them. A "share" is a pair of a group and a partition, and a "spot" is a partition's
+number in `Facts`. The numbered rules are in docs/replication-rules.md.
 """
 
 from bisect import bisect_left
@@ -56,7 +57,7 @@ class CommitSkip:
             yield from self._seen(facts, share)
 
     def _seen(self, facts: Facts, share: Share) -> Iterator[Anomaly]:
-        reach = _Reach(facts.groups.passed.get(share, []), facts.start(share.spot))
+        reach = _FinishedOffset(facts.groups.passed.get(share, []), facts.start(share.spot))
         for seen in sorted(_seen_of(facts, share), key=lambda seen: seen.at):
             reached = reach.at(seen.at)
             if seen.offset > reached:
@@ -142,8 +143,8 @@ def _done(facts: Facts, commit: Commit) -> _Seen:
     return _Seen(commit.offset, commit.at, commit.granted, who, operation_of(commit), "committed")
 
 
-class _Reach:
-    """Up to which offset the members had finished everything, over time. Call `at` with ascending times."""
+class _FinishedOffset:
+    """Tracks the offset below which the members had finished all records. Call `at` with ascending times."""
 
     def __init__(self, passed: list[Passed], start: int) -> None:
         self._passed = sorted(passed)

@@ -1,4 +1,8 @@
-"""Anomalies of partition ownership in consumer groups. Those of committed offsets are in `group_offsets`."""
+"""Anomalies of partition ownership in consumer groups. Those of committed offsets are in `group_offsets`.
+
+A "share" is a pair of a group and a partition. A "holding" is a period in which one member owned a share. The numbered
+rules are in docs/replication-rules.md.
+"""
 
 from bisect import bisect_left
 from collections.abc import Iterator
@@ -31,7 +35,7 @@ class DualOwner:
 
     def _at_one_time(self, facts: Facts, holdings: list[Holding]) -> Iterator[Anomaly]:
         furthest: list[Holding] = []
-        """The holding that is proved for the longest time, and the longest one of another member."""
+        """The holding with the latest proof of ownership, and the latest one among those of other members."""
         for holding in holdings:
             if holding.proved <= holding.began:
                 continue
@@ -147,16 +151,16 @@ class GroupStalled:
 
 
 class _Later:
-    """The holdings of a share by generation, to find the first later owner that knew of its ownership."""
+    """The holdings of a share, sorted by generation. Finds the owner of a later generation that began first."""
 
     def __init__(self, holdings: list[Holding]) -> None:
         ordered = sorted(holdings, key=lambda holding: holding.granted)
         self._granted = [holding.granted for holding in ordered]
         self._first = list(accumulate(reversed(ordered), _earlier))[::-1]
-        """For each holding: the one that knew first, among itself and those granted later."""
+        """For each holding: the one that began first, among itself and those granted later."""
 
     def owner(self, granted: int, before: float) -> Holding | None:
-        """Return the first owner in a later generation that knew of its ownership before this time."""
+        """Return the first owner of a generation after `granted`, if it got its assignment before the time `before`."""
         index = bisect_left(self._granted, granted + 1)
         found = self._first[index] if index < len(self._first) else None
         return found if found is not None and found.began < before else None
@@ -178,7 +182,7 @@ def operation_of_holding(holding: Holding) -> Operation:
 
 
 def _two_furthest(holdings: list[Holding]) -> list[Holding]:
-    """Return the holding that is proved for the longest time, and the longest one of another member."""
+    """Return the holding with the latest proof of ownership, and the latest one among those of other members."""
     ordered = sorted(holdings, key=lambda holding: -holding.proved)
     others = [holding for holding in ordered if holding.member != ordered[0].member]
     return [ordered[0], *others[:1]]

@@ -1,4 +1,4 @@
-"""Reads a history once, line by line, into Facts.
+"""Reads the history of a chaos run once, line by line, into `Facts`, on which the checks work.
 
 Defines what a well-formed history is, but does not look for anomalies. An invalid line raises HistoryError.
 """
@@ -64,7 +64,7 @@ def _read(lines: Iterable[str], facts: Facts, handlers: dict[str, Handler]) -> N
 
 
 def _handlers(facts: Facts, reads: ReadsReader, groups: GroupsReader, queues: QueuesReader) -> dict[str, Handler]:
-    """Return the handler of each function of the history. Add new functions here."""
+    """Return the handler of each function, which is a line's field `f`. Add new functions here."""
 
     def poll(entry: Entry) -> None:
         reads.poll(entry)

@@ -1,4 +1,4 @@
-"""Reads transactions, and copies that are written in transactions, into Facts."""
+"""Reads the transactions in a chaos run's history into `Facts`, and the records that consumer groups copied in them."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from penstock.chaos.history import Entry
 
 
 class TransactionsReader:
-    """Handles the function `transaction`. Its values are writes like others, which `writes` adds."""
+    """Handles the history's `transaction` lines. `writes` adds each record of a transaction as an ordinary write."""
 
     def __init__(self, facts: Facts, writes: WritesReader) -> None:
         self._facts = facts
@@ -62,7 +62,7 @@ class TransactionsReader:
 
 
 def note_copies(facts: Facts, read: dict[str, Any]) -> None:
-    """Note what the final reading at read_committed has of a topic with copies."""
+    """Note which copies the reading at the end of the run found at read_committed, in a topic that a group fills."""
     shown = facts.transactions.copies.shown[read["topic"]]
     for offset, value, _ in read["records"]:
         shown.setdefault(value, []).append((read["partition"], offset))

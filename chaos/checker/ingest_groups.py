@@ -1,4 +1,8 @@
-"""Reads the entries of consumer group members into Facts."""
+"""Reads the lines of consumer group members in a chaos run's history into `Facts`.
+
+A "spot" is the number that `Facts` gives to one partition of one topic. A "share" is a pair of a group and a spot. A
+"holding" is a period in which one member owned a share. Records are "passed" once a member has finished them.
+"""
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable
@@ -93,14 +97,14 @@ class GroupsReader:
         name = text(entry, "member")
         generation = natural(entry, "generation")
         if generation < member.generation:
-            self._is_backward(entry, member, f"was told generation {generation} after {member.generation}")
+            self._note_backward(entry, member, f"was told generation {generation} after {member.generation}")
         member.generation = max(member.generation, generation)
         for fields in entry["partitions"]:
             topic, partition, granted, position = fields
             spot = spot_of(self._facts, {"topic": topic, "partition": partition})
             if granted > generation:
                 what = f"was told that {self._facts.spots[spot]} was granted in generation {granted}, in {generation}"
-                self._is_backward(entry, member, what)
+                self._note_backward(entry, member, what)
             start = UNKNOWN_POSITION if position is None else natural({"position": position}, "position")
             share = Share(member.group, spot)
             holding = Holding(share, process, name, generation, granted, start, entry["time"], self._facts.line)
@@ -118,7 +122,7 @@ class GroupsReader:
             holding = member.held.pop(spot, None)
             if holding is not None:
                 holding.proved = max(holding.proved, began)
-                self._ask_past(member, [spot], began)
+                self._note_polled_again(member, [spot], began)
                 member.given_up.add(spot)
 
     def lost(self, entry: Entry) -> None:
@@ -136,17 +140,17 @@ class GroupsReader:
         member.held.clear()
 
     def polled(self, entry: Entry) -> None:
-        """Handle a poll, if it is a member's. Its records must be read first."""
+        """Handle a poll, if it is a member's. `ReadsReader` must handle the line first."""
         if "group" not in entry or entry["type"] != "ok":
             return
         _, member = self._of(entry)
         began = moment(entry, "began")
-        self._ask_past(member, list(member.unasked), began)
+        self._note_polled_again(member, list(member.unasked), began)
         for read in entry["reads"]:
             spot = spot_of(self._facts, read)
             if read["records"]:
                 first, end = read["from"], read["to"]
-                self._hand(member, spot, [(first, end)], began)
+                self._note_returned(member, spot, [(first, end)], began)
                 if member.mode == AUTO:
                     member.unasked[spot] = Passed(began, first, end)
 
@@ -156,7 +160,7 @@ class GroupsReader:
         process, member = self._of(entry)
         spot = spot_of(self._facts, entry)
         offsets = [natural({"offset": offset}, "offset") for offset, *_ in entry["records"]]
-        self._hand(member, spot, [(offset, offset + 1) for offset in offsets], None)
+        self._note_returned(member, spot, [(offset, offset + 1) for offset in offsets], None)
         share, began, at = Share(member.group, spot), moment(entry, "began"), moment(entry, "at")
         if member.mode == PROCESS:
             self._groups.passed[share] += [Passed(at, offset, offset + 1) for offset in offsets]
@@ -165,7 +169,7 @@ class GroupsReader:
             self._groups.ran_on += [RanOn(share, process, offset, line, began, at) for offset in offsets]
 
     def commit(self, entry: Entry) -> None:
-        """Handle a commit by a call."""
+        """Handle an explicit commit of offsets."""
         kind, op = entry["type"], entry["op"]
         self._facts.counts["group_commit"][kind] += 1
         if kind == "invoke":
@@ -181,13 +185,13 @@ class GroupsReader:
             commit.outcome, commit.completed = _ENDS[kind], entry["time"]
 
     def offset(self, entry: Entry) -> None:
-        """Handle an offset that is committed at the end."""
+        """Handle a committed offset that the coordinator reported at the end of the run."""
         self._count(entry)
         share = Share(self._groups.groups.number(text(entry, "group")), spot_of(self._facts, entry))
         self._groups.committed[share] = Committed(share, natural(entry, "offset"), self._facts.line, entry["time"])
 
     def drained(self, entry: Entry) -> None:
-        """Handle whether a group has read everything at the end."""
+        """Handle the line that says whether a group had read everything at the end of the run."""
         group = self._groups.groups.number(text(entry, "group"))
         unread = [
             f"{text({'topic': topic}, 'topic')}-{partition} from {position} to {end}"
@@ -222,12 +226,12 @@ class GroupsReader:
             spot_of(self._facts, {"topic": topic, "partition": partition}) for topic, partition in entry["partitions"]
         ]
 
-    def _is_backward(self, entry: Entry, member: _Member, what: str) -> None:
+    def _note_backward(self, entry: Entry, member: _Member, what: str) -> None:
         message = f"{entry['process']} {what}"
         process = self._facts.processes.number(entry["process"])
         self._groups.backward.append(Backward(process, member.group, message, self._facts.line, entry["time"]))
 
-    def _ask_past(self, member: _Member, spots: Iterable[int], at: float) -> None:
+    def _note_polled_again(self, member: _Member, spots: Iterable[int], at: float) -> None:
         """Note that the member polled again at `at`. The poll that returned the records itself does not count."""
         for spot in spots:
             passed = member.unasked.get(spot)
@@ -235,7 +239,7 @@ class GroupsReader:
                 del member.unasked[spot]
                 self._groups.passed[Share(member.group, spot)].append(passed._replace(at=at))
 
-    def _hand(self, member: _Member, spot: int, ranges: list[tuple[int, int]], began: float | None) -> None:
+    def _note_returned(self, member: _Member, spot: int, ranges: list[tuple[int, int]], began: float | None) -> None:
         """Note returned records. `began` is the start of the poll, or None for handlers, which prove no ownership."""
         share, holding = Share(member.group, spot), member.held.get(spot)
         for first, end in ranges:

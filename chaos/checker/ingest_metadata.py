@@ -1,4 +1,4 @@
-"""Reads topic changes, descriptions and nodes' views into Facts."""
+"""Reads topic changes, topic descriptions and views into `Facts`. A "view" is one node's metadata at one time."""
 
 from penstock.chaos.checker.facts import Facts
 from penstock.chaos.checker.malformed import Malformed, moment, natural, text

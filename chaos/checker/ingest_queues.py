@@ -1,4 +1,7 @@
-"""Reads the lines of queues and their workers into Facts."""
+"""Reads the lines of queues (Kafka's share groups) in a chaos run's history into `Facts`.
+
+A worker fetches records ("jobs") in a "take", and acknowledges each in a "settlement". `queues` defines the facts.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -12,7 +15,7 @@ from penstock.chaos.history import Entry
 
 
 class QueuesReader:
-    """Handles the functions of queues."""
+    """Handles the history's lines about queues and their workers."""
 
     def __init__(self, facts: Facts) -> None:
         self._facts = facts

@@ -1,4 +1,8 @@
-"""Reads polls, assignments, starts and ends into Facts. This is the inner loop of a check."""
+"""Reads a history's polls, assignments, and log start and end offsets into `Facts`. This is the checker's inner loop.
+
+A "spot" is the number that `Facts` gives to one partition of one topic. The "final reading" reads every partition at
+the end of a run, after all faults are healed.
+"""
 
 from typing import Any
 
@@ -68,19 +72,19 @@ class ReadsReader:
                 continue
             row = self._row(process, spot, isolation, began, entry["time"])
             self._polls.finals.append(is_final)
-            self._positioned(row, process, spot, read)
+            self._note_positions(row, process, spot, read)
             self._records(row, spot, READ | (final_flag(isolation) if is_final else 0), read)
             if isolation == COMMITTED and spot in self._facts.transactions.spots:
                 for _, value, _ in read["records"]:
                     self._facts.transactions.seen.setdefault(value, row)
 
     def end_offset(self, entry: Entry) -> None:
-        """Handle a leader's answer about the end."""
+        """Handle a leader's answer to a request for the latest offset."""
         self._facts.counts["end_offset"]["ok"] += 1
         self._facts.ends.append(self._answer(entry, _ISOLATIONS[entry["isolation"]]))
 
     def start_offset(self, entry: Entry) -> None:
-        """Handle a leader's answer about the start."""
+        """Handle a leader's answer to a request for the earliest offset."""
         self._facts.counts["start_offset"]["ok"] += 1
         self._facts.starts.append(self._answer(entry, UNCOMMITTED))
 
@@ -108,7 +112,7 @@ class ReadsReader:
         polls.lines.append(self._facts.line)
         return len(polls) - 1
 
-    def _positioned(self, row: int, process: int, spot: int, read: dict[str, Any]) -> None:
+    def _note_positions(self, row: int, process: int, spot: int, read: dict[str, Any]) -> None:
         start, end = natural(read, "from"), natural(read, "to")
         self._polls.starts.append(start)
         self._polls.ends.append(end)
@@ -138,10 +142,10 @@ class ReadsReader:
         if in_turn and expected == read["to"]:
             self._polls.highest.append(expected - 1 if records else NO_OFFSET)
         else:
-            self._out_of_turn(row, read)
+            self._note_gaps_and_disorder(row, read)
 
     def _news(self, log: PartitionLog, claim: Claim, flags: int) -> None:
-        """Handle a record that was not read like this before."""
+        """Handle a record that was not read before with this offset, value and leader epoch."""
         offset = claim.offset
         if type(claim.value) is not int or type(claim.epoch) is not int:
             raise Malformed(f"a record of value {claim.value!r} and leader epoch {claim.epoch!r}: not whole numbers")
@@ -169,7 +173,7 @@ class ReadsReader:
             log.epochs[claim.offset] = claim.epoch
         return claim.epoch in (UNKNOWN, log.epochs[claim.offset])
 
-    def _out_of_turn(self, row: int, read: dict[str, Any]) -> None:
+    def _note_gaps_and_disorder(self, row: int, read: dict[str, Any]) -> None:
         """Find gaps and disorder in a poll whose records are not simply those from its first to its last position."""
         polls, start, end = self._polls, read["from"], read["to"]
         offsets = [offset for offset, _, _ in read["records"]]

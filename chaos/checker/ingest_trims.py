@@ -1,4 +1,4 @@
-"""Reads trims into Facts."""
+"""Reads the trims in a chaos run's history into `Facts`. A trim deletes the records below an offset (DeleteRecords)."""
 
 from penstock.chaos.checker.facts import Facts
 from penstock.chaos.checker.ingest_writes import spot_of
@@ -11,14 +11,14 @@ _ENDS = {"ok": OK, "fail": FAIL, "info": INFO}
 
 
 class TrimsReader:
-    """Handles the function `trim`."""
+    """Handles the history's `trim` lines."""
 
     def __init__(self, facts: Facts) -> None:
         self._facts = facts
         self._under_way: dict[int, Trim] = {}
 
     def trim(self, entry: Entry) -> None:
-        """Handle a trim."""
+        """Handle the invocation or the completion of a trim."""
         kind, op = entry["type"], entry["op"]
         self._facts.counts["trim"][kind] += 1
         if kind == "invoke":

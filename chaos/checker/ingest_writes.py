@@ -1,4 +1,4 @@
-"""Reads sends and appends into Facts."""
+"""Reads the writes in a chaos run's history into `Facts`: sends of single records, and appends of atomic batches."""
 
 from penstock.chaos.checker.facts import Facts, Spot
 from penstock.chaos.checker.malformed import Malformed, natural, text
@@ -11,7 +11,7 @@ _ENDS = {"fail": FAIL, "info": INFO}
 
 
 class WritesReader:
-    """Handles the functions `send` and `append`."""
+    """Handles the history's `send` and `append` lines. Each write has two: its invocation and its completion."""
 
     def __init__(self, facts: Facts) -> None:
         self._facts = facts
@@ -99,7 +99,7 @@ class WritesReader:
 
 
 def spot_of(facts: Facts, fields: Entry) -> int:
-    """Return the number of the partition that fields name. Raises Malformed, KeyError."""
+    """Return the "spot" of the partition that `fields` names: its number in `facts`. Raises Malformed, KeyError."""
     spot = facts.spots.find(Spot(fields["topic"], fields["partition"]))
     if spot is None:
         spot = facts.spots.number(Spot(text(fields, "topic"), natural(fields, "partition")))

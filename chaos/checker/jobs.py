@@ -1,4 +1,9 @@
-"""Checks the outcome of each job of a queue: it must be done, or be exactly one dead letter."""
+"""Checks the outcome of each job of a queue (Kafka's share group): it must be done, or be exactly one dead letter.
+
+A job is a record. A worker "settles" it, for example as DONE or GIVE_UP. A queue is "drained" when no job is open. A
+"spot" is the number that `Facts` gives to one partition of one topic. The numbered rules are in
+docs/replication-rules.md.
+"""
 
 from collections.abc import Iterator, Sequence
 from typing import ClassVar
@@ -32,7 +37,7 @@ def _records(facts: Facts, queue: Queue, drain: Drain) -> dict[Job, int]:
 
 
 def _may_end_by(action: str, deliveries: Sequence[Delivery]) -> bool:
-    """Whether such a settlement may have ended a job. With a receipt, only that of its last delivery can."""
+    """Whether a settlement with this action may have ended a job. With receipts, only the last delivery counts."""
     last = max((delivery.number for delivery in deliveries), default=0)
     return any(any(one.settled(action)) for one in deliveries if one.number == last or not one.has_receipt)
 
@@ -47,7 +52,8 @@ def _operations(queue: Queue, job: Job) -> list[Operation]:
 class JobLost:
     """A queue has no open jobs, but a record was neither done nor is it a dead letter (rules 50 and 54).
 
-    A DONE without an answer counts, since it may have arrived. So does one that was GONE: it may have been repeated.
+    A DONE without an answer counts, since it may have arrived. So does one that was answered GONE, which is the answer
+    to a repeated DONE.
     """
 
     kind: ClassVar[str] = "job-lost"
@@ -68,7 +74,7 @@ class JobLost:
 
 
 class JobSettledTwice:
-    """Two DONE or GIVE_UP of a job were answered OK, or a job that was done is a dead letter too (rule 49).
+    """Two settlements (DONE or GIVE_UP) of one job were answered OK, or a done job is a dead letter too (rule 49).
 
     Kafka's clients are left out: a node that has repeated their settlement reports success if the job is gone.
     """

@@ -1,4 +1,8 @@
-"""Anomalies of compacted topics: wrong contents of a key."""
+"""Checks compacted topics: the latest record of a key must stay, and a deleted key must not come back.
+
+A "spot" is the number that `Facts` gives to one partition of one topic. The "final reading" reads every partition at
+the end of a run, after all faults are healed. The numbered rules are in docs/replication-rules.md.
+"""
 
 from collections.abc import Iterator
 from typing import ClassVar
@@ -18,7 +22,7 @@ class LostLatest:
     """A poll skipped a record of a compacted topic although no later one of its key had been invoked.
 
     The record was acknowledged or read, so it was committed. Compaction keeps the latest record of each key, and a
-    tombstone for a while. Records missing from the final reading are in `missing`.
+    tombstone for a while. The module `missing` checks the final reading.
     """
 
     kind: ClassVar[str] = "lost-latest"
@@ -41,7 +45,7 @@ class LostLatest:
 
 
 class Resurrected:
-    """The final reading has an old record of a key, but not its last one, an acknowledged or read tombstone.
+    """The final reading has an old record of a key, but lacks the key's last one: an acknowledged or read tombstone.
 
     So a deleted key looks live. When a replica compacts a tombstone for the first time, it removes the older records of
     the key. It removes the tombstone only after delete_retention_ms, and not before all replicas have it (rule 19). So

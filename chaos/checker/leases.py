@@ -1,8 +1,9 @@
-"""Checks to whom and when a queue gives its jobs.
+"""Checks to whom and when a queue (Kafka's share group) delivers its jobs, which are its records.
 
-A worker holds a job from when it receives it until its lease ends by the worker's clock, or it sends a settlement. If
-that is answered OK, the lease lasted until then. Kafka's clients are not told when a lease began, so the earliest
-possible time is assumed. A worker that is frozen or killed holds its jobs until their leases end.
+A worker holds a job from when it receives it until its lease ends by the worker's clock, or it sends a settlement (an
+acknowledgement). If that is answered OK, the lease lasted until then. Kafka's clients are not told when a lease began,
+so the earliest possible time is assumed. A worker that is frozen or killed holds its jobs until their leases end. The
+numbered rules are in docs/replication-rules.md.
 """
 
 import math
@@ -163,7 +164,7 @@ class TooManyDeliveries:
 
 
 class DeliveryNotCounted:
-    """Two deliveries of a job have one number, and neither was put back untouched. So the limit means nothing."""
+    """Two deliveries of a job have the same number, although neither was put back as UNTOUCHED, which is uncounted."""
 
     kind: ClassVar[str] = "delivery-not-counted"
 

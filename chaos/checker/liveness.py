@@ -1,4 +1,7 @@
-"""Anomalies of health, in every run, and of a cluster in which a fault lasts."""
+"""Checks liveness: health reports must be true, and the cluster must keep working during a lasting fault.
+
+Some scenarios leave each fault active for a long time: it is "lasting". `course` has the timeline, BOUND_S and GAP_S.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator
@@ -16,7 +19,7 @@ from penstock.chaos.measure.windows import Fault
 CALM_S, RED_S, RETURN_S = 60.0, 10.0, 120.0
 CHANGES_A_MINUTE = 6
 REASONS = {"kill-backup": "TIER_NOT_SAVED", "fail-location": "TIER_UNREADABLE", "hang-location": "TIER_UNREADABLE"}
-"""The problem by which health names each lasting fault that is not a node's."""
+"""For each lasting fault that affects no node: the problem that a health report must list."""
 
 
 class FalseGreen:
@@ -41,7 +44,7 @@ class FalseGreen:
 
 
 class FalseRed:
-    """A node says unhealthy for RED_S, after CALM_S without a fault. A change of a leader or an ISR counts as one."""
+    """A node reports a problem for RED_S, after CALM_S without a fault or a change of a leader or an ISR."""
 
     kind: ClassVar[str] = "false-red"
 
@@ -75,7 +78,7 @@ class NoProgress:
 
 
 class NoRest:
-    """From BOUND_S into a lasting fault on, a partition or the controller has more than CHANGES_A_MINUTE."""
+    """Once a fault has lasted BOUND_S, the controller or a partition's leader or ISR exceeds CHANGES_A_MINUTE."""
 
     kind: ClassVar[str] = "no-rest"
 
@@ -106,7 +109,7 @@ class FaultNotNamed:
 
 
 class NoReturn:
-    """In RETURN_S without faults after a lasting one, its nodes are never in all their ISRs and leading their share."""
+    """RETURN_S after a lasting fault, with no other since, its nodes have not regained their ISRs and leaderships."""
 
     kind: ClassVar[str] = "no-return"
 
@@ -124,7 +127,7 @@ class NoReturn:
 
 
 class NoRepair:
-    """After damage that has left each batch an intact copy, a node ends, or some of the damage stays."""
+    """A node exits or some damage stays unrepaired, although each damaged batch still had an intact copy."""
 
     kind: ClassVar[str] = "no-repair"
 
@@ -134,7 +137,7 @@ class NoRepair:
 
 
 def _lasting(facts: Facts) -> Iterator[tuple[Fault, float, float]]:
-    """Return each lasting fault that had an effect, and from when until when."""
+    """Return each lasting fault that had an effect, with the times of its start and its end."""
     for fault in facts.course.faults.result():
         began, ended = fault.injected or inf, facts.course.repairs.get(fault.id, 0.0)
         if ended - began > BOUND_S + RED_S and fault.hit and fault.no_majority_from is None:

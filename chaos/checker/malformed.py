@@ -1,11 +1,11 @@
-"""Validation of the fields of a history's line."""
+"""Validates the fields of a line while the checker reads the history of a chaos run."""
 
 import math
 from collections.abc import Mapping
 from typing import Any
 
 
-class Malformed(Exception):  # noqa: N818  of a line; ingest makes a HistoryError with its number of it
+class Malformed(Exception):  # noqa: N818  `ingest` turns it into a HistoryError with the line's number
     """The line is invalid; the message says why."""
 
 

@@ -17,13 +17,13 @@ UNKNOWN_POSITION = -1
 NEVER_GRANTED = -1
 """Stands in for the generation of a partition that was never granted."""
 AUTO, MANUAL, PROCESS, TRANSACTIONS = "auto", "manual", "process", "transactions"
-"""Ways to commit: automatically at the next poll; by calls; automatically when records are processed; by calls in
+"""Ways to commit: automatically at the next poll; explicitly; automatically when records are processed; explicitly in
 transactions."""
 MODES = (AUTO, MANUAL, PROCESS, TRANSACTIONS)
 
 
 class Share(NamedTuple):
-    """A partition and the group that reads it."""
+    """A partition and the group that reads it. `spot` is the partition's number in `Facts.spots`."""
 
     group: int
     spot: int
@@ -62,7 +62,7 @@ class Passed(NamedTuple):
 
 @dataclass(slots=True)
 class Commit:
-    """A member's commit by a call."""
+    """A member's explicit commit of one partition's offset."""
 
     share: Share
     process: int
@@ -81,7 +81,7 @@ class Commit:
 
 
 class Committed(NamedTuple):
-    """An offset that was committed at the end of the run."""
+    """A committed offset that the coordinator reported at the end of the run."""
 
     share: Share
     offset: int
@@ -139,7 +139,7 @@ class Memberships:
     """For each offset: 1 if a member got the record."""
     commits: list[Commit] = field(default_factory=list)
     committed: dict[Share, Committed] = field(default_factory=dict)
-    """Offsets committed at the end."""
+    """The committed offsets at the end of the run."""
     ran_on: list[RanOn] = field(default_factory=list)
     drains: list[Drain] = field(default_factory=list)
     backward: list[Backward] = field(default_factory=list)

@@ -1,4 +1,4 @@
-"""The facts about metadata: changes and descriptions of topics by clients, and the metadata of each node.
+"""The checker's facts about metadata: clients' changes and descriptions of topics, and each node's metadata (views).
 
 Views are compared while the history is read, so that only disagreements are kept.
 """

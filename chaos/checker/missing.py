@@ -1,10 +1,12 @@
-"""Anomalies of missing records. Only partitions with a complete final reading are checked.
+"""Finds records that a chaos run has lost. Only partitions with a complete final reading are checked.
 
-A record must be there if it was acknowledged with acks=all, or if any client read it, since only committed records can
-be read. The three kinds depend on where the record is missing, so each missing record is of one kind only.
+The "final reading" reads every partition at the end of a run, after all faults are healed. A record must be in it if it
+was acknowledged with acks=all, or if any client read it, since only committed records can be read. Each missing record
+is a LostWrite, Unseen or AckedPastFinalLog, depending on its offset.
 
 Records may be missing if they are below the log's start (Facts.start; `starts` checks that this is not too high), or in
-a compacted topic if they are tombstones or not the latest of their key (CompactedLog.stays).
+a compacted topic if they are tombstones or not the latest of their key (CompactedLog.stays). A "spot" is the number
+that `Facts` gives to one partition of one topic.
 """
 
 from collections.abc import Iterator
@@ -18,7 +20,7 @@ from penstock.chaos.checker.verdict import Anomaly, Operation
 from penstock.chaos.checker.writes import OK, ONCE, SURVIVES
 
 
-class _Due(NamedTuple):
+class _MissingRecord(NamedTuple):
     """A record that should be at an offset of the final reading but is missing there."""
 
     spot: int
@@ -68,7 +70,7 @@ class FinalReadingsDiffer:
     """A record is in the final reading of one isolation level but not in that of the other.
 
     Only offsets below both ends count. Outside of transactions nothing is undecided or aborted, so read_committed hides
-    nothing. What it shows of transactions is in `transactions`.
+    nothing. The module `transactions` checks partitions with transactions.
     """
 
     kind: ClassVar[str] = "final-readings-differ"
@@ -161,7 +163,7 @@ def _top(log: PartitionLog) -> int:
     return 0
 
 
-def _missing(facts: Facts, final: set[int]) -> Iterator[_Due]:
+def _missing(facts: Facts, final: set[int]) -> Iterator[_MissingRecord]:
     writes = facts.writes
     for row in writes.acknowledged:
         spot, offset = writes.spots[row], writes.offsets[row]
@@ -170,22 +172,22 @@ def _missing(facts: Facts, final: set[int]) -> Iterator[_Due]:
             continue
         if offset >= len(log) or log.values[offset] in (NOTHING, writes.values[row]):
             why = f"acknowledged to {facts.writer(row)}"
-            yield _Due(spot, offset, writes.values[row], why, facts.write_operation(row))
+            yield _MissingRecord(spot, offset, writes.values[row], why, facts.write_operation(row))
     for spot in final:
         yield from _read_and_missing(facts, spot)
 
 
-def _read_and_missing(facts: Facts, spot: int) -> Iterator[_Due]:
+def _read_and_missing(facts: Facts, spot: int) -> Iterator[_MissingRecord]:
     log = facts.logs[spot]
     for offset, flags in enumerate(log.seen):
         if flags == READ and not _is_acknowledged(facts, spot, offset) and not _is_left_out(facts, spot, offset):
             poll = log.polls[offset]
             why = f"read by {facts.reader(poll)}"
-            yield _Due(spot, offset, log.values[offset], why, facts.poll_operation(poll))
+            yield _MissingRecord(spot, offset, log.values[offset], why, facts.poll_operation(poll))
 
 
 def _is_left_out(facts: Facts, spot: int, offset: int) -> bool:
-    """Whether a tier may lack the record that was read here, because its transaction may be aborted."""
+    """Whether tiered storage may lack the record that was read here, because its transaction may be aborted."""
     value, transactions = facts.logs[spot].values[offset], facts.transactions
     row = facts.writes.rows.get(value)
     return row is not None and transactions.is_hidden(row) and value not in transactions.seen and facts.is_tiered(spot)

@@ -1,4 +1,4 @@
-"""Maps names that occur often to numbers: processes, and partitions of topics."""
+"""Maps names that occur often in a history (processes, partitions, keys) to numbers, which the checker stores."""
 
 from typing import Generic, TypeVar
 

@@ -1,4 +1,4 @@
-"""What was read of each partition: the first read of each offset.
+"""The log of each partition as the checker rebuilds it from all polls of a run: the first read of each offset.
 
 Offsets more than FARTHEST above all others are not stored, so that a wrong one does not use up the memory. They are
 still used in the checks of a value's offset and of a poll's positions.
@@ -10,14 +10,14 @@ from typing import NamedTuple
 NOTHING = -(2**63)
 """The value of an offset that nobody read."""
 READ, FINAL_UNCOMMITTED, FINAL_COMMITTED = 1, 2, 4
-"""Flags of an offset: it was read, or it is in the final reading of that isolation level."""
+"""Flags of an offset: any poll returned it, or the final reading at the end of the run did, at that isolation level."""
 FINAL = FINAL_UNCOMMITTED | FINAL_COMMITTED
 FARTHEST = 1 << 22
 """Offsets more than this above all others are not stored."""
 
 
 class Claim(NamedTuple):
-    """A record that a poll returned."""
+    """A record that a poll returned. `spot` is the partition's number in `Facts.spots`."""
 
     spot: int
     offset: int

@@ -1,4 +1,4 @@
-"""Anomalies of the order in which one process reads a partition.
+"""Checks the order in which one consumer process reads a partition in a chaos run: no skips and no repetitions.
 
 A process is one client with one position in each partition, which moves with each poll and is set by `assign`.
 """
@@ -15,8 +15,8 @@ from penstock.chaos.checker.verdict import Anomaly, Operation
 class PollSkip:
     """A process skipped an offset that some client has read, within a poll or between two successive polls.
 
-    Jepsen's Kafka workload, `poll-skip` and `int-poll-skip`. An `assign` between the polls allows it. Records missing
-    from the final reading are in `missing`, those of compacted logs in `keys`.
+    Jepsen's Kafka workload, `poll-skip` and `int-poll-skip`. An `assign` between the polls allows it. The module
+    `missing` checks the final reading at the end of the run, and `keys` checks compacted logs.
     """
 
     kind: ClassVar[str] = "poll-skip"

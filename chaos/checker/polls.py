@@ -1,4 +1,4 @@
-"""The polls of all clients, with one row for each partition in a poll, and everything that was out of order."""
+"""The checker's table of all polls in a run, with a row for each partition in a poll, and what was out of order."""
 
 from array import array
 from typing import NamedTuple
@@ -44,7 +44,7 @@ class Jump(NamedTuple):
 
 
 class Polls:
-    """The columns, in the order of completion."""
+    """The table's columns. Rows are in the order of completion. `spots` has partitions' numbers in `Facts.spots`."""
 
     def __init__(self) -> None:
         self.processes = array("i")

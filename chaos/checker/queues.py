@@ -1,4 +1,8 @@
-"""What a history says about queues: who was given which job, how it was settled, and which are dead letters."""
+"""The checker's facts about queues (Kafka's share groups): deliveries of jobs, their settlements, and dead letters.
+
+A job is a record. A settlement is a worker's acknowledgement of a delivery. It is answered OK, GONE (the job is no
+longer open) or LOST (the lease has ended). A receipt names one delivery. A "spot" is a partition's number in `Facts`.
+"""
 
 import math
 from collections import defaultdict
@@ -23,7 +27,7 @@ class Job(NamedTuple):
 
 @dataclass(slots=True)
 class Settlement:
-    """What a worker said about a delivery, and the answer."""
+    """A worker's acknowledgement of a delivery, and the node's answer."""
 
     op: int
     action: str
@@ -49,7 +53,7 @@ class Settlement:
 
 @dataclass(slots=True)
 class Delivery:
-    """One job in the hands of one worker. Its lease began between `since` and `at`, and it was held until `end`."""
+    """One delivery of a job to a worker. The lease began between `since` and `at`, and was held until `end`."""
 
     job: Job
     value: int
@@ -92,7 +96,7 @@ class Letter(NamedTuple):
 
 
 class Drain(NamedTuple):
-    """How a queue stood at the end, in a healthy cluster."""
+    """The state of a queue at the end of the run, in a healthy cluster. It is drained if no job is open."""
 
     is_drained: bool
     waited_s: float
@@ -143,7 +147,7 @@ class QueueFacts:
 
 
 def _end_of(delivery: Delivery) -> float:
-    """Return until when the worker was promised the job, or shown to have it still, and had not let go of it.
+    """Return when the worker stopped holding the job: its lease, as far as confirmed, ran out, or it settled the job.
 
     A handler that the library lets run holds its job in any case.
     """

@@ -1,4 +1,4 @@
-"""All checks and allowances, in the order of the report. Add new ones here."""
+"""Lists all checks (for anomalies) and allowances (for harmless events), in the report's order. Add new ones here."""
 
 from penstock.chaos.checker.anomaly import Allowance, Check
 from penstock.chaos.checker.changes import StaleMetadataRead

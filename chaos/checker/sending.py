@@ -1,7 +1,9 @@
-"""Anomalies of the order of one producer's records in a partition.
+"""Checks that the records of one producer are stored in a partition in the order in which it sent them.
 
 A process is one client with one producer for each kind of acks. It passes records to the producer in the order of their
-invocations. After an unknown outcome it continues under a new name.
+invocations. After an unknown outcome it continues under a new name. An "append" is a write of one atomic batch. A
+"spot" is the number that `Facts` gives to one partition of one topic. The numbered rules are in
+docs/replication-rules.md.
 """
 
 from collections.abc import Iterator
@@ -71,7 +73,7 @@ class _Pair(NamedTuple):
 
 
 def _disordered(facts: Facts) -> Iterator[_Pair]:
-    """Yield each write below an earlier one of its producer, with the highest earlier one."""
+    """Yield each write with a lower offset than an earlier write of its producer, paired with the highest of those."""
     writes = facts.writes
     highest: dict[tuple[int, int, int], tuple[int, int]] = {}
     for row, offset in _placed(facts):
@@ -84,7 +86,7 @@ def _disordered(facts: Facts) -> Iterator[_Pair]:
 
 
 def _placed(facts: Facts) -> Iterator[tuple[int, int]]:
-    """Yield rows of writes that are stored at most once, with their offsets. Of an append only the first row."""
+    """Yield rows of writes that are stored at most once, with their offsets. An append yields only its first row."""
     writes = facts.writes
     former_op = -1
     for row, flags in enumerate(writes.flags):

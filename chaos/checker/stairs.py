@@ -1,4 +1,4 @@
-"""Finds the highest known offset of a leader epoch or any lower one."""
+"""A lookup for the checks in `watermarks`: the highest offset that is known in a leader epoch or any lower one."""
 
 from bisect import bisect_left, bisect_right
 from typing import Generic, TypeVar
@@ -7,7 +7,7 @@ W = TypeVar("W")
 
 
 class Stairs(Generic[W]):
-    """Epochs with their highest known offsets, and the evidence for each.
+    """A step function from leader epochs to their highest known offsets, with the evidence ("witness") for each.
 
     Invariant: epochs and offsets both rise strictly. An entry that a lower epoch already covers is left out. So lookups
     and additions take O(log n) comparisons, and each addition is removed at most once.

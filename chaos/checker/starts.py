@@ -1,4 +1,8 @@
-"""Anomalies of log starts: deleted records must stay deleted, and no others may be deleted."""
+"""Checks the log start offsets in a chaos run: deleted records must stay deleted, and no others may be deleted.
+
+A "trim" deletes the records below an offset, like Kafka's DeleteRecords. A "spot" is the number that `Facts` gives to
+one partition of one topic.
+"""
 
 from bisect import bisect_right
 from collections import defaultdict
@@ -108,7 +112,7 @@ class DroppedUnasked:
         trims = [trim for trim in facts.trims if trim.spot == spot and trim.outcome != FAIL]
         trimmed = list(accumulate((trim.highest for trim in trims), max))
         invoked = [trim.invoked for trim in trims]
-        held = _Held(facts, rows)
+        held = _BytesAbove(facts, rows)
         for answer in told:  # in the order of their completion
             count = bisect_right(invoked, answer.ended)
             if count and answer.offset <= trimmed[count - 1]:
@@ -124,7 +128,7 @@ class DroppedUnasked:
                 yield at(facts, self.kind, message, spot, facts.start_operation(answer))
 
 
-class _Held:
+class _BytesAbove:
     """Computes how many bytes a log may have from an offset on. Call `above` with ascending times."""
 
     def __init__(self, facts: Facts, rows: list[int]) -> None:

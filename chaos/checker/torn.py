@@ -1,4 +1,8 @@
-"""Anomalies of appends: their values must be stored completely, in a row and at the expected offset, or not at all."""
+"""Checks appends, which are atomic batches: all values must be stored in a row at the expected offset, or none.
+
+A "spot" is the number that `Facts` gives to one partition of one topic. The "final reading" reads every partition at
+the end of a run, after all faults are healed.
+"""
 
 from collections.abc import Iterator
 from typing import ClassVar

@@ -1,6 +1,8 @@
 """Finds torn, aborted or undecided transactions that are visible, and records not copied exactly once.
 
-Readers at read_uncommitted may get values of any transaction. Everything here is about readers at read_committed.
+Readers at read_uncommitted may get values of any transaction. Everything here is about readers at read_committed. The
+"final reading" reads every partition at the end of a run, after all faults are healed. A "spot" is the number that
+`Facts` gives to one partition of one topic.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""The facts about the trims that clients have requested."""
+"""The checker's facts about the trims that clients have requested in a chaos run. A trim is Kafka's DeleteRecords."""
 
 from dataclasses import dataclass
 
@@ -7,7 +7,7 @@ from penstock.chaos.checker.writes import NEVER, OPEN
 
 @dataclass(slots=True)
 class Trim:
-    """A request to delete all records of a partition below an offset."""
+    """A request to delete all records of a partition below `before`. `spot` is its number in `Facts.spots`."""
 
     spot: int
     op: int

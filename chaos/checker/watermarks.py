@@ -8,7 +8,9 @@ a higher one (rule 12 too). So an answer is compared with what was known when it
 - by its own process, whatever the epochs are, since a process is one client;
 - by any process from an answer of the same or a lower leader epoch, if both epochs are known.
 
-An answer counts as known if it was completed before the request began.
+An answer counts as known if it was completed before the request began. A "spot" is the number that `Facts` gives to one
+partition of one topic. The "final reading" reads every partition at the end of a run, after all faults are healed. The
+numbered rules are in docs/replication-rules.md.
 """
 
 from collections.abc import Iterator
@@ -37,7 +39,7 @@ class HighWatermarkBack:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        yield from _falls(facts, self.kind, UNCOMMITTED, UNCOMMITTED)
+        yield from _decreases(facts, self.kind, UNCOMMITTED, UNCOMMITTED)
         yield from _above_final(facts, self.kind, UNCOMMITTED)
 
 
@@ -48,7 +50,7 @@ class StableOffsetBack:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        yield from _falls(facts, self.kind, COMMITTED, COMMITTED)
+        yield from _decreases(facts, self.kind, COMMITTED, COMMITTED)
         yield from _above_final(facts, self.kind, COMMITTED)
 
 
@@ -59,7 +61,7 @@ class StableAboveHighWatermark:
 
     def find(self, facts: Facts) -> Iterator[Anomaly]:
         """See Check."""
-        return _falls(facts, self.kind, COMMITTED, UNCOMMITTED)
+        return _decreases(facts, self.kind, COMMITTED, UNCOMMITTED)
 
 
 class ReadPastEnd:
@@ -140,7 +142,7 @@ class LeaderIncomplete:
         return at(facts, self.kind, message, end.spot, facts.write_operation(row), facts.end_operation(end))
 
 
-def _falls(facts: Facts, kind: str, known: int, told: int) -> Iterator[Anomaly]:
+def _decreases(facts: Facts, kind: str, known: int, told: int) -> Iterator[Anomaly]:
     """Find ends of isolation level `told` below what was known of level `known`."""
     own: dict[tuple[int, int], End] = {}
     anybody: dict[int, Stairs[End]] = {}
@@ -156,7 +158,7 @@ def _falls(facts: Facts, kind: str, known: int, told: int) -> Iterator[Anomaly]:
             one = next(former, None)
         higher = _higher(end, own.get((end.process, end.spot)), anybody.get(end.spot))
         if higher is not None:
-            yield _fall(facts, kind, higher, end)
+            yield _decrease(facts, kind, higher, end)
 
 
 def _higher(end: End, own: End | None, anybody: Stairs[End] | None) -> End | None:
@@ -166,7 +168,7 @@ def _higher(end: End, own: End | None, anybody: Stairs[End] | None) -> End | Non
     return found[1] if found is not None and found[0] > end.offset else None
 
 
-def _fall(facts: Facts, kind: str, former: End, end: End) -> Anomaly:
+def _decrease(facts: Facts, kind: str, former: End, end: End) -> Anomaly:
     message = (
         f"{facts.processes[former.process]} was told that the {_NAMES[former.isolation]} of {facts.spots[end.spot]} is "
         f"{former.offset} (leader epoch {former.epoch}); {facts.processes[end.process]} was told later that the "

@@ -1,5 +1,6 @@
-"""The writes of all clients, in columns with a row for each value, since a history has millions of them.
+"""The checker's table of all writes in a run, with a row for each value. It is stored in columns to save memory.
 
+Each record of a run has a unique number as its value. A "send" writes one record, and an "append" one atomic batch.
 Rows are in the order of invocation. The values of one append are in consecutive rows.
 """
 
@@ -7,7 +8,7 @@ import math
 from array import array
 
 OPEN, OK, FAIL, INFO = range(4)
-"""Outcomes. OPEN: never completed, which means the same as INFO."""
+"""Outcomes, as in Jepsen. INFO means unknown. OPEN means never completed, which counts as INFO."""
 SURVIVES, ONCE, APPEND = 1, 2, 4
 """Flags: must survive if acknowledged (acks=all); stored at most once (idempotent); part of an append."""
 NEVER = math.inf
@@ -23,7 +24,7 @@ class Writes:
         """The row of each value."""
         self.values = array("q")
         self.spots = array("i")
-        """The partition that it was sent to."""
+        """The partition that it was sent to, as a "spot": its number in `Facts.spots`."""
         self.ops = array("q")
         self.processes = array("i")
         self.flags = bytearray()
