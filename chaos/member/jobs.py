@@ -1,6 +1,7 @@
-"""Code common to all workers of queues: how they treat a job, the runner's orders, and their messages to the runner.
+"""Code common to a chaos run's queue workers: how they treat a job (a record), and how they talk to the runner.
 
-Messages are lines of JSON, as those of `voice`, with `worker`: the worker's number in its process.
+A worker fetches jobs in a "take", and acknowledges ("settles") each. The runner is the main process, which writes the
+history. Messages to it are lines of JSON, as in `voice`, with `worker`: the worker's number in its process.
 
 - `{"f": …}`: an entry of the history.
 - `{"settle": number, "fields": {…}}`, `{"settle": number, "end": ok or info, …}`: both ends of a `settle`. The first is
@@ -39,7 +40,7 @@ class Taken(NamedTuple):
 
 
 class Orders:
-    """What the runner has ordered: `leave` or `hurry`. A thread reads it, and ends the process with the runner."""
+    """The runner's commands: `leave` or `hurry`. A thread reads them, and ends the process when the runner ends."""
 
     def __init__(self, reader: Iterable[bytes], *, in_hurry: bool) -> None:
         self.is_leaving = False
@@ -63,7 +64,7 @@ class Habits:
         self._orders = orders
 
     def work(self) -> tuple[Manner, float]:
-        """Draw how the worker goes about a take, and for how many seconds."""
+        """Draw how the worker treats the jobs of one take, and how many seconds it works on them."""
         if self._orders.in_hurry:
             return "usual", 0.0
         manners: list[Manner] = ["slow", "late", "forgotten", "usual"]
@@ -83,7 +84,7 @@ class Habits:
 
 
 class WorkerVoice:
-    """The messages of one worker. Those of one process may be in different threads."""
+    """Sends one worker's messages to the runner. The workers of a process may run in different threads."""
 
     _lock = threading.Lock()
 
@@ -106,7 +107,7 @@ class WorkerVoice:
         return [Taken(self._takes, *job[:3]) for job in jobs]
 
     def handled(self, job: Taken, began: float, until: float) -> None:
-        """Report that a handler was let run."""
+        """Report that the client library let a handler run until `until`, without cancelling it."""
         self._say(f="job_handled", began=began, job=job, until=round(until, 6))
 
     def settles(self, settlements: Iterable[tuple[Taken, str, float]]) -> int:

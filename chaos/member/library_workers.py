@@ -1,4 +1,4 @@
-"""Workers that use `Consumer(queue=...)` and `process`. They report the library's calls and their handlers' runs."""
+"""Queue workers of a chaos run that use `Consumer.process`. They report the library's calls and the handlers' runs."""
 
 import asyncio
 import logging
@@ -66,7 +66,7 @@ class LibraryWorker:
             self._voice.ended(error)
 
     def _watch(self) -> None:
-        reader: Any = self._consumer._runtime.queue  # noqa: SLF001  no program sees these calls
+        reader: Any = self._consumer._runtime.queue  # noqa: SLF001  no public API shows these calls
         calls = reader._coordinator  # noqa: SLF001  as above
         calls.take, calls.settle = partial(self._call, calls.take), partial(self._call, calls.settle)
 

@@ -1,4 +1,4 @@
-"""A group member that uses confluent-kafka in the usual way. It has the same reports and orders as `program`.
+"""A consumer group member of a chaos run that uses confluent-kafka. It has the messages and commands of `program`.
 
 It commits offsets explicitly, or copies its records in transactions. The client does not reveal in which generation it
 got a partition. The member's clock is used instead: a later owner has a later time.
@@ -41,7 +41,7 @@ class TransactionEndedError(Exception):
 
 
 class Orders:
-    """What the runner has ordered. Another thread reads it."""
+    """The commands of the runner, the chaos run's main process. A separate thread reads them."""
 
     def __init__(self, reader: Iterable[bytes], pace_s: float) -> None:
         self.leaving = threading.Event()
@@ -131,7 +131,7 @@ class KafkaMember:
         while not self._orders.leaving.is_set():
             if self._poll():
                 self._orders.handle()
-            self._commit(self._in_hand())  # also what an earlier commit has left
+            self._commit(self._in_hand())  # includes offsets whose earlier commit failed
 
     def _poll(self) -> list[Message]:
         self._began = self._voice.now()
@@ -165,7 +165,7 @@ class KafkaMember:
     # ---- commits
 
     def _in_hand(self, keys: Iterable[PartitionKey] | None = None) -> dict[PartitionKey, int]:
-        """Return the positions behind returned records that are not committed."""
+        """Return the offsets to commit: the position of each partition that has uncommitted returned records."""
         chosen = self._positions.keys() if keys is None else self._positions.keys() & set(keys)
         return {
             partition: self._positions[partition]
@@ -182,7 +182,7 @@ class KafkaMember:
         self._committed |= offsets
 
     def _commit(self, offsets: Mapping[PartitionKey, int]) -> None:
-        """Commit by a call. What is not known to have failed may have succeeded."""
+        """Commit explicitly. An error is reported as an unknown outcome, since the commit may have succeeded."""
         if not offsets:
             return
         number = self._begin_commit(offsets)
@@ -270,7 +270,7 @@ def _partitions(offsets: Mapping[PartitionKey, int]) -> list[TopicPartition]:
 
 
 def _repeated(call: Any, *arguments: Any) -> None:
-    """Call, and again while the library says that it may be repeated. Raises KafkaException."""
+    """Make the call, and retry it for up to PATIENCE_S while its error is retriable. Raises KafkaException."""
     deadline = time.monotonic() + PATIENCE_S
     while True:
         try:

@@ -1,4 +1,4 @@
-"""A sender that uses confluent-kafka in the usual way. penstock.chaos.programs describes its orders."""
+"""A producer process of a chaos run that uses confluent-kafka. penstock.chaos.programs describes its commands."""
 
 import functools
 import json
@@ -20,7 +20,7 @@ DELIVERY_TIMEOUT_MS = 60_000
 
 
 def live(plan: SenderPlan, connection: socket.socket, reader: Iterable[bytes]) -> None:
-    """Send what it is told to, until it is told to leave."""
+    """Send the records that the runner (the run's main process) asks for, until it says `leave`."""
     voice = Voice(connection, plan.clock_zero)
     orders: queue.SimpleQueue[dict[str, Any]] = queue.SimpleQueue()
     threading.Thread(target=_read, args=(reader, orders), daemon=True).start()
@@ -62,7 +62,7 @@ def _send(producer: Producer, voice: Voice, order: dict[str, Any]) -> None:
     told = functools.partial(_tell, voice, value)
     try:
         producer.produce(order["topic"], payload(value), partition=order["partition"], on_delivery=told)
-    except KafkaException as error:  # at once, while it believes that the topic does not exist
+    except KafkaException as error:  # raised while the client believes that the topic does not exist
         if error.args[0].fatal() or error.args[0].name() == "_FATAL":
             raise
         voice.not_sent(value, error)

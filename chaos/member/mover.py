@@ -1,4 +1,4 @@
-"""Copies what a member reads to another topic, in transactions with its offsets: each record exactly once."""
+"""A chaos run's consume-transform-produce loop: copies what a group member reads to another topic, exactly once."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -18,7 +18,7 @@ DELIVERY_TIMEOUT_MS = 15_000
 
 
 class Mover:
-    """Copies a member's records in transactions. `handle` takes as long as the application would."""
+    """Copies a member's records in transactions with its offsets. `handle` simulates the application's work."""
 
     def __init__(self, plan: MemberPlan, voice: Voice, witness: Witness, handle: Callable[[], Awaitable[None]]) -> None:
         self._plan = plan
@@ -40,7 +40,7 @@ class Mover:
                     await self._move(consumer, producer)
             except PenstockError as error:
                 self._voice.failed(error)
-                if _is_last(error):
+                if _must_end(error):
                     return
                 await asyncio.sleep(RETRY_S)
             finally:
@@ -77,7 +77,7 @@ class Mover:
                     transaction.send_nowait(self._plan.moves_to, record.value)
                 await self._handle()
         except PenstockError as error:
-            self._voice.not_committed(number, "info" if _is_last(error) else "fail", error)
+            self._voice.not_committed(number, "info" if _must_end(error) else "fail", error)
             self._witness.went_back()
             if not isinstance(error, TransactionAbortedError):
                 raise
@@ -85,5 +85,5 @@ class Mover:
             self._witness.end_commit(number, offsets)
 
 
-def _is_last(error: PenstockError) -> bool:
+def _must_end(error: PenstockError) -> bool:
     return isinstance(error, ProducerFencedError) or is_unknown(error)

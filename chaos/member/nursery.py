@@ -1,9 +1,9 @@
-"""Forks members: `python -m penstock.chaos.member.nursery FD`, where FD is a listening Unix socket.
+"""The fork server for a chaos run's group members: `python -m penstock.chaos.member.nursery FD`.
 
-For each connection it forks a child, which reads a plan from the connection and becomes a member. Everything is
-imported before, so a member starts within milliseconds. The nursery opens no gRPC channel and starts no thread, since
-neither works after a fork. When its standard input is closed, because the runner has ended or was killed, it ends with
-all members, including frozen ones.
+FD is a listening Unix socket. For each connection the nursery forks a child, which reads a plan from the connection and
+becomes a member. Everything is imported before, so a member starts within milliseconds. The nursery opens no gRPC
+channel and starts no thread, since neither works after a fork. When its standard input is closed, because the runner
+has ended or was killed, it ends with all members, including frozen ones.
 """
 
 import ctypes

@@ -1,4 +1,4 @@
-"""The options of members, workers, and senders with Kafka's clients. Pure. The runner sends them as a line of JSON."""
+"""The options of a chaos run's member, worker and sender processes. The main process sends them as a line of JSON."""
 
 import json
 from collections.abc import Mapping

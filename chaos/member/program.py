@@ -1,7 +1,8 @@
-"""The program of a member: a Consumer in a group that runs until it is told to leave, and reports each step.
+"""The program of a chaos run's group member: a Consumer that runs until it is told to leave, and reports each step.
 
-The runner sends it commands, as lines on the connection: `{"order": "leave"}`, `{"order": "hurry"}` (handle records as
-fast as possible), `{"order": "stall", "how": block or wait, "seconds": …}`. If the connection ends, it ends at once.
+The runner, which is the run's main process, sends it commands, as lines on the connection: `{"order": "leave"}`,
+`{"order": "hurry"}` (handle records as fast as possible), `{"order": "stall", "how": block or wait, "seconds": …}`. If
+the connection ends, it ends at once.
 """
 
 import asyncio
@@ -153,7 +154,7 @@ class Member:
         while self._stalls:
             how, seconds = self._stalls.pop()
             if how == "block":
-                time.sleep(seconds)  # noqa: ASYNC251  a handler that blocks its loop: what is tried
+                time.sleep(seconds)  # noqa: ASYNC251  it blocks the event loop on purpose
             else:
                 await asyncio.sleep(seconds)
 

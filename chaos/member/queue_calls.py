@@ -1,4 +1,4 @@
-"""Reports a worker's calls of QueueService, with their answers."""
+"""Reports the Take and Settle calls of a chaos run's queue worker, with their answers, for the run's history."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TypeVar

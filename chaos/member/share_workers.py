@@ -1,4 +1,4 @@
-"""Workers with confluent-kafka's ShareConsumer, each in a thread.
+"""Queue workers of a chaos run that use confluent-kafka's ShareConsumer, each in a thread.
 
 The client does not reveal when a lease began. But it fetches only when it has no records left, so no lease began before
 the previous poll that returned records. It cannot extend a lease, and it cannot put a job back with a delay or without
@@ -97,6 +97,6 @@ class ShareWorker:
         except KafkaException as error:
             self._voice.not_settled(number, error)
             return
-        # An error is of a whole partition, in which other records may have been settled.
+        # An error applies to a whole partition, in which other records may have been settled.
         confirmed = {(partition.topic, partition.partition) for partition, error in answers.items() if error is None}
         self._voice.settled(number, ["ok" if (job.topic, job.partition) in confirmed else "unknown" for job in taken])

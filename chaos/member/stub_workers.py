@@ -1,6 +1,6 @@
-"""Workers that use only the generated gRPC stub, as a program in any language would.
+"""Queue workers of a chaos run that use only the generated gRPC stub, as a program in any language would.
 
-Each calls a node of its choice.
+Each takes jobs (records) from a node of its choice, and settles (acknowledges) them.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
-"""The messages of a member to the runner: lines of JSON, written to the socket before the member continues.
+"""The messages of a group member's process to the runner, the main process of a chaos run, which writes the history.
 
-So a message arrives even if the member is killed right after it. Kinds of messages:
+They are lines of JSON, written before the member continues, so they arrive even if it is killed right afterwards:
 
 - `{"f": …, …}`: an entry of the history, as penstock.chaos.history has it, without time, process and type.
 - `{"commit": number, "fields": {…}}`, `{"commit": number, "end": ok, fail or info, …}`: both ends of a `group_commit`.

@@ -1,4 +1,4 @@
-"""A group member or a sender that uses aiokafka. It has the same reports and orders as `program`.
+"""A group member or a sender of a chaos run that uses aiokafka. It has the messages and commands of `program`.
 
 Its members commit offsets only explicitly, never in transactions. aiokafka does not tell a transaction which group
 member it belongs to, so a member that was replaced could still commit. That happens with Kafka too.
@@ -24,7 +24,7 @@ POLL_TIMEOUT_MS = 250
 
 
 class Orders:
-    """What the runner has ordered."""
+    """The commands of the runner, the chaos run's main process. A separate thread reads them."""
 
     def __init__(self, reader: Iterable[bytes], pace_s: float) -> None:
         self.leaving = asyncio.Event()
@@ -71,7 +71,7 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
         self._began = voice.now()
         self._unasked = False
         self._in_use = asyncio.Lock()
-        """The library revokes partitions while records of them are handled, unless the program prevents it."""
+        """Held while records are handled. Otherwise aiokafka would revoke their partitions meanwhile."""
 
     async def run(self) -> None:
         """Run until told to leave."""
@@ -93,7 +93,7 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
                 async with self._in_use:
                     if has_records:
                         await self._orders.handle()
-                    await self._commit(self._in_hand(self._positions))  # also what an earlier commit has left
+                    await self._commit(self._in_hand(self._positions))  # includes offsets of failed commits
         finally:
             self._began = voice.now()
             await self._consumer.stop()
@@ -162,7 +162,7 @@ class AioMember(ConsumerRebalanceListener):  # type: ignore[misc]  # the library
 
 
 async def _send(plan: SenderPlan, voice: Voice, orders: Orders) -> None:
-    """Send what it is told to."""
+    """Send the records that the runner asks for."""
     waiting: set[asyncio.Future[Any]] = set()
     producer = AIOKafkaProducer(
         bootstrap_servers=plan.bootstrap, client_id=f"chaos-{os.getpid()}", enable_idempotence=True, linger_ms=5,

@@ -1,4 +1,4 @@
-"""A rebalance listener that reports to the runner which partitions a member has, and which records it got.
+"""A rebalance listener that reports a group member's partitions and records to the main process of a chaos run.
 
 Invariant: reports of released partitions and of polled records have the start time of the poll in which they happened.
 The member owned the partitions at that time, whatever happened since (see penstock.chaos.checker.groups).
@@ -28,7 +28,7 @@ class Witness(RebalanceListener):
         """Whether records were returned and the runner does not know yet that the member has polled again."""
 
     def watch(self, consumer: Consumer, *, commits: bool) -> None:
-        """Watch this consumer. With `commits`, the member commits by calls, also before it releases partitions."""
+        """Watch this consumer. With `commits`, the member commits explicitly, also before it releases partitions."""
         self._consumer = consumer
         self._commits = commits
 
@@ -63,11 +63,11 @@ class Witness(RebalanceListener):
     # -- commits
 
     def in_hand(self) -> dict[TopicPartition, int]:
-        """Return the positions of returned records that are not committed."""
+        """Return the offsets to commit: the position of each partition that has uncommitted returned records."""
         return {p: position for p, position in self._positions.items() if self._committed.get(p) != position}
 
     async def commit(self, offsets: Mapping[TopicPartition, int]) -> None:
-        """Commit by a call and report the result."""
+        """Commit explicitly and report the result."""
         if not offsets:
             return
         number = self.begin_commit(offsets)

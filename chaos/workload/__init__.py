@@ -1,4 +1,4 @@
-"""Clients that write, read and change topics while faults happen, and record their operations and the results.
+"""The clients of a chaos run. They write, read and change topics while faults happen, and record it in the history.
 
 Each part has a module. To add one, write a Process subclass and its options, and add a line to `workload`. Members of
 consumer groups run in separate system processes: `crews`, `slots`, `lives`, and penstock.chaos.member. So do the

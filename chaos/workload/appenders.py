@@ -1,6 +1,6 @@
-"""Appenders: they append small batches at an expected offset, and compete with each other for the same partitions.
+"""Appenders: clients of a chaos run that append small batches at an expected offset, competing for partitions.
 
-If two expect the same end, one must be refused with EXPECTED_OFFSET_MISMATCH, without any effect.
+If two expect the same log end offset, one must be refused with EXPECTED_OFFSET_MISMATCH, without any effect.
 """
 
 from penstock.chaos.workload.appending import Appending

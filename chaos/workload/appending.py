@@ -1,4 +1,4 @@
-"""Conditional appends that are recorded in the history."""
+"""Appends batches for a chaos run's clients, only if the log ends at an expected offset, and records the results."""
 
 from penstock.chaos.history import payload
 from penstock.chaos.workload.process import Pending, Process

@@ -1,4 +1,4 @@
-"""Changers: they create, grow, alter and delete topics, and describe the topic after each change.
+"""Changers: clients of a chaos run that create, grow, alter and delete topics, and describe them after each change.
 
 A changer has a few topic names, which it uses again and again and never writes to. It also creates topics with new
 names, writes to them, reads them back, and keeps them. No two changers share a name, so only a changer's own changes

@@ -1,10 +1,11 @@
-"""Crews: a crew is the members of one consumer group. They join, leave, are killed, are frozen, and stall.
+"""Runs the members of one consumer group (a "crew") in a chaos run. They join, leave, are killed or frozen, or stall.
 
-One of these happens at a time, drawn from the seed, about every `every_s`. A frozen static member may get a twin, as if
-an operator had believed it dead: another process with the same instance_id. When the frozen one is resumed, both exist
-for a while, and then it leaves. When the workload stops and nobody writes any more, all slots are filled, and the group
-must read and commit everything. The history records whether it did, or made no progress for DRAIN_BOUND_S. Then all
-members leave, and the coordinator is asked for the committed offsets.
+One of these events happens at a time, drawn from the seed, about every `every_s`. A frozen static member may get a
+twin, as if an operator had believed it dead: another process with the same instance_id. When the frozen one is resumed,
+both exist for a while, and then it leaves. When the workload stops and nobody writes any more, all slots are filled,
+and the group must read and commit everything. The history records whether it did, or made no progress for
+DRAIN_BOUND_S. Then all members leave, and the coordinator is asked for the committed offsets. A slot runs one member
+process at a time, and a `Life` is one such process.
 """
 
 import asyncio
@@ -29,7 +30,7 @@ LEAVE_PATIENCE_S = 20.0
 
 
 class Crew(Process):
-    """The members of one consumer group, and the upsets that happen to them."""
+    """The members of one consumer group, and the disturbances that are applied to them."""
 
     def __init__(self, common: Common, hosts: Mapping[str, Access], options: Members) -> None:
         host, access = next(iter(hosts.items()))
@@ -76,7 +77,7 @@ class Crew(Process):
                 await self._befall(self.rng.choice(self._slots))
 
     async def _befall(self, slot: Slot) -> None:
-        """Do something to a member, or start a new one."""
+        """Apply a random disturbance to the slot's member, or start a new member."""
         weights = self._options.upsets
         what = self.rng.choices(list(weights), list(weights.values()))[0]
         seconds = self.rng.uniform(*self._options.freeze_s)

@@ -1,4 +1,4 @@
-"""End watchers: they ask leaders for the ends (in both isolation levels) and starts of logs, and record the answers."""
+"""Clients of a chaos run that ask leaders for log end offsets (at both isolation levels) and log start offsets."""
 
 import contextlib
 from collections.abc import Collection

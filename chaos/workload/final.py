@@ -1,4 +1,4 @@
-"""The final reading: after all faults are healed, it reads everything from the start, in both isolation levels.
+"""The final reading of a chaos run: after all faults are healed, it reads every log, in both isolation levels.
 
 It reads up to the end that the leader returns. If that is below an acknowledged offset, it asks again for a while and
 then accepts it: the end is recorded, and the checker judges it. After an error it continues where it stopped, until the

@@ -1,4 +1,4 @@
-"""Senders that use confluent-kafka's idempotent producer in the usual way, at a fixed rate.
+"""Producers of a chaos run that use confluent-kafka with idempotence, and send at a fixed rate.
 
 They guarantee the same order as `senders`. A fatal error of a producer, which librdkafka raises from `poll`, fails the
 workload.

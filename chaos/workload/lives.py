@@ -1,4 +1,4 @@
-"""Controls members that run in separate processes: starts them, reads their output, and stops, freezes or kills them.
+"""Controls a chaos run's member processes (each a `Life`): starts them, reads their output, freezes and kills them.
 
 A "nursery" process forks them (see penstock.chaos.member). All of them end with the runner, even if it is killed.
 """

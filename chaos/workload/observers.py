@@ -1,6 +1,6 @@
-"""Observers: each connects directly to one node and records the node's metadata whenever it changes, or its health.
+"""Observers of a chaos run: each connects directly to one node, and records its metadata at each change, or health.
 
-The hash covers everything that is replicated, so not the version and the controller, which each node knows by itself.
+A hash of the metadata is recorded too. It covers all that is replicated, but not the version and the controller.
 If two nodes have the same version with different hashes, they have diverged.
 """
 
@@ -88,7 +88,7 @@ class Observer(Process):
 
 
 class HealthObserver(Process):
-    """Asks one node for the cluster's health, again and again. A node that does not answer has said nothing."""
+    """Asks one node for the cluster's health, again and again. If the node does not answer, nothing is recorded."""
 
     def __init__(self, common: Common, node_id: int, address: str, host: str = "observer") -> None:
         super().__init__(common, host, "health", node_id, Access(address))

@@ -1,4 +1,4 @@
-"""Options of the parts of a workload: how many clients, how fast, on which topics. A count of 0 leaves a part out."""
+"""Options of a chaos run's workload: how many clients, how fast, on which topics. A count of 0 leaves a part out."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -21,7 +21,7 @@ TRANSFERS = "transfers"
 MOVED = "moved"
 """A topic to which members of groups copy what they read, in transactions."""
 JOBS = "jobs"
-"""A topic that is worked off as a queue."""
+"""A topic that is consumed through a queue (Kafka's share group)."""
 DEAD_JOBS = "dead-jobs"
 KAFKA_WORKER: WorkerClient = "librdkafka"
 
@@ -78,7 +78,7 @@ class Senders:
     crash_every_s: float | None = None
     """About this often, a producer is abandoned without closing, and a new one is opened."""
     delayed: float = 0.0
-    """Share of records that a queue must not give at once."""
+    """Share of records with a delay, before which a queue must not deliver them."""
     delay_s: float = 5.0
     """Their longest delay."""
     headers: bool = False
@@ -157,7 +157,7 @@ class EndWatchers:
     topics: tuple[str, ...] = (ORDERS, LEDGER)
     every_s: float = 1.0
     starts: tuple[str, ...] = ()
-    """Topics for which the starts of the logs are asked for as well."""
+    """Topics whose log start offsets are requested too."""
     one_by_one: bool = False
     """Whether each asks for one partition at a time. Otherwise it asks for a whole topic, and the slowest leader delays
     the answer."""
@@ -343,7 +343,7 @@ class WorkloadOptions:
 
     @property
     def tiered(self) -> list[TopicPlan]:
-        """The topics whose old records leave the disks."""
+        """The topics with tiered storage."""
         return [topic for topic in self.topics if topic.config.get("remote_storage")]
 
     def rack(self, number: int) -> str | None:

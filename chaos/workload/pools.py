@@ -1,9 +1,9 @@
-"""Runs the workers of one queue in processes, and disturbs them: a process is killed, frozen, or told to leave.
+"""Runs a chaos run's queue workers in processes, and disturbs them: a process is killed, frozen, or told to leave.
 
-Each process has several workers. About every `every_s`, one disturbance is drawn from the seed. A process that has
-ended is replaced at the next turn. When the workload stops and nobody writes any more, the workers must settle
-everything. The history records whether they did, or the queue made no progress for DRAIN_BOUND_S. Then they leave, and
-the dead letters are read.
+Each process (a `Life`) has several workers. About every `every_s`, one disturbance is drawn from the seed. A process
+that has ended is replaced at the next turn. When the workload stops and nobody writes any more, the workers must settle
+(acknowledge) every job. The history records whether they did, or the queue made no progress for DRAIN_BOUND_S. Then
+they leave, and the dead letters are read.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Creates the topics that are written to, and waits until they are ready."""
+"""Creates the topics that the clients of a chaos run write to, and waits until all their partitions have leaders."""
 
 import asyncio
 
@@ -17,7 +17,7 @@ class Preparer(Process):
     def __init__(self, common: Common, host: str, access: Access) -> None:
         super().__init__(common, host, "prepare", 1, access)
         self._last_error = "no answer"
-        self._is_unsure = False
+        self._may_have_created = False
 
     async def prepare(self, patience_s: float) -> None:
         """Create the topics. Raises WorkloadError after `patience_s`, or if a topic cannot be created."""
@@ -34,7 +34,7 @@ class Preparer(Process):
             raise WorkloadError(message) from None
 
     async def _make(self, admin: Admin, plan: TopicPlan) -> None:
-        self._is_unsure = False
+        self._may_have_created = False
         while True:
             if await self._create(admin, plan):
                 return
@@ -51,9 +51,9 @@ class Preparer(Process):
             self._last_error = str(error)
             before = self.name
             self.refused(pending, error)
-            if isinstance(error, TopicExistsError) and self._is_unsure:
+            if isinstance(error, TopicExistsError) and self._may_have_created:
                 return True  # an earlier attempt created it, but its answer was lost
-            self._is_unsure = self._is_unsure or self.name != before
+            self._may_have_created = self._may_have_created or self.name != before
             if self.name == before and not is_retriable(error):
                 raise WorkloadError(f"topic {name!r} cannot be created: {error}") from error
             return False

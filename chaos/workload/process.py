@@ -1,4 +1,7 @@
-"""The base of all clients of a workload: a name in the history, a random generator, and how outcomes are recorded.
+"""The base of all clients of a chaos run: a name in the history, a random generator, and how outcomes are recorded.
+
+As in Jepsen, a "process" is one logical client, and a write is an `invoke` that ends as `ok`, `fail` or `info`
+(unknown). An "incarnation" is the number at the end of a process's name.
 
 Invariants: an `invoke` is recorded before the client gets the operation. A `fail` is recorded only for an error after
 which the operation certainly had no effect, by the client's contract. After an `info` the process continues as its next
@@ -128,7 +131,7 @@ class Process:
         self.progress = common.progress
         self.access = access
         self.label = f"{host}/{role}{number}"
-        self.rng = random.Random(f"{common.seed} {self.label}")  # noqa: S311 - a seed must repeat the same intents
+        self.rng = random.Random(f"{common.seed} {self.label}")  # noqa: S311 - repeatable, not secret
         self.incarnation = 0
         self.name = f"{self.label}.0"
 

@@ -1,4 +1,4 @@
-"""Senders with Kafka's clients in other languages: each is a process of its own, which is killed now and then.
+"""Producers of a chaos run that use Kafka's clients: each is a separate process (a `Life`), killed now and then.
 
 They guarantee the same order as `senders`. No program may end with an error of its producer.
 """
@@ -57,7 +57,7 @@ class ProgramSender(Process):
         life.send(value, partition)
 
     async def _end(self, life: Life) -> None:
-        """Wait until the process has ended. What it has not told by then has an unknown outcome."""
+        """Wait until the process has ended. Sends that it has not reported by then have an unknown outcome."""
         life.leave()
         try:
             async with asyncio.timeout(self.common.patience_s):

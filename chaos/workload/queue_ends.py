@@ -1,4 +1,4 @@
-"""The start and the end of a queue's run: creates the queue, and finally reads its progress and its dead letters."""
+"""Creates a queue (Kafka's share group) for a chaos run, and at the end reads its progress and its dead letters."""
 
 import asyncio
 from datetime import timedelta
@@ -22,7 +22,7 @@ COUNTS = ("waiting", "leased", "dying", "done", "given_up", "expired", "purged",
 
 
 class Standing(NamedTuple):
-    """How far a queue is."""
+    """The progress of a queue. It is drained if all jobs are finished."""
 
     ends: list[tuple[str, int, int]]
     """Topic, partition, and the end of its log."""
@@ -55,7 +55,7 @@ class QueueEnds:
         self._note("queue", began, topics=self._topics, lease_s=options.lease_s, **named)
 
     async def standing(self) -> Standing | None:
-        """Return how far the queue is; None without an answer."""
+        """Return the queue's progress, or None if no node answers."""
         described: pb.DescribeQueueResponse | None = await self._ask(
             "DescribeQueue", pb.DescribeQueueRequest(queue=self._queue)
         )
@@ -70,7 +70,7 @@ class QueueEnds:
     async def note_letters(self) -> None:
         """Record all dead letters."""
         began = self._process.recorder.now()
-        while (letters := await self._letters()) is None:  # noqa: ASYNC110  the cluster is asked, it does not tell
+        while (letters := await self._letters()) is None:  # noqa: ASYNC110  the cluster must be polled
             await asyncio.sleep(RETRY_S)
         self._note("dead_letters", began, letters=[_row(letter) for letter in letters])
 

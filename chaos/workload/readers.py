@@ -1,4 +1,4 @@
-"""Readers: consumers that follow the logs. Now and then they go back to older records, or a new consumer takes over.
+"""Readers: consumers of a chaos run that follow the logs. Now and then they seek back, or a new consumer takes over.
 
 Errors of reads do not matter, except those which mean that the log has lost something: `reading` records them. After
 any error a reader continues with a new consumer.

@@ -1,4 +1,4 @@
-"""Records a consumer's polls in the history, and keeps its positions.
+"""Records a consumer's polls in the history of a chaos run, and keeps its positions.
 
 Invariant: the `from` of a read is the `to` of the partition's previous one, or the position of an `assign` since. After
 an error, reading continues at the last recorded position, since it is not known what the failed poll returned.

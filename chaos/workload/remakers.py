@@ -1,4 +1,4 @@
-"""Remakers: they delete a topic and create it again at once, while programs with Kafka's clients write and read it.
+"""Deletes and recreates a topic during a chaos run, while programs with Kafka's clients write and read it.
 
 In each round the writers send some records, more or fewer than before, and each reader must get all that were
 acknowledged. Then the topic is created again. Each reader is alone in its group, and keeps its process from round to
@@ -86,7 +86,7 @@ class _Program:
             self.values.update(value for _, value, _ in read["records"])
 
     def _is_lost(self, line: Mapping[str, Any]) -> bool:
-        """Whether the client says that it does not follow to the new topic."""
+        """Whether the line has an error by which the client refuses to switch to the new topic. See AS_WITH_KAFKA."""
         return line.get("error") in AS_WITH_KAFKA.get(self._plan.client, ())
 
 
@@ -157,7 +157,7 @@ class Remaker(Process):
                 await program.revive(self._nursery)
             await asyncio.sleep(LOOK_S)
             if not await self._exists(admin, topic_id) or (self.common.settled.is_set() and not self.common.is_sound):
-                return  # the round shows nothing
+                return  # the round proves nothing
         written = self._written()
         unread = {one.name: sorted(written - one.values) for one in self._readers if not written <= one.values}
         self.recorder.read(self.name, "remade", began, topic=self._topic, written=len(written), unread=unread)
@@ -172,7 +172,7 @@ class Remaker(Process):
         return [writer for writer in self._writers if writer.under_way] + lacking
 
     def _is_overdue(self) -> bool:
-        """Whether a healthy cluster has had time enough."""
+        """Whether DRAIN_BOUND_S has passed since the workload stopped writing."""
         if self._sound_since is None and self.common.settled.is_set():
             self._sound_since = self.recorder.now()
         return self._sound_since is not None and self.recorder.now() - self._sound_since >= DRAIN_BOUND_S

@@ -1,4 +1,4 @@
-"""Rereaders: they read topics that delete records from the start, follow for a while, and start again.
+"""Rereaders: consumers of a chaos run that read topics with retention, trims or compaction from the start, repeatedly.
 
 Each asks the leaders for the starts of the logs first, so that the history shows which records may be missing. If the
 next records are deleted meanwhile, it starts again.

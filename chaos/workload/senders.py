@@ -1,10 +1,10 @@
-"""Senders: each has one Producer and sends at a fixed rate (an open loop). Counts its records in flight.
+"""Senders: clients of a chaos run that each have one Producer and send at a fixed rate (an open loop).
 
 In each tick, all records go to one or two partitions, so that batches have several records, as those of applications.
 
-Order: one Producer sends all records of an incarnation. By its contract they are stored in a partition in the order of
-their invokes, also after retries and leader changes. Without idempotence, a record of unknown outcome may be stored
-after later ones, but acknowledged records are in order even then.
+Order: one Producer sends all records that the history has under one process name. By its contract they are stored in a
+partition in the order of their invokes, also after retries and leader changes. Without idempotence, a record of unknown
+outcome may be stored after later ones, but acknowledged records are in order even then.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from penstock.protocol.reasons import Reason
 
 TICK_S = 0.1
 MOST_LATE_S = 1.0
-"""If a sender is later than this, because the program did not run, it skips the rest."""
+"""A sender that has fallen behind its schedule catches up on at most this much, and skips the other records."""
 
 
 class _Target(NamedTuple):

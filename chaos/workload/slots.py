@@ -1,6 +1,7 @@
-"""A slot in a crew: it runs one member process at a time, and records their messages in the history.
+"""A slot in a chaos run's consumer group: it runs one member process (a `Life`) at a time, and records its messages.
 
-The next member starts when the former has ended. Static members can also get a twin earlier (see `crews`).
+The next member starts when the former has ended. A frozen static member can also get a second process with its instance
+id (see `crews`).
 """
 
 from typing import Any
@@ -15,7 +16,7 @@ NOT_HISTORY = ("f", "began")
 
 
 class Slot(Process):
-    """A slot in a crew, which has one member after the other."""
+    """A place in a consumer group, which one member process after the other fills."""
 
     def __init__(self, common: Common, host: str, number: int, access: Access, options: Members) -> None:
         super().__init__(common, host, f"{options.group}-member", number, access)
@@ -24,7 +25,7 @@ class Slot(Process):
         self.last_error = ""
         self._options = options
         self._number = number
-        self._was_born = False
+        self._has_started = False
         self._was_replaced = False
         self._in_hurry = False
 
@@ -41,10 +42,10 @@ class Slot(Process):
     async def join(self, nursery: Nursery) -> None:
         """Start a member. Raises OSError, TimeoutError."""
         self._was_replaced |= self.is_alive
-        if self._was_born:
+        if self._has_started:
             self.next_life()
-        self._was_born = True
-        self.life = await nursery.birth(self._plan(), _Scribe(self, self.name).take)
+        self._has_started = True
+        self.life = await nursery.birth(self._plan(), _MessageRecorder(self, self.name).take)
 
     def hurry(self) -> None:
         """Let this member and later ones handle records as fast as they can."""
@@ -53,7 +54,7 @@ class Slot(Process):
             self.life.hurry()
 
     def note_error(self, name: str, error: str, *, is_fatal: bool) -> None:
-        """Note a member's error. No program may end by one, unless another process has taken its place."""
+        """Note a member's error. A fatal one fails the workload, unless this slot has replaced a live member."""
         self.last_error = error
         if is_fatal and not self._was_replaced:
             self.common.fault(f"{name} ended by {error}")
@@ -87,7 +88,7 @@ class Slot(Process):
         )
 
 
-class _Scribe:
+class _MessageRecorder:
     """Writes the messages of one member to the history, under its name."""
 
     def __init__(self, slot: Slot, name: str) -> None:

@@ -1,4 +1,4 @@
-"""Transactors: transactional producers that write to several partitions at once, and commit or abort.
+"""Transactors: transactional producers of a chaos run that write to several partitions at once, and commit or abort.
 
 Now and then one stops in the middle of a transaction, and another instance takes over its transactional id. Then the
 former one wakes up and tries to commit. By the contract of transactions it cannot.
