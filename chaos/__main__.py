@@ -16,7 +16,7 @@ def main() -> None:
             f"penstock-chaos: the chaos suite's dependencies are not installed ({', '.join(missing)}):"
             f" {install_command('node,chaos')}"
         )
-    from penstock.chaos import cli  # noqa: PLC0415  only now is everything there
+    from penstock.chaos import cli  # noqa: PLC0415  it needs the dependencies checked above
 
     cli.main()
 

@@ -261,7 +261,7 @@ def _text(path: Path) -> str:
 
 def main() -> None:
     """Entry point."""
-    signal.signal(signal.SIGINT, signal.default_int_handler)  # shells start jobs in the background without one
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background jobs ignore SIGINT
     for number in (signal.SIGTERM, signal.SIGHUP):  # like Ctrl-C: heal all faults and stop the cluster
         signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # hides errors of connections that faults cut

@@ -1,7 +1,7 @@
 """Damages files on disk: flips bits or truncates them, in one file or in the segments of three replicas.
 
 Only bytes that were written are damaged: a store's file is mostly holes and reserved space, where damage does nothing.
-A running node's segment is damaged under its lock. All choices come from the given random generator.
+A running node's segment is damaged while holding its file lock. All choices come from the given random generator.
 """
 
 import contextlib
@@ -79,7 +79,7 @@ def damage_replicas(folders: Mapping[int, Path], rng: random.Random) -> str:
 
 
 def _segments(folder: Path, rng: random.Random | None = None) -> Iterator[BinaryIO]:
-    """Yield all segments, or a random half. Each is locked as its node does it, and is synced afterwards."""
+    """Yield all segments, or a random half. Each is locked with the node's own file lock, and synced afterwards."""
     paths = sorted(folder.glob("*.mdb"))
     for path in rng.sample(paths, (len(paths) + 1) // 2) if rng else paths:
         with contextlib.suppress(FileNotFoundError), path.open("r+b") as file:  # a running node removes segments

@@ -1,4 +1,4 @@
-"""The nodes' disks: each node can have its own file system, which can lose power, fill up, or be damaged.
+"""The nodes' disks in a chaos run: each can be a file system of its own, which can lose power, fill up or be damaged.
 
 Owns the data directories and the mounts below them, and changes nothing else. All methods block, with time limits: call
 them in a thread, and only one at a time for each node.
@@ -31,7 +31,7 @@ DEFAULT_BYTES = 1 << 30
 """Size of a disk. Nodes keep an eighth of it free. An ext4 image is sparse and takes only what is written to it."""
 DATABASE = "data.mdb"
 DATA_FILES = (f"**/{DATABASE}", "store/journal", "store/segments/*.mdb")
-"""The files in which nodes keep their data (docs/operations/configuration.md). Each pattern is damaged as often."""
+"""The files in which nodes keep their data (docs/operations/configuration.md). Each pattern is equally likely."""
 UNCACHED_EVERY = 3
 """Every third node's direct writes reach its disk at once. The disks of the others have a cache that needs power."""
 TRIAL_BYTES = 16 * 1024 * 1024
@@ -76,7 +76,7 @@ class Disks:
         self._preloads = preloads
         self._nodes: dict[int, Preload] = {}
         self._register: MountRegister | None = None
-        self._dark: set[int] = set()  # nodes whose disk has no power
+        self._without_power: set[int] = set()  # nodes whose disk has no power
         self._lost: set[int] = set()  # nodes whose data is lost or damaged: at most one
 
     def __enter__(self) -> Self:
@@ -157,8 +157,8 @@ class Disks:
         """
         if reason := self.missing_power_loss():
             raise DiskError(reason)
-        lit = [node_id for node_id in node_ids if node_id not in self._dark]
-        self._dark.update(lit)
+        lit = [node_id for node_id in node_ids if node_id not in self._without_power]
+        self._without_power.update(lit)
         cut_power([self.root(node_id) for node_id in lit])
         return lit
 
@@ -167,17 +167,17 @@ class Disks:
 
         The node's process must have ended. Raises MountError if the disk is still in use after the timeout.
         """
-        if node_id in self._dark:
+        if node_id in self._without_power:
             unmount(self.root(node_id), timeout_s)
-            # Only this takes the mount from other namespaces. If one kept it, the dead file system would come back.
+            # Only rmdir removes the mount from other namespaces. If one kept it, the dead file system would return.
             self.root(node_id).rmdir()
             self.root(node_id).mkdir()
             mount_image(self._image(node_id), self.root(node_id))
-            self._dark.discard(node_id)
+            self._without_power.discard(node_id)
 
     def is_dark(self, node_id: int) -> bool:
         """Whether the disk has no power."""
-        return node_id in self._dark
+        return node_id in self._without_power
 
     def free_bytes(self, node_id: int) -> int:
         """Return the free space of the node's file system."""

@@ -1,4 +1,4 @@
-"""An existing cluster that is controlled by the commands in a file: `penstock-chaos run --cluster FILE`.
+"""An existing cluster under chaos test, which the commands in a file control: `penstock-chaos run --cluster FILE`.
 
 Owns the format of the file (docs/chaos.md) and runs its commands. The operator writes the commands. They run in a shell
 with a time limit. An exit code other than 0 is an error, except for `running`, where it means "no". Faults that need a

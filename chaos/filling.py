@@ -1,6 +1,6 @@
-"""Filling a file system to the last block.
+"""Fills a file system to the last block, for the chaos faults that simulate a full disk.
 
-Owns one file in its root. Blocks are reserved but not written, so a full disk takes no space on the machine's own disk.
+It uses one file in the root. Blocks are reserved but not written, so a full disk image takes no space on the real disk.
 """
 
 import errno
@@ -10,7 +10,7 @@ from pathlib import Path
 FILLING = "filling"
 """Name of the file."""
 ATTEMPTS = 200
-"""The number of attempts. One may not do, since others write and delete at the same time."""
+"""How often `fill` tries. One attempt may not be enough, since other processes write and delete at the same time."""
 
 
 def fill(root: Path, leave_bytes: int) -> int:

@@ -1,9 +1,10 @@
 """The history of a run, as JSON lines: the clients' operations with their results, and what was done to the cluster.
 
-This module defines the format and writes the file; `checker` judges it. Each line is one entry, in the order of `time`:
+The format follows Jepsen's. This module defines it, the "runner" (the process that performs a chaos run) writes it, and
+`checker` judges it. Each line is one entry, in the order of `time`:
 
 - `time`: seconds since the run began, by the runner's monotonic clock.
-- `process`: `<host>/<role><number>.<incarnation>`, for example `c1/send2.0`. Links are named after the client's host.
+- `process`: `<host>/<role><number>.<incarnation>`, for example `c1/send2.0`. The host selects the client's proxies.
   After an operation with unknown outcome, a process continues as its next incarnation.
 - `type`: `invoke`, `ok`, `fail` or `info`. `fail` means that the operation certainly had no effect and will have none.
   A timeout, a cut connection or a "not leader" after sending is `info`. An `invoke` without a completion counts as

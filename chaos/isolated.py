@@ -1,4 +1,4 @@
-"""The process for a run that needs its own namespaces. `Run` starts it, and sends the options to its standard input.
+"""The process of a chaos run that needs its own network and mount namespaces. `Run` starts it and pipes it options.
 
 It prints its progress, and leaves the verdict in the run's folder. If the run cannot start, its last line says why.
 """

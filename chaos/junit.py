@@ -1,8 +1,8 @@
-"""Writes results as JUnit XML, for CI servers: a suite for each scenario, a case for each seed.
+"""Writes the results of chaos runs as JUnit XML, for CI servers: a suite for each scenario, a case for each seed.
 
 The case of an invalid run has a `failure` with its anomalies, that of an unknown one an `error` with the reasons, and
 that of a run which is not possible here `skipped` with the reason. Its properties are `seed`, `acknowledged` (share of
-all record writes, 0 to 1), and one for each aim.
+all record writes, 0 to 1), and one for each availability target ("aim").
 """
 
 import re

@@ -1,4 +1,4 @@
-"""The links of a cluster: one proxy for each directed pair of nodes, and one for each client host and node.
+"""The network links of a cluster under test: a Toxiproxy proxy for each ordered pair of nodes, and of host and node.
 
 Owns all disturbances of the links. Several faults can disturb a link at the same time, each as an `owner`; the link
 always combines what all of them want, and `heal_all` clears everything. Proxies that others created are never removed.
@@ -46,7 +46,7 @@ class Cut(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class _Wish:
+class _Disturbance:
     """The disturbance that one owner wants on one link."""
 
     refuse: bool = False
@@ -59,7 +59,7 @@ class Links:
     def __init__(self, server: ToxiproxyServer, proxies: Mapping[Link, Proxy]) -> None:
         self._server = server
         self._proxies = dict(proxies)
-        self._wishes: dict[Link, dict[str, _Wish]] = {link: {} for link in proxies}
+        self._disturbances: dict[Link, dict[str, _Disturbance]] = {link: {} for link in proxies}
         self._is_here = _is_loopback(server.api.host)
 
     @classmethod
@@ -111,12 +111,12 @@ class Links:
     ) -> None:
         """Cut the links. With `Cut.DROP` this can be one direction only."""
         toxics = tuple(Toxic("timeout", stream, {"timeout": 0}) for stream in streams)
-        wish = _Wish(refuse=True) if how is Cut.REFUSE else _Wish(toxics=toxics)
+        wish = _Disturbance(refuse=True) if how is Cut.REFUSE else _Disturbance(toxics=toxics)
         await self._ask(links, owner, wish)
 
     async def degrade(self, links: Iterable[Link], toxics: Iterable[Toxic], owner: str = "") -> None:
         """Apply these toxics. They replace what the owner applied to these links before."""
-        await self._ask(links, owner, _Wish(toxics=tuple(toxics)))
+        await self._ask(links, owner, _Disturbance(toxics=tuple(toxics)))
 
     async def restore(self, links: Iterable[Link], owner: str = "") -> None:
         """Remove the owner's disturbances. Connections that were held up by a drop are closed."""
@@ -124,7 +124,7 @@ class Links:
 
     async def heal_all(self) -> None:
         """Remove all disturbances, and verify that nothing of ours is left."""
-        for wishes in self._wishes.values():
+        for wishes in self._disturbances.values():
             wishes.clear()
         await self._settle(self.all)
 
@@ -136,23 +136,23 @@ class Links:
         proxies = ((link, self._proxy(link)) for link in asked)
         return {link: of_proxy(proxy.name, proxy.listen, counters, connections) for link, proxy in proxies}
 
-    async def _ask(self, links: Iterable[Link], owner: str, wish: _Wish | None) -> None:
+    async def _ask(self, links: Iterable[Link], owner: str, wish: _Disturbance | None) -> None:
         asked = tuple(links)
         for link in asked:
             self._proxy(link)
         for link in asked:
             if wish is None:
-                self._wishes[link].pop(owner, None)
+                self._disturbances[link].pop(owner, None)
             else:
                 owned = tuple(replace(toxic, owner=owner) for toxic in wish.toxics)
-                self._wishes[link][owner] = replace(wish, toxics=owned)
+                self._disturbances[link][owner] = replace(wish, toxics=owned)
         await self._settle(asked)
 
     async def _settle(self, links: Iterable[Link]) -> None:
         """Apply the wanted state. All links are tried before the first error is raised."""
         settling = []
         for link in links:
-            wishes = self._wishes[link].values()
+            wishes = self._disturbances[link].values()
             proxy = self._proxies[link]
             proxy.want(
                 (toxic for wish in wishes for toxic in wish.toxics), enabled=not any(wish.refuse for wish in wishes)

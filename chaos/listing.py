@@ -1,4 +1,4 @@
-"""Lists all faults, and why some are not possible here. For this it plans a cluster without starting it."""
+"""Lists all faults for `penstock-chaos list`, and why some are impossible here. It plans a cluster but starts none."""
 
 import asyncio
 from dataclasses import replace

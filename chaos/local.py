@@ -1,10 +1,10 @@
-"""A new cluster for a run: penstockd processes on this machine, with proxies between all of them and their own disks.
+"""A new cluster for a chaos run: penstockd processes on this machine, with proxies between them and their own disks.
 
 Owns the run's folder `cluster/` and everything in it. Every connection goes through a proxy. There is one for each
 directed pair of nodes (`peer_override`), one for the client address that each node advertises, and one for each client
 host and node (by the host's address map). Kafka's clients have no such map: all of them use the links of one host,
-which the nodes advertise to them. Only observers connect directly, and nodes whose addresses are to change.
-Where nodes have machines (see `machines`), there are no proxies at all.
+which the nodes advertise to them. Only clients that observe the cluster, and nodes whose addresses are to change,
+connect directly. Where nodes have machines (see `machines`), there are no proxies at all.
 
 Invariant: `start` and `do` finish what they have begun even if they are cancelled, so `end` finds all nodes.
 """
@@ -51,7 +51,7 @@ class LocalOptions:
     direct: bool = False
     """Whether nodes reach each other at their own addresses. Then no fault of links between them has an effect."""
     machines: bool = False
-    """Whether each node has a machine of its own."""
+    """Whether each node has a simulated machine of its own: a network namespace."""
     racks: tuple[str, ...] = ()
     """The racks, which the nodes take in turn. Followers serve the consumers in their rack."""
     tier_location: str = ""
@@ -112,7 +112,7 @@ class LocalCluster:
         for node_id, node in self._plans.items():
             wrapper = (*self._machines.wrapper(node_id), *node.wrapper)
             self._plans[node_id] = replace(node, host=machines.name_of(node_id), wrapper=wrapper)
-        security = {"allow_insecure_listen": True}  # the network has nobody else, and no way out
+        security = {"allow_insecure_listen": True}  # the network is private and has no route out
         self._cluster.save_plan(replace(self._cluster.plan, nodes=tuple(self._plans.values()), security=security))
 
     def _upstreams(self) -> dict[Link, str]:

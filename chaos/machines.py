@@ -1,8 +1,8 @@
-"""A machine for each node: a network namespace with its own address and host name, on a bridge.
+"""Simulates a machine for each node of a chaos run: a network namespace with its own address and name, on a bridge.
 
-Behind a proxy that is cut, a kernel still answers. A namespace can simulate a real power loss: its link goes down
-first, so its connections are never closed. All this happens in the run's own namespaces, which have no route to the
-outside and end with the run. Outside of them (see `isolated`) nothing is ever changed. All calls block.
+When a proxy drops data, the kernel still answers TCP packets. A namespace can simulate a real power loss: its link goes
+down first, so its connections are never closed. All this happens in the run's own namespaces, which have no route to
+the outside and end with the run. Outside of them (see `isolated`) nothing is ever changed. All calls block.
 """
 
 import functools
@@ -66,7 +66,7 @@ def name_of(node_id: int) -> str:
 
 
 class Machines:
-    """The machines of one cluster. Owns a folder, with the file of their names and one for each namespace."""
+    """The machines of one cluster. Owns a folder with their hosts file and a file for each namespace."""
 
     def __init__(self, folder: Path, node_ids: Iterable[int]) -> None:
         self._folder = folder
@@ -95,7 +95,7 @@ class Machines:
             self.power_on(node_id)
 
     def power_on(self, node_id: int) -> None:
-        """Give the machine a kernel that knows no connection, and let its name have its address."""
+        """Give the machine a new network namespace without connections, and map its host name to its address."""
         if node_id in self._powered:
             return
         namespace, link = self._namespace(node_id), f"node{node_id}"

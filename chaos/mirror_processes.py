@@ -1,4 +1,4 @@
-"""The processes of `penstock mirror`: single commands, and `run` as a service that is started again when it ends.
+"""Runs `penstock mirror` for a chaos run: single commands, and `run` as a service that is restarted when it ends.
 
 Each has a process group and a log of its own, and ends with this program (`chaos.guard`).
 """
@@ -126,7 +126,7 @@ class MirrorService:
         return list(self._instances)
 
     def start(self) -> MirrorProcess:
-        """Start a process, also if there is one."""
+        """Start a process, even if one is running already."""
         self._instances.append(self._processes.start(self._arguments))
         return self._instances[-1]
 

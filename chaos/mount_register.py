@@ -1,4 +1,4 @@
-"""Records mounts in files, so that a later run can clean up after a program that was killed.
+"""Records the mounts of a chaos run in a file, so that a later run can clean up after a program that was killed.
 
 Each program has a file and holds a lock on it, which ends with the program. Only mounts that are in a file are removed,
 and only if its program has ended.

@@ -1,4 +1,4 @@
-"""Creates and mounts file systems: small tmpfs ones, and ext4 in image files, which can lose power.
+"""Creates and mounts the nodes' file systems for a chaos run: small tmpfs ones, and ext4 images that can lose power.
 
 Callers must keep track of what they mount (`chaos.mount_register`). All functions block, with time limits. They need
 root and the commands mount and umount; ext4 also needs mkfs.ext4 and loop devices.

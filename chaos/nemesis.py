@@ -1,4 +1,4 @@
-"""Injects the faults of a plan, heals them, and records both.
+"""The nemesis, as in Jepsen: it injects the faults of a plan, heals them, and records both in the run's history.
 
 Every injected fault is healed, even if another fault fails or the run is cancelled. A fault that is not possible here
 is recorded as `skipped`, and one that fails as `failed`, with the reason as `detail`. The other faults continue.

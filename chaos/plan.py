@@ -69,7 +69,7 @@ class Profile:
     """What a scenario requires of its plan."""
 
     weights: Mapping[str, float]
-    """How often each fault is drawn, by name, once all have come once. Without weights, the plan has no faults."""
+    """The weight of each fault, by name, for the draws after all have come once. Without any, there are no faults."""
     length_s: Range = (5.0, 20.0)
     lengths_s: Mapping[str, Range] = field(default_factory=dict)
     """Lengths that are specific to this profile, by the fault's name."""

@@ -1,4 +1,4 @@
-"""Finds the present controller, leaders and coordinators by asking the nodes directly, without proxies."""
+"""Finds the present controller, leaders and coordinators for the faults that target them. It bypasses the proxies."""
 
 import asyncio
 from collections import Counter

@@ -1,4 +1,4 @@
-"""Performs one run: starts a cluster and clients, injects and heals faults, reads everything, and writes a verdict.
+"""Performs a chaos run: starts a cluster and clients, injects and heals faults, reads all logs, writes a verdict.
 
 Owns the sequence of these steps and the run's folder: `run.json` (options and plan, enough to repeat the run),
 `history.jsonl`, `verdict.json`, `report.html`, `logs/`, and `cluster/` with the nodes' data. `cluster/` is deleted at
@@ -374,7 +374,7 @@ async def _until_healthy(testbed: Testbed, patience_s: float) -> str | None:
     problem: str | None = "no node was asked"
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(patience_s):
-            while (problem := await _problem(testbed)) is not None:  # noqa: ASYNC110  the cluster is asked, it does not tell
+            while (problem := await _problem(testbed)) is not None:  # noqa: ASYNC110  the cluster must be polled
                 await asyncio.sleep(_POLL_S)
     return problem
 

@@ -1,4 +1,4 @@
-"""The scenarios: their faults, load, machine and duration. `penstock-chaos list` shows them."""
+"""The chaos suite's scenarios: the faults, load, cluster and duration of each. `penstock-chaos list` shows them."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -64,11 +64,11 @@ class Scenario:
     direct: bool = False
     """Whether nodes reach each other without proxies."""
     machines: bool = False
-    """Whether each node has a machine of its own, which can go silent. Then clients have no proxies either."""
+    """Whether each node has its own network namespace, which can go silent. Then clients have no proxies either."""
     mirror: MirrorOptions | None = None
     """If this is set, there are two clusters of `nodes` each, and a mirror between them."""
     lasting: bool = False
-    """Whether clients must go on while each fault stays."""
+    """Whether clients must make progress while each fault is still active."""
 
     @property
     def clients(self) -> list[str]:
@@ -211,7 +211,7 @@ KAFKA_MEMBERS = Members(
         {"group.protocol": "consumer"},
     ),
 )
-"""Members with Kafka's clients. None is stalled beyond its session, as it might go on for a moment, with Kafka too."""
+"""Members with Kafka's clients. No stall outlasts a session: the member could then go on briefly, as with Kafka."""
 KAFKA_MOVERS = replace(
     KAFKA_MEMBERS,
     count=3,
@@ -265,14 +265,14 @@ _APART = ("change", "address", "machine", "queue", "lasting", "damage", "tier", 
 _EVERYTHING = [fault.name for group, faults in registry.GROUPS.items() if group not in _APART for fault in faults]
 
 PATIENCE_S = 120
-"""How long a program usually waits for the cluster. Where nothing is broken, no machine is too slow for this."""
+"""The usual timeout of an application. Without faults, it is long enough even on a slow machine."""
 _PATIENT = WorkloadOptions(
     senders=(Senders(delivery_timeout_ms=1_000 * PATIENCE_S),), appenders=Appenders(timeout_s=PATIENCE_S)
 )
 
 
 def _changing(rate: float) -> WorkloadOptions:
-    """Return a load of records of 5 KB, `rate` a second, whose producers have a program's patience; and a group."""
+    """Return a load of `rate` records of 5 KB a second, with a delivery timeout of PATIENCE_S, and one group."""
     patience_ms = 1_000 * PATIENCE_S
     senders = Senders(
         count=2, rate=rate / 2, sizes=(4_500, 5_500), delivery_timeout_ms=patience_ms, most_under_way=5_000
@@ -333,8 +333,8 @@ LASTING = WorkloadOptions(
     members=(_STEADY, replace(KAFKA_MEMBERS, count=2, at_first=2, static=0, every_s=None, paces_s=(0.3,))),
     workers=(Workers(processes=2, per_process=4, clients=("stub", KAFKA_WORKER), every_s=24 * HOUR_S),),
 ).only("senders", "members", "workers")
-"""Producers, a group and workers of both protocols. Nothing happens to them, so each has to make progress. No record
-of librdkafka times out: it would send the others again under a new producer epoch, as duplicates."""
+"""Producers, a group and workers of both protocols. None is disturbed, so each has to make progress. librdkafka's
+delivery timeout is long: after a timeout it would resend other records under a new producer epoch, as duplicates."""
 
 RACKS = ("rack-a", "rack-b", "rack-c")
 NEAREST = replace(
@@ -369,9 +369,9 @@ TIERS = WorkloadOptions(
     rereaders=Rereaders(count=2, topics=(ORDERS, TRANSFERS, TRIMMED), every_s=10.0, most_records=100),
     trimmers=Trimmers(count=1, retained=(), every_s=3.0),
 ).only("senders", "transactors", "readers", "ends", "rereaders", "trimmers")
-"""Records leave the disks as soon as they are saved, and consumers read them from the start again and again."""
+"""Tiered storage: records leave the disks once they are uploaded, and consumers keep rereading them from the start."""
 TIER_LIMITS = GROUP_LIMITS | {"tier_cache_bytes": 4 * 1024 * 1024, "tier_unsaved_ms": 20_000}
-"""The cache is so small that rereading needs the location."""
+"""The cache is so small that rereading has to fetch from remote storage."""
 _OF_TIERS = ("kill-backup", "fail-location", "hang-location")
 
 
@@ -413,7 +413,7 @@ MIRRORED = WorkloadOptions(
         Members(group="second", topics=(ORDERS, TRIMMED, COMPACTED), paces_s=(0.4,), most_records=(500,)),
     ),
 ).only("senders", "transactors", "trimmers", "members")
-"""Tombstones stay for longer than a run: a mirror that is further behind than that may refuse to promote (rule 68)."""
+"""Tombstones are kept for longer than a run, since a mirror that lags by more may refuse to promote (rule 68)."""
 
 
 def _of_mirrors(name: str, summary: str, options: MirrorOptions) -> Scenario:

@@ -1,7 +1,8 @@
 """Reads how many bytes have passed through this machine's open TCP connections, as the kernel counts them.
 
-Toxiproxy counts the bytes of a connection only when it ends, but nodes keep their connections for hours. On Linux any
-process can ask for each socket by netlink (sock_diag(7)). On other systems the answer is None.
+Toxiproxy counts the bytes of a connection only when it ends, but nodes keep their connections for hours, and network
+faults need the counts as evidence of their effect. On Linux any process can ask for each socket by netlink
+(sock_diag(7)). On other systems the answer is None.
 """
 
 import ipaddress

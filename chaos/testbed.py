@@ -1,4 +1,4 @@
-"""The environment of a run: a cluster with its links and disks, and how each client host connects to it.
+"""The environment of a chaos run: a cluster with its proxies (links) and disks, and how each client host connects.
 
 `local` creates everything below the run's folder and removes it again. `external` uses an existing cluster, which a
 cluster file describes, and leaves it as it was.

@@ -1,4 +1,7 @@
-"""The tier of a run: a folder that the nodes read, and the service `penstock backup create --every` that writes it."""
+"""Tiered storage in a chaos run: a folder as the remote store ("location"), and the backup service that fills it.
+
+The service is `penstock backup create --every`. The nodes only read the folder.
+"""
 
 import itertools
 from collections.abc import Sequence
@@ -9,7 +12,7 @@ from penstock.chaos.mirror_processes import MirrorProcess
 from penstock.client import Admin, PenstockError
 
 TIER = "tier"
-"""The folder of a run that has the location."""
+"""The subfolder of a run that contains the location."""
 SERVICE_OPTIONS = ("--every", "2s", "--keep", "1")
 
 
@@ -43,7 +46,7 @@ class Tier:
         self._started.append(MirrorProcess([*PENSTOCK, *arguments], next(self._logs)))
 
     def link_to(self, target: Path) -> None:
-        """Let the location lead to `target`."""
+        """Point the location's symbolic link at `target`."""
         link = self.location.with_name("next")
         link.symlink_to(target)
         link.replace(self.location)
@@ -52,7 +55,7 @@ class Tier:
         """Return why reading these topics from offset 0 would not prove that their tiers work."""
         ended = [one for one in self._started if one.code is not None and not one.was_killed]
         found = [f"the backup service has ended by itself: see {one.log.name}" for one in ended]
-        held = self.objects.glob("backups/*.held")  # only an unclean election is a cause for one, and no run has any
+        held = self.objects.glob("backups/*.held")  # only unclean elections cause these, and no run has any
         found += [f"the backup service has found that a log has lost records: see {one.name}" for one in held]
         try:
             async with Admin(self._bootstrap) as admin:

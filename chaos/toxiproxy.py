@@ -25,7 +25,7 @@ VERSION = "2.12.0"
 BINARY = "toxiproxy-server"
 START_PATIENCE_S = 60.0
 START_ATTEMPTS = 3
-"""The number of attempts to start. One may not do, since another process may take the free port first."""
+"""How often starting is tried. An attempt fails if another process takes the free port first."""
 END_PATIENCE_S = 10.0
 _ANSWER_S = 1.0
 """Timeout of a request during the start: another process may listen on the port and not answer."""

@@ -1,6 +1,6 @@
-"""Computes a link's traffic from Toxiproxy's counters (ended connections) and the kernel's (open ones).
+"""Computes the traffic through a link's proxy from Toxiproxy's counters (ended connections) and the kernel's (open).
 
-Not exact to the byte: a connection that ends at this moment may be missing, and Toxiproxy does not count data sent to a
+The sum is not exact: a connection that ends at this moment may be missing, and Toxiproxy does not count data sent to a
 peer that has failed.
 """
 

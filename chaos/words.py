@@ -1,6 +1,7 @@
-"""Texts about the results of a run, shared by the terminal, the JUnit file and the HTML report.
+"""Formats the results of a chaos run as text, for the terminal, the JUnit file and the HTML report.
 
-Pure. The input is the parsed verdict.json and run.json of a run's folder. Missing values are shown as unknown.
+Pure. The input is the parsed verdict.json and run.json of a run's folder. Missing values are shown as unknown. An "aim"
+is an availability target, and a fault has "hit" if it had an effect.
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,4 +1,4 @@
-"""Faults of addresses: nodes are killed, and come back where the others do not expect them.
+"""Faults that kill nodes and start them again at new peer addresses, which the running nodes do not know.
 
 Nodes that keep running keep the addresses that they read at their start. Clients reach the nodes as before.
 """

@@ -21,7 +21,7 @@ FOUND, REPAIRED = "repairing them", "repaired the damage"
 
 
 class BadBlocks:
-    """Damages blocks on all nodes. It begins only when all stores are intact, and the nodes must repair it alone."""
+    """Damages blocks on all nodes, which must repair them by themselves. It begins only when all stores are intact."""
 
     name: ClassVar[str] = "bad-blocks"
     summary: ClassVar[str] = "damage segments of all running nodes; mostly kill some or cut their power in the repairs"
@@ -31,7 +31,7 @@ class BadBlocks:
         return missing_here(site, lambda _: None if len(site.cluster.node_ids) == REPLICAS else "it needs three nodes")
 
     def draw(self, rng: random.Random, shape: Shape) -> Params:
-        """As Fault. The crash takes its node from the same parameters."""
+        """As Fault. The same parameters choose the node that crashes."""
         return {**draw_one(rng, shape), "seed": rng.getrandbits(32), "crash": rng.choice([None, *CRASHES])}
 
     async def inject(self, site: Site, params: Params) -> Injected:
@@ -75,7 +75,7 @@ class _Damaged:
 
 
 async def _until_whole(site: Site) -> str:
-    """Have all stores checked until no damage is left and all are healthy. Return why that did not happen, or ""."""
+    """Ask the nodes to check their stores until all are intact and healthy. Return why that failed, or ""."""
     nodes, until_s = site.cluster.node_ids, time.monotonic() + WHOLE_TIMEOUT_S
     while True:
         is_last = time.monotonic() > until_s  # so a check that is merely slow is no failure

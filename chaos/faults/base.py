@@ -1,4 +1,4 @@
-"""Defines faults. A fault is drawn from a seed (pure), injected, and healed. Then it says whether it had an effect."""
+"""The interface of all faults. A fault is drawn from a seed, injected and healed, and then says if it had an effect."""
 
 import asyncio
 import random
@@ -22,7 +22,7 @@ Params = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """What faults are drawn from. It has only names, so a plan depends only on the seed and the shape."""
+    """The names of the nodes and hosts from which faults are drawn. A plan depends only on these and the seed."""
 
     nodes: tuple[int, ...]
     voters: tuple[int, ...]
@@ -65,7 +65,7 @@ class MirrorSite:
     """Two clusters, and the mirror between them."""
 
     clusters: Mapping[str, Site]
-    """The clusters by name. Only the mirror uses the links that the nodes advertise."""
+    """The clusters by name. Only the mirror connects through the proxies that the nodes advertise."""
     service: "MirrorService"
     lost: set[str] = field(default_factory=set)
     """Clusters whose nodes no fault may start again."""

@@ -1,7 +1,7 @@
 """Faults that make an operator's changes to a running cluster, and kill the controller in the middle of each.
 
 Clients should notice none of it: they may wait for a new leader, but get no error. Each change is complete, and the
-cluster healthy, before the next one begins. Afterwards the same nodes vote, and all nodes may have partitions.
+cluster healthy, before the next one begins. Afterwards the voters are the same as before, and no node is left drained.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ class Desk:
         return found[-1]
 
     async def move(self, replicas: Mapping[TopicPartition, Sequence[int]]) -> str:
-        """Begin moves. Return how many."""
+        """Start these reassignments. Return a text with their number."""
         refused = [one.error for one in await self.admin.reassign_partitions(replicas) if one.error is not None]
         if refused:
             raise FaultError(f"{len(refused)} of {len(replicas)} partitions are not moved: {refused[0]}")
@@ -102,7 +102,7 @@ class _Begun:
         self._change, self._desk, self._moving = change, desk, moving
 
     async def heal(self) -> Hit:
-        """Start the node, and wait until the change is complete and the cluster whole."""
+        """Start the node, and wait until the change is complete and the cluster is healthy."""
         cluster = self._desk.site.cluster
         await start_missing(cluster, self.effect.nodes)
         async with Admin(cluster.bootstrap, timeout_ms=TIMEOUT_MS) as admin:

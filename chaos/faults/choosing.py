@@ -1,4 +1,4 @@
-"""Chooses the nodes for faults of processes: by role, at the moment of the injection, or in the order that was drawn.
+"""Chooses the nodes that a fault hits: by their role at the injection, or in the random order in `params["order"]`.
 
 Each function returns at least one running node, and the reason for the choice. Raises FaultError if none is running.
 """

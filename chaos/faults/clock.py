@@ -44,7 +44,7 @@ class _ClockFault(ABC):
 
 
 def _draw_skew(rng: random.Random) -> float:
-    """Draw a skew, positive or negative. All magnitudes are equally likely."""
+    """Draw a skew, positive or negative. All orders of magnitude are equally likely."""
     most = rng.choice((-BEHIND_MAX_S, AHEAD_MAX_S))
     size: float = LEAST_S * (abs(most) / LEAST_S) ** rng.random()
     return round(size if most > 0 else -size, 3)

@@ -1,4 +1,4 @@
-"""Faults of disks: full, failing and slow ones. `power` and `disk_loss` have the others."""
+"""Faults that fill a disk, or make its syncs fail or slow. Other disk faults are in `power` and `disk_loss`."""
 
 import asyncio
 import random

@@ -1,6 +1,7 @@
-"""Common parts of the link faults: disturbing links, measuring their traffic, healing, and the evidence.
+"""Common parts of the network faults: they disturb links, measure their traffic, heal them, and report the effect.
 
-Each injection is a separate owner for `Links`, so that overlapping faults do not undo each other.
+A link is a Toxiproxy proxy from a node or client host to a node. A fault cuts it, or "strains" it with toxics such as
+latency. Each injection is a separate owner for `Links`, so that overlapping faults do not undo each other.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Decides from traffic counters whether a disturbance of links had an effect. Pure."""
+"""Decides from the traffic counters of the proxies (links) whether a network fault had an effect. Pure."""
 
 from collections.abc import Mapping
 from typing import TypeAlias

@@ -1,4 +1,4 @@
-"""Faults of consumer groups: of their coordinators, and constant rebalances. They need a workload with groups."""
+"""Faults of consumer groups: a killed or frozen coordinator, and constant rebalances. The workload must have groups."""
 
 import asyncio
 import random

@@ -1,4 +1,4 @@
-"""Faults that leave one node half alive, for the scenario `lasting`."""
+"""Faults that leave one node partly working. The scenario `lasting` keeps each for long, and clients must go on."""
 
 import asyncio
 import random
@@ -39,7 +39,7 @@ class CutSomeLinks(CutFault):
 
 
 class Relapsing:
-    """A fault of one process that comes again and again."""
+    """Freezes or kills one node again and again, and lets it run in between."""
 
     name: ClassVar[str] = "relapsing"
     summary: ClassVar[str] = "one node is frozen most of the time, or is killed every few seconds"

@@ -1,4 +1,4 @@
-"""Faults that cut links. Those that slow or break connections are in `strained`."""
+"""Network faults that cut links, the proxied connections to a node. `strained` has those that slow or reset them."""
 
 import asyncio
 import random
@@ -109,7 +109,7 @@ class Halves(CutFault):
 
 
 class Ring(CutFault):
-    """Every node reaches another majority."""
+    """Each node reaches a different majority of the voters."""
 
     name = "ring"
     summary = "every node reaches a different majority; with three nodes, two do not reach each other"

@@ -99,7 +99,7 @@ class _Moved:
         )
 
 
-class _Led(_Moved):
+class _LeadersMoved(_Moved):
     """Leaderships that are moving."""
 
     _what = "leaderships"
@@ -158,7 +158,7 @@ class LeaderTransfer(_DrawsShare):
             for placement in placements
         ]
         moving = await reassign_some(site, asked)
-        return _Led(site, f"give {len(moving)} partitions another preferred leader", moving)
+        return _LeadersMoved(site, f"give {len(moving)} partitions another preferred leader", moving)
 
 
 class DrainNode:
@@ -206,10 +206,10 @@ class Decommission:
             raise
         detail = f"drain node {node_id} of {count} replicas and stop it"
         effect = Effect(detail, (node_id,), await goes_on(site.cluster, [node_id]))
-        return _Away(site, effect, gone=not await site.cluster.is_running(node_id))
+        return _StoppedNode(site, effect, gone=not await site.cluster.is_running(node_id))
 
 
-class _Away:
+class _StoppedNode:
     """A node without replicas that is stopped."""
 
     def __init__(self, site: Site, effect: Effect, *, gone: bool) -> None:

@@ -1,4 +1,7 @@
-"""Faults of a run with two clusters: of the mirror's process, of its links to either cluster, and of their nodes."""
+"""Faults of a run with two clusters: of the mirror's process, of its links to either cluster, and of their nodes.
+
+The mirror is `penstock mirror run`, which copies topics from the source cluster to the target, like MirrorMaker.
+"""
 
 import random
 import signal
@@ -64,12 +67,12 @@ class _ProcessFault:
         return Undone(Effect(self.summary), self.begin(_mirror_of(site).service))
 
     def begin(self, service: MirrorService) -> Callable[[], Hit]:
-        """Do it, and return the function that heals it."""
+        """Inject the fault, and return the function that heals it."""
         raise NotImplementedError
 
 
 class KillMirror(_ProcessFault):
-    """The next process knows only what the target has stored."""
+    """Kills the mirror. Its next process knows only what the target has stored."""
 
     name = "kill-mirror"
     summary = "kill -9 the mirror; start it again"
@@ -88,7 +91,7 @@ class KillMirror(_ProcessFault):
 
 
 class PauseMirror(_ProcessFault):
-    """The mirror wakes up with old answers, and with requests that are late."""
+    """Freezes the mirror, which then continues with outdated answers and late requests."""
 
     name = "pause-mirror"
     summary = "freeze (SIGSTOP) the mirror"
@@ -201,7 +204,7 @@ class _Slowed(_LinkFault):
 
 
 class _NodeFault(_ClusterFault):
-    """A fault of a run with one cluster, in one of the two."""
+    """Injects an ordinary fault of nodes into one of the two clusters."""
 
     fault: ClassVar[Fault]
 
@@ -279,14 +282,14 @@ class SlowTarget(_Slowed):
 
 
 class KillSourceLeader(_NodeFault):
-    """The source's logs go on in new leader epochs."""
+    """Kills a leader of the source, whose logs then continue in new leader epochs."""
 
     name, cluster, fault = "kill-source-leader", SOURCE, process.KillLeader()
     summary = "kill -9 the node that leads most partitions of the source; start it again"
 
 
 class KillTargetLeader(_NodeFault):
-    """Batches that were not committed are lost."""
+    """Kills a leader of the target, so batches that were not committed are lost."""
 
     name, cluster, fault = "kill-target-leader", TARGET, process.KillLeader()
     summary = "kill -9 the node that leads most partitions of the target; start it again"
@@ -300,7 +303,7 @@ class KillSource(_NodeFault):
 
 
 class KillTarget(_NodeFault):
-    """Of the mirror's state, only what is on the target's disks is left."""
+    """Kills all nodes of the target, so the mirror's state survives only on their disks."""
 
     name, cluster, fault = "kill-target", TARGET, process.KillAll()
     summary = "kill -9 all nodes of the target at once; start them again"

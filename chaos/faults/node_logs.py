@@ -1,4 +1,4 @@
-"""Searches what a node has logged since a given moment."""
+"""Searches a node's log file from a given moment on. Faults use this as evidence that they had an effect."""
 
 from collections.abc import Collection
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Power failures: the disk stops, the process ends, and everything that was not synced is lost.
+"""Faults that simulate power failures: the disk stops, the process ends, and everything that was not synced is lost.
 
 First all disks lose power at the same moment, then the processes are killed. What a node acknowledged in between was
 synced before. Healing mounts the disks as they are then, and starts the nodes.
@@ -50,7 +50,7 @@ class _PowerLoss(ABC):
         disks, were_there = disks_of(site), await running(site.cluster, nodes)
         effect = Effect(f"power of {named(nodes)} lost: {why}", tuple(nodes), await goes_on(site.cluster, nodes))
         seen = await blocking(_files, disks, nodes)
-        dark = _Dark(site, effect, were_there, seen)
+        dark = _PoweredOff(site, effect, were_there, seen)
         try:
             await blocking(disks.power_loss, nodes)
             await do_all(site.cluster, Action.KILL, were_there)
@@ -60,7 +60,7 @@ class _PowerLoss(ABC):
         return dark
 
 
-class _Dark:
+class _PoweredOff:
     """Nodes without power."""
 
     def __init__(self, site: Site, effect: Effect, were_there: list[int], seen: Files) -> None:
@@ -75,7 +75,7 @@ class _Dark:
         nodes = self.effect.nodes
         dark = [node_id for node_id in nodes if self._disks.is_dark(node_id)]
         for node_id in dark:
-            await self._light(node_id)
+            await self._restore_power(node_id)
         found = await blocking(_files, self._disks, dark)
         other = sum(found.get(path) != facts for path, facts in self._seen.items())
         segments = sum(path.parent.name == "segments" for path in self._seen)
@@ -86,7 +86,7 @@ class _Dark:
         )
         return Hit(bool(dark and self._were_there), evidence)
 
-    async def _light(self, node_id: int) -> None:
+    async def _restore_power(self, node_id: int) -> None:
         await while_down(self._site, node_id, lambda: blocking(self._disks.power_back, node_id, BACK_TIMEOUT_S))
 
 

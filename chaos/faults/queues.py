@@ -1,4 +1,4 @@
-"""Faults of the coordinators of queues. They need a workload with queues."""
+"""Faults that kill or freeze the coordinator of a queue (Kafka's share group). They need a workload with queues."""
 
 import random
 
@@ -47,7 +47,7 @@ class KillQueueCoordinator(EndFault):
 
 
 class PauseQueueCoordinator(PauseFault):
-    """A frozen coordinator, which wakes up with waiting calls and leases that another has ended."""
+    """A frozen coordinator, which resumes with pending calls, and with leases that its successor has ended."""
 
     name = "pause-queue-node"
     summary = "freeze (SIGSTOP) the coordinator of a queue for longer than its session timeout"

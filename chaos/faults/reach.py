@@ -1,4 +1,4 @@
-"""Computes which nodes reach each other when some links are cut, and whether a majority is left. Pure.
+"""Computes which nodes reach each other when a fault cuts some links, and whether a majority is left. Pure.
 
 Two nodes reach each other if neither link between them is cut, since consensus and replication need answers. Topics
 have replication factor 3 and min_insync_replicas 2. Without one node every partition still has 2 replicas; without two
@@ -20,7 +20,7 @@ class Reach:
     majority: bool
     """Whether nodes that reach each other are a majority of voters and have min_insync replicas of each partition."""
     cut_hosts: tuple[str, ...]
-    """Client hosts that do not reach every node of the possible majorities; without a majority: every node."""
+    """Client hosts that are cut from a node of a possible majority. Without a majority, any running node counts."""
 
 
 def reach(voters: Collection[int], running: Collection[int], links: Iterable[Link], cut: Collection[Link]) -> Reach:
@@ -33,7 +33,7 @@ def reach(voters: Collection[int], running: Collection[int], links: Iterable[Lin
 
 
 def _majorities(voters: Collection[int], running: set[int], cut: Collection[Link]) -> set[int]:
-    """Return the nodes of all sets that still work: all nodes, or all but one, whichever that is."""
+    """Return the nodes that belong to a working majority. That consists of all running nodes, or all but one."""
     down = set(voters) - running
     if majority_without(voters, down) and _see_each_other(running, cut):
         return running

@@ -1,4 +1,4 @@
-"""Asks the controller to move replicas, as nodes do (docs/adr/0011-reassignment.md), and drains nodes.
+"""Helpers of the faults that move replicas: they call the controller as nodes do (docs/adr/0011-reassignment.md).
 
 A request whose answer was lost is repeated: asking for the same target twice is one reassignment.
 """
@@ -190,7 +190,7 @@ async def _accepted(
 
 
 def _for_controller(cluster: ClusterDescription) -> tuple[tuple[str, bytes], ...]:
-    """Return the metadata that says whom a call is for. A cluster without a UUID needs none."""
+    """Return the gRPC metadata that addresses a call to the controller. A cluster without a UUID needs none."""
     if not cluster.cluster_uuid:
         return ()
     addressee = raft_pb2.Addressee(

@@ -1,4 +1,4 @@
-"""The table of all faults, by group."""
+"""The table of all faults that the chaos suite can inject, by group and by name."""
 
 from collections.abc import Mapping
 

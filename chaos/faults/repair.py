@@ -14,7 +14,7 @@ from penstock.chaos.faults.targets import draw_order, needs
 from penstock.chaos.mounts import MountError
 
 ATTEMPTS = 5
-"""The number of attempts. One may not do, since another fault may start the node at the same time."""
+"""How often `while_down` tries its work. An attempt fails if another fault starts the node at the same time."""
 NOT_OURS = "the nodes' disks and processes are not this program's"
 CHOICES: Mapping[str, Callable[[Site, Params], Awaitable[Chosen]]] = {
     "leader": choosing.leader,

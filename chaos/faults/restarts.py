@@ -104,7 +104,7 @@ class RollingRestart:
 
 
 class KillInTurn(RollingRestart):
-    """Kills all nodes one by one, so each leads again with only what its disk has."""
+    """Kills and starts all nodes one by one, so each becomes a leader again with only the data on its disk."""
 
     name = "kill-in-turn"
     summary = "kill -9 and start each node in turn, waiting until the cluster is healthy before the next"

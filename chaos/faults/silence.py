@@ -92,7 +92,7 @@ class LostMachine(SilentMachine):
 
 
 class ReplacedMachine(LostMachine):
-    """A step of a rolling update of pods."""
+    """A node stops gracefully and comes back at another address, as in a rolling update of pods."""
 
     name: ClassVar[str] = "replaced-machine"
     summary: ClassVar[str] = "stop a node in good order; its address goes silent; back under its name at another one"

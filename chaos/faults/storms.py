@@ -58,7 +58,7 @@ class RebalanceStormMembers:
         await asyncio.gather(*(channel.close() for channel in self._channels.values()))
 
     def hit(self) -> Hit:
-        """Return the effect of the storm."""
+        """Return whether the storm raised the group's generation, with the evidence."""
         rise = self._generations[-1] - self._generations[0] if self._generations else 0
         return Hit(rise > 0, f"{self._joined} joined, {self._left} left; the generation rose by {rise}")
 

@@ -1,4 +1,4 @@
-"""Faults that slow links down, or break connections repeatedly. New connections are still possible."""
+"""Network faults that slow links down or break their connections, with Toxiproxy's toxics. New ones can be opened."""
 
 import random
 from typing import ClassVar

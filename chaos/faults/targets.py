@@ -21,7 +21,7 @@ def majority_without(voters: Collection[int], away: Collection[int]) -> bool:
 
 
 def draw_order(rng: random.Random, shape: Shape) -> Params:
-    """Draw an order of nodes. The first one is taken if a role is not known."""
+    """Draw a random order of the nodes. A fault takes the first one if it cannot find the node with a role."""
     return {"order": rng.sample(shape.nodes, len(shape.nodes))}
 
 
@@ -48,7 +48,7 @@ async def running_in_order(site: Site, params: Params) -> list[int]:
 
 
 async def do_all(cluster: Cluster, action: Action, node_ids: Iterable[int]) -> None:
-    """Stop or freeze all nodes at once. When all is done, raises the first ClusterError, if there was one.
+    """Perform the action on all these nodes at once. When all are done, raises the first ClusterError, if any.
 
     It is no error if an overlapping fault has ended a node meanwhile.
     """
@@ -94,7 +94,7 @@ async def _all_of(works: Iterable[Awaitable[None]]) -> None:
 
 
 async def goes_on(cluster: Cluster, hit: Collection[int]) -> bool:
-    """As `majority_without`, but also counts voters that are already down."""
+    """Whether the cluster keeps working without the nodes in `hit` and the voters that are already down."""
     there = await running(cluster, cluster.voters)
     return majority_without(cluster.voters, {*hit, *set(cluster.voters).difference(there)})
 

@@ -1,4 +1,4 @@
-"""Faults of a run with tiered topics: of the backup service, and of the location."""
+"""Faults of tiered storage: of the backup service that uploads records, and of the "location", the remote store."""
 
 import contextlib
 import fcntl
@@ -60,7 +60,7 @@ class KillBackup(_TierFault):
 
 
 class FailLocation(_TierFault):
-    """The location is a link to itself, so each access fails at once."""
+    """The location becomes a symbolic link to itself, so each access fails at once."""
 
     name = "fail-location"
     summary = "each access to the tier's location fails"
@@ -78,7 +78,7 @@ class FailLocation(_TierFault):
 
 
 class HangLocation(_TierFault):
-    """The runner holds a lease on each object, so opening one waits. Linux ends that wait after 45 s."""
+    """This process takes a file lease (F_SETLEASE) on each object, so opening one blocks, on Linux for 45 s."""
 
     name = "hang-location"
     summary = "reads from the tier's location hang"

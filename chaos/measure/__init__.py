@@ -1,4 +1,4 @@
-"""Measures a run: the share of acknowledged writes, time series, and availability and recovery for each fault.
+"""Measures a chaos run: the share of acknowledged writes, time series, and availability and recovery for each fault.
 
 Pure: it computes numbers from the entries of a history. `chaos.checker` checks correctness. Each module defines its
 numbers.
@@ -70,10 +70,10 @@ class Measures:
     queues: tuple[dict[str, Any], ...] = ()
     """The measurements of each queue. See `jobs`."""
     health: dict[str, int] = field(default_factory=dict)
-    """How many answers of nodes said `healthy`, and how many had each reason of a problem."""
+    """How many health reports said `healthy`, and how many named each kind of problem."""
 
     def to_json(self) -> dict[str, Any]:
-        """Return everything except the aims, which the verdict has separately."""
+        """Return everything except the availability targets (`aims`), which the verdict has separately."""
         return {
             "duration_s": self.duration_s,
             "load": list(self.load),

@@ -1,6 +1,7 @@
-"""The aims for availability that a run should reach besides being valid, and whether it reached them. Pure.
+"""The availability targets ("aims") that a chaos run should reach besides being valid, and whether it did. Pure.
 
-Validity alone is not enough: a cluster that acknowledges nothing would always be valid.
+Validity alone is not enough: a cluster that acknowledges nothing would always be valid. Only "judged" operations count:
+those that should have succeeded despite the faults (see `judged`).
 """
 
 from collections.abc import Iterable

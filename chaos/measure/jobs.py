@@ -1,4 +1,7 @@
-"""Measures queues: which workers took jobs, the results of their settlements, and how long no job was done."""
+"""Measures the queues (Kafka's share groups) of a chaos run: deliveries, acknowledgements, and the longest stall.
+
+A job is a record, a "settlement" is its acknowledgement, and an "upset" kills, freezes or stops a worker process.
+"""
 
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
@@ -26,14 +29,14 @@ class _Queue:
 
 
 class Jobs:
-    """Gathers the lines of FUNCTIONS."""
+    """Collects the lines of the history whose `f` is in FUNCTIONS."""
 
     def __init__(self) -> None:
         self._queues: dict[str, _Queue] = {}
         self._settling: dict[int, tuple[_Queue, list[str]]] = {}
 
     def feed(self, entry: Entry) -> None:
-        """Take a line."""
+        """Add a line of the history."""
         f = entry["f"]
         if f == "queue":
             self._queues[entry["queue"]] = _Queue(entry)

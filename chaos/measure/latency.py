@@ -1,4 +1,4 @@
-"""How long producers wait, before the first fault and during faults. Pure."""
+"""Measures the producers' latency in a chaos run, before the first fault and during faults. Pure."""
 
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
@@ -32,7 +32,7 @@ class Latency:
     """Like `during`, without the first GRACE_S of each fault, in which clients may wait for new leaders."""
 
     def to_json(self) -> dict[str, Any]:
-        """Return all."""
+        """Return the fields."""
         return asdict(self)
 
 

@@ -81,7 +81,7 @@ def series_of(writes: Writes, reads: Reads, duration_s: float) -> Series:
 
 
 def percentile(ordered: list[float], percent: int) -> float:
-    """Return the nearest-rank percentile of sorted numbers, at least one."""
+    """Return the nearest-rank percentile of a sorted list, which must not be empty."""
     return ordered[max(0, -(-len(ordered) * percent // 100) - 1)]
 
 

@@ -1,4 +1,4 @@
-"""The faults of a history: when each was active, and which ones overlap. Pure."""
+"""Reads from the history of a chaos run when each fault was active, and which faults overlap. Pure."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field

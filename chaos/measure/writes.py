@@ -22,7 +22,7 @@ REFUSALS: dict[str, frozenset[str]] = {
     "PRODUCER_FENCED": frozenset({"transaction"}),  # another instance had taken over, as it should
     "ClientClosedError": frozenset({"send"}),  # its producer was closed on purpose before it was sent
 }
-"""Errors that a healthy cluster returns too, and the functions for which this is true, by reason."""
+"""Errors that a healthy cluster returns too, each with the kinds of write (`f`) for which it does."""
 REFUSALS_AFTER_DELETION = frozenset({"UNKNOWN_TOPIC", "UNKNOWN_PARTITION"})
 """Errors that are correct once the deletion of the topic has begun, until it is created again."""
 
@@ -88,7 +88,7 @@ class _Open:
 
 @dataclass(slots=True)
 class Writes:
-    """The columns. `f` and `host` are indices of WRITES and `hosts`. `completed` is NaN without a completion."""
+    """A table of writes. `f` and `host` are indices of WRITES and `hosts`. `completed` is NaN without a completion."""
 
     f: "array[int]" = field(default_factory=lambda: array("B"))
     host: "array[int]" = field(default_factory=lambda: array("H"))

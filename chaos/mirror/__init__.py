@@ -1,6 +1,7 @@
 """Scenarios with two clusters, between which `penstock mirror` runs as a program. Nothing here imports its code.
 
-`steps` has the sequence of a run, `clients` and `reading` its load and observations, `commands` the program's
+The mirror copies topics from a source cluster to a target, like MirrorMaker. A promotion makes the target's copies
+writable. `steps` has the sequence of a run, `clients` and `reading` its load and observations, `commands` the program's
 arguments, and `checker` the anomalies. The faults are in penstock.chaos.faults.mirror, and the program's processes in
 penstock.chaos.mirror_processes.
 
@@ -12,7 +13,7 @@ and transactors write the same entries as with one cluster. These writes are add
 | `probe` | as `send`: an attempt to write to the target before it is promoted | offset |
 | `move_group` | group: one call of the command. `fail` here and below: it has refused; `info`: it was killed | |
 | `promote` | force | stated: [{topic, partition, end, source_end, complete_s}, …]: what it has printed. The last |
-| | | three may be null. complete_s: it has all that the source had acknowledged so long before |
+| | | three may be null. complete_s: the copy has all records acknowledged that many seconds earlier |
 
 And these lines, of type `ok` with `began` for reads, else `info`:
 

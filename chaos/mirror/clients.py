@@ -1,4 +1,4 @@
-"""The clients that only a run with two clusters has: members of groups that move, a trimmer, and a prober."""
+"""The clients that only a chaos run with a mirror has: group members that move to the target, a trimmer, a prober."""
 
 import asyncio
 import contextlib
@@ -30,11 +30,11 @@ class Clients:
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self, processes: Iterable[Process]) -> None:
-        """Start these, too."""
+        """Start more clients."""
         self._tasks += [asyncio.create_task(process.run(), name=process.label) for process in processes]
 
     async def stop(self, patience_s: float) -> None:
-        """Let them end, and cancel those that take longer. Raises WorkloadError if one has failed."""
+        """Tell the clients to stop, and cancel them after `patience_s`. Raises WorkloadError if one has failed."""
         self.common.stopping.set()
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=patience_s)
@@ -46,7 +46,7 @@ class Clients:
             raise WorkloadError(self.common.faults[0])
 
     async def cancel(self) -> None:
-        """End them at once."""
+        """Cancel all clients at once."""
         self.common.stopping.set()
         for task in self._tasks:
             task.cancel()
@@ -56,7 +56,7 @@ class Clients:
 class SoleMember(Process):
     """The only member of a group in one cluster. It commits each poll, and now and then leaves and comes back.
 
-    Since there is no other, it may never get a record below one of its acknowledged commits.
+    Since the group has no other member, it must never get a record below one of its acknowledged commits.
     """
 
     def __init__(self, common: Common, host: str, access: Access, options: Members, values: set[int]) -> None:
@@ -118,7 +118,7 @@ class SoleMember(Process):
 
 
 class CopiedTrimmer(Process):
-    """Trims partitions of the source, but only records that the target has: so the mirror has no cause to stop."""
+    """Deletes old records at the source, but only those that the target has, so the mirror has no reason to stop."""
 
     def __init__(self, common: Common, source: Access, target: Access) -> None:
         super().__init__(common, SOURCE, "trim", 1, source)
@@ -193,5 +193,5 @@ class Prober(Process):
 
 
 def admin_of(access: Access) -> Admin:
-    """Return a client that uses the links of its host, and not those of the mirror."""
+    """Return an Admin that connects through the proxies of its host, and not through those of the mirror."""
     return Admin(access.bootstrap, timeout_ms=TIMEOUT_MS, address_map=access.address_map)

@@ -1,4 +1,4 @@
-"""The command lines of `penstock mirror`, and what the runner reads of their output. Pure."""
+"""The command lines with which a chaos run calls `penstock mirror`, and the parsing of their output. Pure."""
 
 import json
 from dataclasses import dataclass
@@ -21,22 +21,22 @@ class MirrorCommands:
     options: MirrorOptions
 
     def run(self) -> list[str]:
-        """Copy all topics."""
+        """Return the arguments that copy all topics from the source to the target."""
         return ["run", "--from", self.source, "--bootstrap-server", self.target]
 
     def move_group(self, group: str) -> list[str]:
-        """Move a group."""
+        """Return the arguments that move a consumer group to the target."""
         return ["move-group", group, "--from", self.source, "--bootstrap-server", self.target]
 
     def promote(self, topics: list[str]) -> list[str]:
-        """Promote the topics; by force if the source is lost."""
+        """Return the arguments that make the topics writable at the target, by force if the source is lost."""
         in_order = ["--from", self.source, "--quiet-time", f"{self.options.quiet_s:g}"]
         how = ["--force", "--yes"] if self.options.loses_source else in_order
         return ["promote", *topics, *how, "--bootstrap-server", self.target, "--format", "json"]
 
 
 def stated_ends(output: str) -> list[dict[str, Any]]:
-    """Return the field `stated` of the history for the output of `promote`. Raises WorkloadError."""
+    """Parse the end offsets that `promote` printed into the history's field `stated`. Raises WorkloadError."""
     try:
         document = json.loads(output)
         if document.get("forced"):

@@ -1,4 +1,4 @@
-"""What the runner sees of the clusters: the target's ends and mirrored topics, and in the end all logs."""
+"""Observers of a chaos run with a mirror: one records the copy's progress, and one reads all logs at the end."""
 
 import asyncio
 import contextlib
@@ -55,7 +55,7 @@ class TargetWatcher(Process):
         self.total_end = sum(end for *_, end in ends)
 
     async def until_promoting(self) -> None:
-        """Return when a promotion has taken a topic."""
+        """Wait until the promotion of a topic, which will make it writable at the target, has begun."""
         while True:
             async with self._channel() as channel:
                 while (topics := await self._mirrored(channel)) is not None:

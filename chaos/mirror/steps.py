@@ -1,9 +1,9 @@
-"""The sequence of a run with two clusters, as an operator would go through it, but while faults happen.
+"""The sequence of a chaos run with a mirror between two clusters: an operator's migration, while faults happen.
 
-The source is written to, and the mirror starts behind it. A topic gets more partitions. Then either the groups move
-one by one, the producers stop and the topics are promoted, or the source is lost and they are promoted by force. All
-clients go on at the target. A command that fails is repeated. In the end the faults are healed, and both clusters are
-read. A lost source is started again only for that, when no mirror runs any more.
+Clients write to the source, and the mirror starts with a backlog. A topic gets more partitions. Then either the groups
+move one by one, the producers stop and the topics are promoted (made writable at the target), or the source is lost and
+they are promoted by force. All clients go on at the target. A command that fails is repeated. In the end the faults are
+healed, and both clusters are read. A lost source is started again only for that, when no mirror runs any more.
 
 Owns the clients and the processes of the program: none is left when `perform` ends.
 """
@@ -45,19 +45,19 @@ GROWS_AT, GROUPS_MOVE_AT, PRODUCERS_MOVE_AT = 0.2, 0.4, 0.65
 """When these steps begin at the earliest, as shares of the plan of faults."""
 MORE_PARTITIONS = 2
 FAILING_S = (0.0, 1.5)
-"""How long the mirror hears nothing of a source before that is lost: one of these."""
+"""How long the mirror's links to the source are cut before the source is killed. One of these is drawn."""
 RECOVERY_S = 40.0
 """The longest wait before a wave of faults. Without it, a slow machine would copy nothing between the faults."""
 ROUNDS = 3
 """If the steps take longer than the plan of faults, the plan is repeated, up to this many rounds in all."""
 PATIENCE_S = 180.0
-"""The timeout of each step. That of a command begins when the faults have ended."""
+"""The timeout of each step. For a command, it counts from the end of the faults."""
 STOP_PATIENCE_S = 60.0
 STALL_S = 30.0
 """A group that gets nothing for this long in a healthy cluster will get nothing more."""
 REPEAT_S = 1.0
 KILLED_WITHIN_S = 0.3
-"""A promotion that is to be interrupted is killed within this time after it has taken a topic."""
+"""A promotion that is to be interrupted is killed within this time after it has begun on a topic."""
 TOLD_CHARS = 600
 T = TypeVar("T")
 
@@ -293,7 +293,7 @@ class MirrorSteps:
     # ---- commands
 
     async def _repeat(self, f: str, arguments: Sequence[str], is_interrupted: bool = False, **fields: Any) -> None:
-        """Call a command until it succeeds. With `is_interrupted`, kill the first call that takes a topic."""
+        """Call a command until it succeeds. With `is_interrupted`, kill the first that begins to promote a topic."""
         began_s = self._recorder.now()
         while True:
             op = self._recorder.invoke("operator", f, **fields)
@@ -355,7 +355,7 @@ class MirrorSteps:
         self._say(f"{self._recorder.now():6.0f} s  {name}")
 
     async def _until(self, share: float) -> None:
-        """Wait until the plan has come so far. The next step then meets a wave of faults."""
+        """Wait until this share of the fault plan is reached, so that the next step runs during a wave of faults."""
         while self._planned_s < share * self._scenario.duration_s:  # noqa: ASYNC110  it changes with each wave
             await asyncio.sleep(RETRY_S)
 

@@ -1,4 +1,4 @@
-"""Programs with Kafka's clients in other languages, for the scenarios `clients` and `quick-clients`.
+"""Test programs with Kafka's clients in Java and Go, for the chaos scenarios `clients` and `quick-clients`.
 
 A program gets its plan as its last argument, a JSON object: `MemberPlan` or `SenderPlan` of penstock.chaos.member.plan.
 It reads orders from its standard input and reports what it does on its standard output, both as lines of JSON: see

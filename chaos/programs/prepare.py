@@ -1,6 +1,6 @@
-"""Makes the programs ready: fetches what they need from the registries of their languages, and compiles them, once.
+"""Builds the chaos suite's Java and Go programs with Kafka's clients: fetches their dependencies and compiles, once.
 
-The results are kept in the user's cache folder, by the contents of the sources.
+The results are kept in the user's cache folder, under a hash of the sources.
 """
 
 import functools

@@ -1,4 +1,4 @@
-"""Writes the report of a run: one HTML file, created from the run's folder, as often as needed.
+"""Writes the report of a chaos run: one HTML file, created from the run's folder, as often as needed.
 
 It reads `verdict.json` (the checker's Verdict.to_json, with `measures` and `aims` of `chaos.measure`; if these are
 missing, they are computed from `history.jsonl`), `run.json` (scenario, seed, duration_s, started, nodes, versions,

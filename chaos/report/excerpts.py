@@ -1,4 +1,4 @@
-"""Finds the lines of a history that belong to an anomaly, with the lines around them.
+"""Finds the lines of a run's history that belong to an anomaly, with the lines around them, for the HTML report.
 
 The checker names operations by where they are in the history: "op 17: send" or "line 240: poll". The file is searched
 in one pass for all anomalies, without parsing its lines.
@@ -15,7 +15,7 @@ from penstock.chaos.words import Json
 AROUND = 2
 """How many lines before and after each line are included."""
 MAX_OPERATIONS = 20
-"""How many operations of an anomaly have their lines. Others are only listed."""
+"""For how many operations of an anomaly the lines are shown. The other operations are only listed."""
 MAX_LINE = 600
 _NAME = re.compile(r"(op|line) (\d+)\b")
 _OP = re.compile(r'"op":(\d+)')

@@ -1,4 +1,4 @@
-"""Reads the nodes' logs of a run: counts by level, warnings, and the lines around given times.
+"""Reads the nodes' log files for a chaos run's report: counts by level, warnings, and the lines around given times.
 
 Logs have logfmt lines that begin with the time (`time=2026-01-31T12:00:00.000Z level=WARNING node=1 … msg="…"`). Lines
 without a time (tracebacks) belong to the line before. Each log is read once, and only a limited number of lines is

@@ -1,4 +1,4 @@
-"""Fills the template. Everything except the timeline is escaped, since logs and errors may contain anything."""
+"""Renders a chaos run's HTML report. All but the timeline is escaped, since logs and errors may contain anything."""
 
 import shlex
 from collections.abc import Sequence

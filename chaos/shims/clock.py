@@ -1,4 +1,4 @@
-"""Controls the wall clock of a process while it runs.
+"""Skews the wall clock of a running node, for the chaos suite's clock faults, through a preloaded C library.
 
 Owns the control file, which wrong_clock.c maps too; its fields are listed there. The monotonic clock and file times do
 not change. It changes only what a wrong NTP server or an operator's mistake could change.

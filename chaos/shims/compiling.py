@@ -1,4 +1,4 @@
-"""Compiles the shims with the machine's C compiler, into the run's folder."""
+"""Compiles the shims: small C libraries that a chaos run preloads into nodes to fail syncs or skew the clock."""
 
 import shutil
 import subprocess
@@ -13,7 +13,7 @@ class ShimError(Exception):
 
 
 def compile_shim(source: Path, folder: Path) -> Path:
-    """Compile a shim and return the library. Raises ShimError if there is no compiler or it fails."""
+    """Compile a shim into `folder` and return its path. Raises ShimError if there is no compiler or it fails."""
     compiler = next((found for name in COMPILERS if (found := shutil.which(name))), None)
     if compiler is None:
         raise ShimError(f"there is no C compiler ({', '.join(COMPILERS)}) to build {source.name} with")

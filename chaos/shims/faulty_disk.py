@@ -1,4 +1,4 @@
-"""Controls which syncs of a process fail or are slow, and counts them.
+"""Makes the syncs of a node fail or slow, and counts them, for the disk faults, through a preloaded C library.
 
 Owns the control file, which faulty_disk.c maps too; its fields are listed there. A sync is fsync, fdatasync, msync, or
 a write to a file opened with O_DSYNC.
@@ -46,7 +46,7 @@ class FaultyDisk:
         self._fields[_DELAY_US] = int(milliseconds * 1000)
 
     def use_cache(self) -> None:
-        """Let a power loss take direct writes too, unless they were synced. For files that are opened from now on."""
+        """Simulate a volatile disk cache: a power loss drops unsynced direct writes to files opened from now on."""
         self._fields[_CACHE] = 1
 
     def heal(self) -> None:

@@ -1,4 +1,4 @@
-"""Loads libraries into a node's process with LD_PRELOAD, and gives access to their controls.
+"""Loads the libraries that fail syncs and skew clocks into a node with LD_PRELOAD, and gives access to their controls.
 
 Tests beforehand whether the libraries work on this machine. Those that do not are left out, with the reason.
 """

@@ -1,4 +1,4 @@
-"""Checks the history of a run with two clusters: runs every check, and says why the run may prove nothing."""
+"""Checks the history of a chaos run with a mirror between two clusters, and says why the run may prove nothing."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ class Check(Protocol):
     kind: str
 
     def find(self, facts: MirrorFacts) -> Iterator[Anomaly]:
-        """Return all anomalies, each once. Those that need a final reading are left out without it."""
+        """Return all anomalies, each once. Skip those that need the logs' final contents if these were not read."""
         ...
 
 
@@ -68,7 +68,7 @@ def check(history: Path) -> Verdict:
 
 
 def _of_health(history: Path) -> Iterator[Anomaly]:
-    """Judge the health of each cluster by the lines that are not the other one's."""
+    """Check the health reports of each cluster, leaving out the lines of the other cluster's clients."""
     for other in (SOURCE, TARGET):
         facts = Facts()
         for line, entry in enumerate(entries(history), 1):

@@ -1,7 +1,8 @@
 """Reads the history of a run with two clusters (penstock.chaos.mirror) into what the checks need. Pure.
 
 A record is known by its value, which is unique in the run. The *copy* of a partition is the part of the target's log
-below the first offset that was written there.
+below the first offset that was written there. A *promotion* ends the mirroring and makes the target writable. A *probe*
+tries to write there earlier. The *final reading* reads all logs at the end of the run.
 """
 
 from collections import Counter, defaultdict
@@ -95,7 +96,7 @@ class MirrorFacts:
 
     calls: dict[str, list[Call]] = field(default_factory=lambda: defaultdict(list))
     lines: dict[str, list[Entry]] = field(default_factory=lambda: defaultdict(list))
-    """The single lines. Like `calls`, they are grouped by `f`, in order. Each entry has its number as `line`."""
+    """The entries that are not part of a call, grouped by `f` like `calls`, in order. `line` is each one's number."""
     logs: dict[tuple[str, str], dict[Partition, Log]] = field(default_factory=lambda: defaultdict(dict))
     """The logs of the final reading, by cluster and isolation."""
 

@@ -1,4 +1,7 @@
-"""Anomalies of consumer groups that continue at the target. Each group has one member at a time, at read_committed."""
+"""Checks consumer groups that move from a mirror's source cluster to its target, in a chaos run.
+
+Each group has one member at a time, which reads at read_committed.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterator

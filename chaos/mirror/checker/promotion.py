@@ -1,4 +1,7 @@
-"""Anomalies of the mirror's behavior: early writes at the target, false reports, needless stops, and crashes."""
+"""Anomalies of the mirror's behavior: early writes at the target, false reports, needless stops, and crashes.
+
+The mirror copies topics from a source cluster to a target. A promotion ends that, and makes the target writable.
+"""
 
 from collections.abc import Iterator
 from typing import Any
@@ -9,7 +12,7 @@ from penstock.chaos.mirror_options import SOURCE, TARGET
 
 
 class EarlyWrite:
-    """The target has taken a producer's record before the promotion.
+    """The target has accepted a producer's record before the promotion.
 
     It has acknowledged the record before any call of `promote` began. Or, after a promotion without force, the record
     is at an offset that belongs to the source.
@@ -31,7 +34,7 @@ class EarlyWrite:
 
 
 class UntrueStatement:
-    """`promote` has printed something about a partition that is not so.
+    """`penstock mirror promote` has printed something false about a partition.
 
     It is false if the copy does not end where it says, or if the source never had the end that it gives. It is also
     false if it says that the copy has all that was committed some time ago, but a record is missing that was
@@ -69,7 +72,7 @@ def _acknowledged(write: Write) -> float:
 
 
 class NeedlessStop:
-    """The target shows a partition as stopped. Nothing in these runs is a cause for that.
+    """The target reports that the mirroring of a partition has stopped. Nothing in these runs justifies that.
 
     The source elects no leader uncleanly, no topic is deleted, and only records that are copied are trimmed.
     """

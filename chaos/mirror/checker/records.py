@@ -1,7 +1,8 @@
-"""Anomalies of the records that the target has in the end.
+"""Checks the records that a mirror's target cluster has at the end of a chaos run against those of the source.
 
 A record of the source is *due* at the target if it was committed: it was acknowledged, or the source has it in the end.
-It need not be there if a trim may have deleted it, or if its topic is compacted and a later record has its key.
+It need not be there if a trim may have deleted it, or if its topic is compacted and a later record has its key. A
+*promotion* ends the mirroring and makes the target writable. Only a forced one may leave the copy incomplete.
 """
 
 from collections import defaultdict
@@ -159,7 +160,7 @@ class UncommittedRecord:
 
 
 class DoubledRecord:
-    """The target has a value twice. All producers of these runs are idempotent, but for probes."""
+    """The target has a value twice. All producers of these runs are idempotent, except those of `probe` writes."""
 
     kind = "doubled-record"
 
@@ -176,7 +177,7 @@ class DoubledRecord:
 
 
 class DeletedKeyLives:
-    """The last record of a key in the source is a tombstone that the copy must cover, but in the copy it is a value."""
+    """A key still has a value at the target, although the mirror should have copied the tombstone that ends it."""
 
     kind = "deleted-key-lives"
 
