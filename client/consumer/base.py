@@ -124,7 +124,7 @@ class ConsumerBase(Generic[V, K]):
         return self.processor.topic_id(topic)
 
     def staged_offsets(self) -> TransactionOffsets:
-        """The part of this consumer in transactions. A producer's transaction uses it; applications do not."""
+        """Return the object through which a transaction commits this consumer's offsets. Not for applications."""
         return self._runtime.in_group("a transaction").staged_offsets
 
     def _last_opened(self) -> ConsumerRuntime:

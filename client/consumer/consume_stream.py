@@ -1,4 +1,7 @@
-"""One Consume stream to one broker: assignments out, batches in, within a credit of bytes.
+"""The gRPC stream on which a client fetches batches from one broker: Penstock's counterpart of Kafka's Fetch.
+
+The client assigns partitions to the stream, each with a *cursor* (its position), and the broker pushes their batches as
+long as it has *credit*: the number of bytes that the client allows it to send.
 
 Owns the stream's task. Requests (assign, unassign, credit) that arrive while a write is in progress are sent together
 after it. When the stream breaks, all cursors are assigned again, from their fetch offsets. The broker gets
@@ -64,7 +67,7 @@ class ConsumeStreamListener(Protocol[C_contra]):
         """The stream broke, or the broker cannot be reached.
 
         `fault` is the cause, unless it is a lost connection or retriable. `cursors` are those that were assigned, or
-        that waited for it if the call ended before any was.
+        those that waited to be assigned if the call ended before the first assignment.
         """
 
 
@@ -90,7 +93,7 @@ class LeaderConsumeStream(Generic[C]):
         clock: Clock,
         response_type: type[Message] = pb.ConsumeResponse,
     ) -> None:
-        """With the internal twin of ConsumeResponse as `response_type`, batches stay bytes."""
+        """`response_type` may be the ConsumeResponse of `penstock.internal`, whose batches stay unparsed bytes."""
         self.address = address
         self.last_break = ""
         """Why the last call ended or could not begin, even if the cause was not a fault."""

@@ -50,7 +50,8 @@ class Consumer(ConsumerBase[V, K]):
       `seek`. The default is "earliest". Where records were deleted before they were read, "earliest" and times go on at
       the first record that is left, and log a warning; the others and None raise OffsetOutOfRangeError.
     - `isolation`: "read_committed" gives out no records of transactions that are open or were aborted.
-    - `on_divergence`: when the log no longer holds what was read, raise LogDivergedError or "continue" where it agrees.
+    - `on_divergence`: when the log no longer holds what was read, raise LogDivergedError or "continue" from the offset
+      at which the log diverged.
     - `check_crc`: check the CRC of each batch.
     - `prefetch_bytes`: memory for batches that were fetched and not given out; one batch of each leader may exceed it.
     - `max_response_bytes`: the most that one answer of a leader holds.
@@ -91,7 +92,8 @@ class Consumer(ConsumerBase[V, K]):
       decides.
     - `lease_ms`: how long this worker has a job, unless it extends the lease; 1 s to 12 h. The default is the queue's
       setting, normally 30 s. The jobs of a worker that dies wait this long.
-    - `max_poll_interval_ms`: with the lease, it makes the default of `job_timeout_ms` in process(). Prefer that.
+    - `max_poll_interval_ms`: this plus the lease is the default of `job_timeout_ms` in process(). Prefer setting
+      `job_timeout_ms`.
     - `client_id`: the worker's name, for operators. The default is the host's name with a random suffix.
     """
 

@@ -18,7 +18,7 @@ from penstock.v1 import consumer_service_pb2
 
 NO_EPOCH = -1
 FAULT_MEMORY_MS = 60_000
-"""Two faults that are further apart than this do not count as consecutive."""
+"""Two server faults that are further apart than this do not count as consecutive."""
 
 
 class PartitionCursor:

@@ -1,7 +1,8 @@
-"""A cursor that returns deserialized objects. Pure, except for `RecordDeserializer`, which fetches schemas.
+"""A consumer's position in a partition (a cursor), for consumers with schemas: it returns deserialized objects.
 
-The records of the open batch are decoded piece by piece. A piece ends before a record whose schema is missing, and
-before one that cannot be decoded and must be reported. The position is then the offset of that record.
+Pure, except for `RecordDeserializer`, which fetches schemas. The records of the open batch, the one that is being given
+out, are decoded piece by piece. A piece ends before a record whose schema is missing, and before one that cannot be
+decoded and must be reported. The position is then the offset of that record.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Skips duplicate records, using durable marks of the records that were handled.
+"""Lets an application skip records that are delivered again, by marking each handled record in an SQLite file.
 
 Guarantees: a marked record is not handled again by any process that uses the same file, also after crashes. Two records
 with the same id are not handled at the same time in one process. If the process crashes after a wrapped handler has
@@ -58,7 +58,8 @@ class Deduplicator:
     - `topic_id`: returns the id of a topic, for example `consumer.topic_id`. Without it the topic's name is used. Then
       only the timestamp distinguishes a record from one of an earlier topic with the same name.
     - `scope`: a name for the handler, if several handlers share the file.
-    - `keep_ms`, `keep_records`: how long marks are kept, and how many. Choose more than can come again.
+    - `keep_ms`, `keep_records`: how long marks are kept, and how many. Choose them to cover all records that may be
+      delivered again.
     """
 
     def __init__(  # noqa: PLR0913 - settings, by keyword

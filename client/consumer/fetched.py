@@ -47,7 +47,7 @@ class FetchedBatch:
         self.append_time_ms = stored.append_time_ms
         self.record_count = batch.record_count
         self.size = batch.ByteSize()
-        """Size of the serialized batch, as credits count it."""
+        """Size of the serialized batch: the bytes of flow-control credit that it has used on its Consume stream."""
         self.source = source
         """The call whose credit this batch has used."""
         self._batch = batch

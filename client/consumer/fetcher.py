@@ -1,8 +1,12 @@
 """Fetches the partitions of a consumer from their leaders, or from followers in its rack, and recovers from errors.
 
-Owns the cursors, one stream to each broker, and a recovery task for each partition that has failed. After an error it
-continues at the new leader, tries again after a wait, continues at another offset if the settings allow that, or hands
-the error to the application. After any error of a follower it only continues at the leader (rule 88).
+Owns the cursors (the position and the fetched batches of each partition), one stream to each broker, and a recovery
+task for each partition that has failed. After an error it continues at the new leader, tries again after a wait,
+continues at another offset if the settings allow that, or hands the error to the application. After any error of a
+follower it only continues at the leader (rule 88).
+
+A broker sends only as many bytes as the consumer has granted it as *credit*. So the credit of each batch must be given
+back when the batch is given out or dropped.
 """
 
 import asyncio
@@ -63,7 +67,7 @@ class ConsumerFetcher:
         self.decoding = decoding
         self.cursors: dict[TopicPartition, PartitionCursor] = {}
         self.aside: dict[TopicPartition, PartitionCursor] = {}
-        """Cursors of partitions that are being given up. Reading may continue from them."""
+        """Cursors of revoked partitions. Reading continues from them if the revocation is withdrawn."""
         self.ready: dict[PartitionCursor, None] = {}
         """Cursors that have records or batches to give out."""
         self.errors: deque[PenstockError] = deque()
@@ -150,7 +154,7 @@ class ConsumerFetcher:
     def seek(self, cursor: PartitionCursor, offset: int) -> None:
         """Read from another offset. An error at the old position is dropped."""
         topic_id = self._known(cursor.partition).topic_id
-        self._end_mending(cursor)
+        self._cancel_recovery(cursor)
         self._take_error_back(cursor)
         cursor.topic_id = topic_id
         self._move(cursor, offset)
@@ -210,7 +214,7 @@ class ConsumerFetcher:
         self.refill(cursor)
 
     def _drop_unread(self, consumed: pb.ConsumedPartition, source: object) -> None:
-        """Return the credit of batches that no cursor takes. Otherwise the stream would stop one day."""
+        """Return the credit of batches that no cursor takes. Otherwise the stream would run out of credit."""
         for stream in self._streams.values():
             stream.give_back(source, credit_of(consumed.batches))
 
@@ -313,7 +317,7 @@ class ConsumerFetcher:
         self.give_back(cursor, cursor.rewind())
         self._backoffs.pop(cursor, None)
         self._nearest.forget(cursor)
-        self._end_mending(cursor)
+        self._cancel_recovery(cursor)
         self._take_error_back(cursor)
 
     def _take_error_back(self, cursor: PartitionCursor) -> None:
@@ -321,7 +325,7 @@ class ConsumerFetcher:
         if cursor.error is not None and cursor.error in self.errors:
             self.errors.remove(cursor.error)
 
-    def _end_mending(self, cursor: PartitionCursor) -> None:
+    def _cancel_recovery(self, cursor: PartitionCursor) -> None:
         task = self._mending.pop(cursor, None)
         if task is not None:
             task.cancel()
@@ -336,7 +340,7 @@ class ConsumerFetcher:
         self._leave(cursor)
         cursor.stopped = True
         if cursor.error is not None:
-            return  # the leader and the metadata may both tell of a lost right, or of a deleted topic
+            return  # the leader and the metadata may both report a revoked permission, or a deleted topic
         if isinstance(error, UnknownTopicError) and self._deletions_are_normal:
             _LOG.warning("%s", error)
             return
@@ -363,7 +367,7 @@ class ConsumerFetcher:
     def _start_afresh(self, _: PenstockError) -> None:
         """Drop what was fetched from a cluster that is gone. The next metadata says which topics went with it."""
         for cursor in self.cursors.values():
-            self._end_mending(cursor)
+            self._cancel_recovery(cursor)
             self._leave(cursor)
             self.give_back(cursor, cursor.rewind())
             cursor.leader_epoch = NO_EPOCH
@@ -387,6 +391,7 @@ class ConsumerFetcher:
     # -- recovery
 
     async def _mend(self, cursor: PartitionCursor, error: PenstockError) -> None:
+        """Recover a partition from an error: assign it again, or stop it and hand the error to the application."""
         try:
             if await self._recover(cursor, error):
                 await self._session.clock.sleep_ms(self._backoff(cursor).next_ms())
@@ -395,7 +400,7 @@ class ConsumerFetcher:
             ):  # perhaps it failed once more meanwhile, and `failed` left that to this task
                 self._assign(cursor)
         except PenstockError as raised:
-            if cursor not in self._stream_of:  # else another leader has it now, and says so if the same is true there
+            if cursor not in self._stream_of:  # else a new leader has it now, and reports its own errors
                 self._stop(cursor, raised)
         finally:
             if self._mending.get(cursor) is asyncio.current_task():

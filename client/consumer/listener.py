@@ -13,8 +13,8 @@ class RebalanceListener:
 
     The methods run inside poll, iteration and process: one at a time, in the order of the changes, and before records
     of newly assigned partitions are given out. Their exceptions are raised there. They may commit, seek, pause and ask
-    for positions, also for partitions that are being given up. They do not hear of partitions that were given up again
-    before the application next asked for records.
+    for positions, also for partitions that are being given up. They are not called for partitions that were given up
+    again before the application next asked for records.
     """
 
     def on_assigned(self, partitions: tuple[TopicPartition, ...]) -> Awaitable[None] | None:

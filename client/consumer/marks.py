@@ -1,4 +1,4 @@
-"""Marks of records that are done, in an SQLite database.
+"""The SQLite storage of `Deduplicator`. It has a *mark*, a row with the record's id, for each record that was handled.
 
 Owns one table, `penstock_done`, and one connection, which a lock protects. The rest of the database belongs to the
 application. The database uses a write-ahead log and synchronous=FULL, so a mark is on the disk when `put` or
@@ -168,6 +168,7 @@ class DeduplicationStore:
 
     @contextmanager
     def _told(self) -> Iterator[None]:
+        """Raise SQLite's errors in the block as DeduplicationError."""
         try:
             yield
         except sqlite3.Error as error:

@@ -1,4 +1,8 @@
-"""Decides when a consumer reads a partition from a follower in its rack, and when from the leader. Pure."""
+"""Decides when a consumer reads a partition from a follower in its rack, and when from the leader. Pure.
+
+A cursor is the consumer's position in one partition. After its follower has failed, a cursor reads from the leader for
+a while. That time is called a *pause* here.
+"""
 
 from typing import NamedTuple
 
@@ -35,7 +39,7 @@ class NearestReplicaChooser:
         return followers[cursor.partition.partition % len(followers)] if followers else None
 
     def pause(self, cursor: PartitionCursor, now_ms: int, *, is_refusal: bool) -> None:
-        """Keep a cursor at its leader, because its follower has failed it.
+        """Keep a cursor at its leader, because reading from its follower has failed.
 
         A refusal costs only one round trip, so the pause after it starts short, and doubles if another has ended
         recently. Any other failure may have taken seconds, and gets the longest pause.

@@ -1,8 +1,8 @@
-"""Gives out the records of a consumer.
+"""Hands a consumer's fetched records to the application, for `poll` and for iteration.
 
-Partitions take turns. An error of a partition is raised before more records are given out. In a group the application
-first hears of all changes of its partitions. Cancelling a wait loses nothing: a record is either returned or stays
-buffered.
+Partitions take turns. An error of a partition is raised before more records are given out. In a group the application's
+listener is first called for all changes of the assignment. Cancelling a wait loses nothing: a record is either returned
+or stays buffered.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ class RecordPoller:
     def __init__(
         self, fetcher: ConsumerFetcher, group: ConsumerGroupReader | None, check_reader: Callable[[], None]
     ) -> None:
-        """`check_reader` raises where the caller may not read now."""
+        """`check_reader` raises an error if the caller may not poll now."""
         self.tells_changes = True
         """Whether polls call the group's listener. If not, they return early, and the blocking consumer calls it."""
         self._fetcher = fetcher
@@ -47,7 +47,7 @@ class RecordPoller:
             records = self._take(max_records)
             timeout_s = until_s - asyncio.get_running_loop().time()
             if records or self._fetcher.decoding is None or timeout_s <= 0:
-                return records  # else the schema of the records has to come first
+                return records  # otherwise keep waiting: a schema is being fetched
         return []
 
     async def poll_batches(self, max_batches: int, timeout_s: float) -> list[FetchedBatch]:
@@ -111,7 +111,7 @@ class RecordPoller:
         self._left = iter(())
 
     def forget_turns(self) -> None:
-        """Begin a new round: other partitions are read from now on."""
+        """Restart the round-robin over the partitions, because the assignment has changed."""
         self._turn.clear()
 
     # -- waiting

@@ -192,7 +192,7 @@ class ConsumerRuntime:
     # -- which partitions
 
     async def assign(self, positions: Mapping[TopicPartition, Position | Start]) -> None:
-        """Read these partitions and no others. One at the position "error" raises an error, and waits for a `seek`."""
+        """Read these partitions and no others. The position "error" makes a poll raise, and waits for a `seek`."""
         self.check_no_queue("assign()")
         if self.group is not None:
             raise invalid("the group assigns the partitions: use subscribe()")
@@ -339,7 +339,7 @@ class ConsumerRuntime:
         return self.group
 
     def drive(self, drainer: RevocationDrainer | None) -> None:
-        """Begin process(), whose drainer takes part in revocations and commits. None ends it."""
+        """Switch to process(), which as the `drainer` finishes revoked partitions and commits. None switches back."""
         self.polling.forget_iteration()
         if self.decoding is not None:  # process() decodes by itself: it needs the bytes, too
             self.decoding.is_off = drainer is not None

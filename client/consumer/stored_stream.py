@@ -1,5 +1,8 @@
 """Reads committed batches from one leader as they are stored, for backups and mirrors. Owns the stream's task.
 
+A *cursor* is the position in one partition. The leader sends only as many bytes as it has *credit* for, and the
+*window* is the credit that it gets at the start.
+
 Invariants: all batches of a cursor arrived on the same call, and their CRCs are correct. The leader's unused credit
 plus the buffered batches never exceed the window by more than one batch. The stream never follows a partition to
 another leader.

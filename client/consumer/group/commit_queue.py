@@ -1,8 +1,9 @@
-"""Decides which offsets are committed next. Pure.
+"""The queue of a group member's offset commits. Decides which offsets go into the next request. Pure.
 
 One request is sent at a time. Commits that are added meanwhile are merged into the next request. Invariants: if several
-commits name a partition, the one that was added last counts. Each commit is settled exactly once, in the order in which
-they were added. Sequence numbers rise. A request has only offsets of one transaction, or only plain ones.
+commits name a partition, the one that was added last counts. Each commit is settled (its callback gets the result)
+exactly once, in the order in which they were added. Sequence numbers rise. A request has only offsets of one
+transaction, or only plain ones.
 """
 
 from collections.abc import Callable, Iterable, Mapping

@@ -1,7 +1,8 @@
 """Commits offsets at the group's coordinator.
 
-Shell around OffsetCommitQueue. It sends one request at a time, and repeats it with the same sequence number until the
-result is known. Partitions that the member has lost meanwhile are left out when it is repeated. Owns one task.
+This module does the IO for OffsetCommitQueue. It sends one request at a time, and repeats it with the same sequence
+number until the result is known. Partitions that the member has lost meanwhile are left out when it is repeated. Owns
+one task.
 """
 
 import asyncio
@@ -88,7 +89,7 @@ class OffsetCommitter:
     def add_commit(
         self, offsets: Offsets, on_settled: OnSettled, transaction: ProducerIdAndEpoch | None = None
     ) -> None:
-        """Commit these after all commits that were added before. `on_settled` is called with the result.
+        """Commit these offsets after all commits that were added before. `on_settled` is called with the result.
 
         With a `transaction`, only make them a part of it.
         """
@@ -105,7 +106,7 @@ class OffsetCommitter:
     async def commit(
         self, offsets: Offsets, transaction: ProducerIdAndEpoch | None = None
     ) -> dict[TopicPartition, PenstockError]:
-        """Commit these, or make them a part of the transaction. Return the partitions that failed, and their errors.
+        """Commit these offsets, or add them to the transaction. Return the partitions that failed, and their errors.
 
         Cancelling ends only the wait.
         """
@@ -179,7 +180,7 @@ class OffsetCommitter:
             }
             denied = {partition: why for partition, why in named.items() if denied_topic(why) == partition.topic}
             self._settle(batch, denied or dict.fromkeys(asked, error))
-            return error if denied else None  # the others go on without a topic that the user may not read
+            return error if denied else None  # the partitions of the permitted topics are sent again
         return self._results(batch, asked, [result.error for result in answer.results])
 
     async def _call(

@@ -1,7 +1,7 @@
 """A member's connection to its coordinator: finds that node, and keeps a stream to it open.
 
 The stream is opened again after a break, also when the coordinator has moved. Owns the stream's task. After each write
-it asks the core for the next requests.
+it asks the core, the member's state machine (`GroupMemberCore`), for the next requests.
 """
 
 import asyncio
@@ -46,7 +46,7 @@ class CoordinatorFinder:
             request = pb.FindCoordinatorRequest(group_id=self._group)
             policy = CallRetryPolicy(max(1, int(timeout_ms)), attempt_timeout_ms=3_000)
             answer = await self._session.caller.call(_find, request, pb.FindCoordinatorResponse, policy)
-            if not catalog.brokers:  # the watch has not answered yet
+            if not catalog.brokers:  # no metadata has arrived yet
                 await self._session.metadata.refresh(policy.timeout_ms)
             catalog.check_own_addresses()  # before joining, as leaving would cause a second rebalance
             named = catalog.address_of(answer.node_id, answer.host, answer.port)
@@ -117,7 +117,7 @@ class GroupJoinStream:
         self._idle.set()
 
     def poke(self) -> None:
-        """Check whether the core has requests to send, or wants another stream."""
+        """Wake the stream's task, to check whether the core has requests to send, or wants another stream."""
         self._wake.set()
 
     async def idle(self) -> None:
@@ -218,7 +218,7 @@ class GroupJoinStream:
                 await call.write(request)
             has_left = any(request.HasField("leave") for request in requests)
             if requests and not has_left and not self._core.wants_stream:
-                continue  # the member has ended during a write, and its leave may wait
+                continue  # the member has ended during a write, and its leave request may still be queued
             if has_left or not self._core.wants_stream:
                 await call.done_writing()  # also if the core wants the next stream already
                 return

@@ -1,6 +1,7 @@
 """The client's side of a group membership. Decides what the member may read, and until when. Pure.
 
-A consumer has one of these objects for all its streams and memberships. Invariants (the client's part of rule 21):
+A member talks to its coordinator on a gRPC stream. A consumer has one `GroupMemberCore` for all its streams and
+memberships. A *hold* is the member's ownership of one partition. Invariants (the client's part of rule 21):
 - The member loses all partitions `session_timeout` after the *sending* of the last acknowledged heartbeat, and
   `max_poll_interval` after the application last asked for records. It loses a revoked partition at its deadline. The
   coordinator counts each time from a later moment. So when it gives a partition to another member, this one has already
@@ -208,7 +209,7 @@ def _hold(assigned: pb.AssignedPartition) -> OwnedPartition:
 
 
 def committed_of(committed: pb.CommittedOffset) -> CommittedOffset:
-    """Convert the message."""
+    """Convert a committed offset from its protobuf message."""
     return CommittedOffset(
         committed.offset,
         committed.leader_epoch if committed.HasField("leader_epoch") else None,
@@ -348,7 +349,7 @@ class GroupMemberCore:
         """Note that the cluster is gone, and the membership with it."""
         self._lose_all(make_error(Reason.UNKNOWN_MEMBER, why.message))
         self._begin_anew()
-        self.first_generation = 0  # all topics there are newer than this member, so none is read from its end
+        self.first_generation = 0  # the next cluster's topics are newer than this member: none is read from its end
         self.wants_new_stream = self.phase in (MembershipPhase.JOINING, MembershipPhase.MEMBER)
 
     def acknowledged(self, sent_ms: int) -> None:
@@ -400,7 +401,7 @@ class GroupMemberCore:
         return released
 
     def leave(self, reason: str, *, returning: bool) -> bool:
-        """Leave for good. Return False if there is no stream to tell the coordinator by.
+        """Leave for good. Return False if no stream is open on which the coordinator could be told.
 
         The held partitions are dropped without a change for `take_changes`.
         """

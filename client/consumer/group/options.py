@@ -67,7 +67,7 @@ class GroupConfig:
 
     @property
     def subscribed(self) -> TopicSubscription:
-        """The first subscription."""
+        """The subscription with which the consumer starts."""
         return subscribed(self.topics, self.pattern)
 
     def _check_id(self, name: str) -> None:

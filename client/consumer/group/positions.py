@@ -34,7 +34,8 @@ class _PartitionPositions:
     """The target of a seek that the application made while it had no uncommitted records. An aborted transaction goes
     back there."""
     withheld: bool = False
-    """process() knows which records are done: `position` and `asked` do not count for commits."""
+    """Only process() commits this partition, since it knows which records are done: `position` and `asked` do not
+    count for commits."""
 
     @property
     def stable(self) -> int:
@@ -63,7 +64,7 @@ class ConsumerPositions:
         self._in_hand: dict[TopicPartition, None] = {}
 
     def add_partition(self, partition: TopicPartition, position: int, *, is_settled: bool = True) -> None:
-        """Begin at `position`. Unless it `is_settled`, this offset is committed although nothing was handed out."""
+        """Begin at `position`. Without `is_settled`, this offset must be committed even if nothing is handed out."""
         point = CommitPoint(position)
         self._states[partition] = _PartitionPositions(point, point, position if is_settled else None, point)
         self._in_hand.pop(partition, None)
@@ -161,7 +162,7 @@ class ConsumerPositions:
         return {p: state.position for p, state in chosen if state.position.offset != state.settled}
 
     def overrule(self, partitions: Iterable[TopicPartition]) -> None:
-        """Note that the application commits these itself. Automatic commits wait until it asks for more records."""
+        """Note that the application commits these partitions itself. Automatic commits wait until its next poll."""
         for _, state in self._chosen(partitions):
             state.overruled = state.asked
 

@@ -1,7 +1,8 @@
-"""The membership of a consumer: combines its core, stream, commits and positions.
+"""Runs a consumer's membership of its group.
 
-Owns the tasks of the membership. `changed` carries out the core's decisions immediately, on the event loop. So reading
-of a lost partition stops before anything else runs.
+It combines the member's state machine (the core), the stream to the coordinator, offset commits and positions, and owns
+their tasks. `changed` carries out the core's decisions immediately, on the event loop. So reading of a lost partition
+stops before anything else runs.
 """
 
 import asyncio
@@ -121,7 +122,7 @@ class ConsumerGroupReader:
         self._session.restarts.watch(self._tasks[-1], partial(self._run, work))
 
     async def finish(self, *, told: bool) -> None:
-        """First half of closing: call the listener unless it was called, and commit."""
+        """First half of closing: call the listener, unless it was `told` already, and commit."""
         self._session.restarts.are_needed = lambda: True  # also for leaving
         self._session.restarts.resume()
         with contextlib.suppress(TimeoutError):
@@ -183,7 +184,7 @@ class ConsumerGroupReader:
         self.changed()
 
     def drive(self, drainer: RevocationDrainer | None) -> None:
-        """Let a drainer take part in revocations and commit. None removes the drainer."""
+        """Let process(), as the `drainer`, finish revoked partitions and do the committing. None ends that."""
         self.rebalances.drainer = drainer
         self.rebalances.auto_commit = self.config.auto_commit and drainer is None
 
@@ -277,7 +278,7 @@ class ConsumerGroupReader:
     # -- what the stream, the commits and the rebalances call
 
     def now_ms(self) -> int:
-        """See GroupJoinStreamOwner. First tells the core which heartbeats the watchdog has sent meanwhile."""
+        """See GroupJoinStreamOwner. First tells the core of acknowledgements that the heartbeat thread has got."""
         now_ms = self._session.clock.monotonic_ms()
         if self._watchdog is not None:
             self._core.acknowledged(self._watchdog.acknowledged_ms)
@@ -366,6 +367,7 @@ class ConsumerGroupReader:
                     await self._wake.wait()
 
     def _beat(self, now_ms: int) -> None:
+        """Tell the heartbeat thread that the event loop is alive, and what to send if the loop gets blocked."""
         if self._watchdog is None:
             return
         core = self._core

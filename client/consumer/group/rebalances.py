@@ -1,12 +1,14 @@
-"""Carries out changes of the member's partitions, on the event loop and in the application.
+"""The consumer's side of a rebalance: starts reading assigned partitions, and gives up revoked and lost ones.
 
-Reading of lost and revoked partitions stops immediately. Then a revoked partition is settled: the application finishes
-its records, the RebalanceListener is called, offsets are committed, and the partition is released. If process() is
-running, it finishes its records first (see RevocationDrainer), and only its own offsets are committed. If there is no
-listener, and the application has no records of the partition, this happens in the background. Otherwise the change
-waits until the application asks for records. The listener hears of each change once. It hears of a loss or a revocation
-only if it heard of the assignment. It hears of a loss before any other pending change. Otherwise a commit in one of
-those callbacks would succeed, and seem to include the lost partitions.
+A *hold* is the member's ownership of one partition. Reading of lost and revoked partitions stops immediately. Then a
+revoked partition is settled: the application finishes its records, the RebalanceListener is called, offsets are
+committed, and the partition is released. If process() is running, it finishes its records first (see
+RevocationDrainer), and only its own offsets are committed. If there is no listener, and the application has no records
+of the partition, this happens in the background. Otherwise the change waits until the application asks for records.
+
+The listener is called once for each change. It is told of a loss or a revocation only if it was told of the assignment.
+Losses are reported before any other pending change. Otherwise a commit in one of those callbacks would succeed, and
+seem to include the lost partitions.
 """
 
 import asyncio
@@ -265,12 +267,12 @@ class RebalanceHandler:
         if self.drainer is not None and begun:
             self._drain_soon(begun, self.drainer)
             return
-        told = tuple(hold for hold in begun if hold in self._announced and self._must_hear(hold))
+        told = tuple(hold for hold in begun if hold in self._announced and self._waits_for_application(hold))
         self._settle_soon(tuple(hold for hold in begun if hold not in told))
         if told:
             self._for_application.append(AssignmentChange("revoked", told))
 
-    def _must_hear(self, hold: OwnedPartition) -> bool:
+    def _waits_for_application(self, hold: OwnedPartition) -> bool:
         return self.listener is not None or self._dependencies.positions.is_in_hand(hold.partition)
 
     def _restore(self, holds: tuple[OwnedPartition, ...]) -> None:
@@ -341,14 +343,14 @@ class RebalanceHandler:
                 _LOG.log(logging.DEBUG if passing else logging.WARNING, "the first positions are not known: %s", error)
                 begins = {}
             self._begin(begins)
-            told |= self._tell_denied({hold.partition.topic for hold in left} - told)
+            told |= self._report_denied({hold.partition.topic for hold in left} - told)
             if len(begins) < len(left):
                 await self._session.clock.sleep_ms(backoff.next_ms())
 
-    def _tell_denied(self, topics: set[str]) -> set[str]:
+    def _report_denied(self, topics: set[str]) -> set[str]:
         """Hand the application an error for each topic that it may not read, and return those topics.
 
-        A pattern matches them, too. Reading them begins when the application may.
+        A subscription's pattern also matches such topics. Reading them begins once the user gets the permission.
         """
         errors = {topic: error for topic in topics if (error := self._session.metadata.denial(topic)) is not None}
         if errors:
@@ -409,7 +411,7 @@ class RebalanceHandler:
         return None
 
     def put_back(self, change: AssignmentChange) -> None:
-        """Tell this change again later: the application was interrupted while it was told."""
+        """Queue this change again, because the call of the listener was interrupted."""
         self._for_application.appendleft(change)
 
     @property
@@ -437,7 +439,7 @@ class RebalanceHandler:
             await waited
 
     async def finish(self, change: AssignmentChange) -> None:
-        """Complete a change that was told. Cancelling ends only the wait."""
+        """After the listener was called, commit and release revoked partitions. Cancelling ends only the wait."""
         if change.kind == "revoked":
             await asyncio.wait([self._run(self._settle(change.holds, self.auto_commit), change.holds)])
 

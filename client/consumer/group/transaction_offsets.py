@@ -1,8 +1,9 @@
 """A consumer's part in transactions: which offsets are committed with them, and how it rewinds after an abort.
 
-Invariant: the staged offsets cover exactly the records that the application may have used in the transaction. If a
-partition was given up before its records were committed, other members read these records again. Then the transaction
-cannot be committed.
+Offsets are *staged* when they are added to the open transaction, as with Kafka's sendOffsetsToTransaction. Invariant:
+the staged offsets cover exactly the records that the application may have used in the transaction. If a partition was
+given up before its records were committed, other members read these records again. Then the transaction cannot be
+committed.
 """
 
 import asyncio
@@ -20,11 +21,11 @@ from penstock.client.records import CommitPoint, TopicPartition
 
 
 class _PendingTransactionOffset(NamedTuple):
-    """An offset in the open transaction, and the tenure of the partition in which it was read."""
+    """An offset in the open transaction, and the ownership of its partition under which it was read."""
 
     point: CommitPoint
     tenure: object
-    """The partition's tenure when the offset was staged. See ConsumerPositions."""
+    """Identifies the member's ownership of the partition when the offset was staged. See ConsumerPositions.tenure."""
 
 
 class GroupTransactionOffsets:

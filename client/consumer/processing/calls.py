@@ -1,4 +1,7 @@
-"""Calls handlers: coroutine functions on the event loop, plain functions in threads, so that they do not block it."""
+"""Calls the application's handler for `Consumer.process`.
+
+Coroutine functions run on the event loop. Plain functions run in threads, so that they do not block it.
+"""
 
 import asyncio
 import contextvars
@@ -44,7 +47,7 @@ class HandlerInvoker:
         decode: Callable[[Record], Awaitable[Record | None]] | None = None,
         has_deadline: bool = False,
     ) -> None:
-        """`decode` makes objects of a record, for a consumer with schemas. It returns None for one to skip.
+        """`decode` deserializes a record, for a consumer with schemas. It returns None if the record is skipped.
 
         With `has_deadline`, the program can exit while a handler's thread still runs.
         """
@@ -60,8 +63,8 @@ class HandlerInvoker:
     ) -> None:
         """Call the handler for this record. Raises its exceptions, and UnparsableError if `parse` has raised.
 
-        If a plain handler returns something to await, `on_awaitable` says whether that is still wanted. From then on
-        the call can be cancelled. If not, UnwantedError is raised.
+        If a plain handler returns something to await, `on_awaitable` says whether that is still wanted. If it is, the
+        call can be cancelled from then on. If it is not, UnwantedError is raised.
         """
         if self._decode is not None:
             try:
@@ -92,6 +95,7 @@ class HandlerInvoker:
         return _inside.get() is self
 
     def _both(self, record: Record) -> object:
+        """Run `parse` and the handler, in a thread of the pool."""
         _inside.set(self)
         try:
             return self._handler(self._value(record))

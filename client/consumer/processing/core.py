@@ -1,4 +1,7 @@
-"""Decides what process() does next: which record is handled, and what to poll, pause, commit and give up. Pure.
+"""The state machine of `Consumer.process`: which record is handled next, and what to poll, pause and commit. Pure.
+
+A *lane* is the queue of the records with the same partition and key. A partition's *window* is its polled records from
+the commit position on. A partition is *set aside* (paused) if one slow record makes its window crowd out the others.
 
 Invariants: a record is handled only while its partition is held and no other record of its lane is under way. Committed
 offsets are not beyond a record that is not done. The number of records from the commit positions on, done or not, is
@@ -38,7 +41,7 @@ class InFlightRecord:
 class CommitPositionTracker:
     """The position up to which a partition may be committed, while its records are handled in any order.
 
-    A partition that comes back, or that was moved by a seek, gets a new one.
+    A partition that is assigned again, or that was moved by a seek, gets a new tracker.
 
     Invariant: all records before `position` are done, so it is safe to commit it. The record at `position` is not done,
     or was not polled yet. If a record is never done (because it was dropped, failed or lost), the position stays there.
@@ -228,7 +231,7 @@ class RecordScheduler:
         self._aside: dict[TopicPartition, None] = {}
         """Partitions that are paused because their backlog behind one slow record would leave no room for others."""
 
-    # -- records in, records through
+    # -- adding and handling records
 
     def add_records(self, records: Iterable[Record], now_ms: int) -> None:
         """Add records in the order in which the consumer gave them out."""
@@ -348,7 +351,7 @@ class RecordScheduler:
         return drained
 
     def cut(self, partitions: Iterable[TopicPartition]) -> list[CommitPositionTracker]:
-        """Handle no more records of these partitions."""
+        """Call no more handlers for these partitions, and drop their waiting records."""
         ended = self._of(partitions)
         for progress in ended:
             progress.is_ending = progress.is_cut = True

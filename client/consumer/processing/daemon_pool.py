@@ -1,4 +1,7 @@
-"""Threads for handlers that must not keep the program alive. Python joins those of a ThreadPoolExecutor at its exit."""
+"""A pool of daemon threads for the handlers of `Consumer.process`, so that a stuck handler cannot block the exit.
+
+ThreadPoolExecutor is not suitable, because Python joins its threads when the program exits.
+"""
 
 import queue
 import threading
@@ -9,7 +12,10 @@ from typing import Any
 
 
 class DaemonThreadPool(Executor):
-    """A pool that starts a daemon thread whenever none is free. One thread submits, and limits the calls."""
+    """A pool that starts a daemon thread whenever none is free, up to `size`.
+
+    Only one thread may submit calls, and it must limit their number itself.
+    """
 
     def __init__(self, size: int, name: str) -> None:
         self._size = size

@@ -1,4 +1,7 @@
-"""Carries out the failure policy: tries again, skips, writes a dead letter, or stops."""
+"""Carries out the failure policy of `Consumer.process` when a handler raises: retry, skip, dead letter, or stop.
+
+A dead letter, or "letter" for short, is a copy of the failed record in a dead-letter topic.
+"""
 
 import logging
 import random
@@ -108,7 +111,7 @@ def producer_beside(bootstrap: Sequence[str], consumer: ConsumerConfig, dependen
 
 
 class FailurePolicyExecutor:
-    """The executor of the failure policy. `letters` is needed if that ends with a dead letter.
+    """The executor of the failure policy. `letters` is needed if the policy ends with a dead letter.
 
     Used from one event loop.
     """
@@ -120,7 +123,7 @@ class FailurePolicyExecutor:
         self.counters = ProcessingCounters()
 
     async def settle(self, record: Record, attempts: int, error: BaseException) -> RetryDecision | HandlerError | None:
-        """Apply the policy to a failed record. With None it counts as done, and with a HandlerError process() stops."""
+        """Apply the policy to a failed record. Return a retry, None if it is done, or the error to stop with."""
         failure = failure_of(record, attempts, error)
         action = decide(self._policy, failure, self._rng.random())
         if isinstance(action, RetryDecision):
@@ -131,10 +134,10 @@ class FailurePolicyExecutor:
             report_skipped(failure, action.on_skip)
             return None
         if isinstance(action, DeadLetter) and self._letters is not None:
-            return await self._bury(failure, self._letters, action.topic)
+            return await self._write_dead_letter(failure, self._letters, action.topic)
         return stopped_at(failure, "")
 
-    async def _bury(self, failure: Failure, letters: DeadLetterWriter, topic: str) -> HandlerError | None:
+    async def _write_dead_letter(self, failure: Failure, letters: DeadLetterWriter, topic: str) -> HandlerError | None:
         try:
             await letters.send(failure)
         except PenstockError as error:

@@ -1,4 +1,4 @@
-"""The settings of process(). Units are in the names."""
+"""The settings of `Consumer.process`, and their checks. Units are in the names."""
 
 import inspect
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Policies for records whose handler fails, or that cannot be parsed. Pure.
+"""The failure policies of `Consumer.process`, for records whose handler fails or that cannot be parsed. Pure.
 
 `Stop`, `Skip` and `DeadLetter` are final. `Retry` calls the handler again, and one of the others follows if it still
 fails.
@@ -84,8 +84,7 @@ class DeadLetter:
 
     `topic` must exist. `producer` is an open Producer with acks "all": an asyncio one for the asyncio consumer, a
     blocking one for the blocking consumer. Without one, process() makes its own. If the record cannot be written,
-    process()
-    stops: no record is dropped.
+    process() stops: no record is dropped.
 
     With a queue, `topic` is a setting of the queue, and the cluster writes the letters: there is no `producer`.
     """
@@ -214,7 +213,7 @@ def _encode(text: str) -> bytes:
 
 
 def _last(text: str, size: int) -> str:
-    """Return the end of the text, at most `size` bytes: there the stack names the cause."""
+    """Return the end of the text, at most `size` bytes, because a stack trace names the cause at its end."""
     return _encode(text)[-size:].decode(errors="ignore")
 
 

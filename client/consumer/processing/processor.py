@@ -1,4 +1,8 @@
-"""Runs process() for a consumer, one run at a time, and ends it when the consumer closes."""
+"""Starts and ends the runs of `Consumer.process`, which calls an application's handler for each record.
+
+A consumer has one run at a time, and closing the consumer ends it. The run itself is in the module `run`, or in
+`queue_run` for the worker of a queue.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence

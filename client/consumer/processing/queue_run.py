@@ -1,8 +1,11 @@
-"""The shell of process() for a queue: passes jobs to handlers, settles them by the policy, and ends gracefully.
+"""One run of `Consumer.process` for a queue: passes jobs to handlers, settles them, and ends gracefully.
+
+A job is a record that is leased to this worker, as in Kafka's share groups. To *settle* it is to report it as done, to
+be delivered again, or given up. The queue gives a job up after a number of deliveries that *count*.
 
 Owns `concurrency` tasks and a timer. A run ends with `stop`, with the first failure that stops it, or when it is
 cancelled. Then no more handlers are called, and unstarted jobs go back. Running handlers have `stop_timeout_ms` to
-finish, but asynchronous ones are cancelled at once if process() was.
+finish, but asynchronous ones are cancelled at once if process() itself was cancelled.
 
 Invariants:
 
@@ -60,9 +63,11 @@ TOO_LONG = "its handler took longer than job_timeout_ms"
 STOP_TIMEOUT_MS = 25_000
 """The default of `stop_timeout_ms`. Kubernetes kills a program 30 s after SIGTERM."""
 HUNG_TIMEOUTS = 3
-"""A handler that cannot be cancelled counts as hung after this many times `job_timeout_ms`. A slow one ends earlier."""
+"""A handler that cannot be cancelled counts as hung after this many times `job_timeout_ms`. A slow one has ended by
+then."""
 KEPT_MS = 300_000
-"""The delay of a job that stopped its worker in its last delivery, if giving it up would leave no trace."""
+"""The delay of a job that stopped its worker in its last delivery, and is kept because there is no dead-letter
+topic."""
 LOOK_S = 0.1
 """How often running handlers are checked for their timeout."""
 _lease_of_handler: ContextVar[Lease] = ContextVar("lease_of_handler")
@@ -233,7 +238,7 @@ class JobProcessingLoop:
             self._error = error
         self.stop()
 
-    # -- jobs through
+    # -- handling jobs
 
     async def _work(self) -> None:
         task, reader, core = asyncio.current_task(), self._reader, self._core
@@ -302,7 +307,7 @@ class JobProcessingLoop:
             task.uncancel()
 
     async def _call(self, job: Job, handling: _Handling) -> None:
-        """Call the handler. First wait for that of an earlier delivery, which lost its lease or hung, to end here."""
+        """Call the handler. If one for an earlier delivery of the job still runs in this process, wait for it first."""
         name = (self._reader.config.queue, job[:4])
         if name in _in_handlers:
             _LOG.warning("%s waits for the handler of an earlier delivery, which still runs", job.lease)
@@ -385,7 +390,7 @@ class JobProcessingLoop:
             self._reader.settle(lease, UNTOUCHED, now_ms, KEPT_MS)
             fate = f"put back for {KEPT_MS // 1000} s, and not given up, because the queue has no dead-letter topic"
         else:
-            if isinstance(failure.error, SystemExit) and not lease.is_last:  # that makes it a suspect
+            if isinstance(failure.error, SystemExit) and not lease.is_last:  # later deliveries may run alone
                 reason = limits.UNSETTLED_REASON
             self._reader.settle(lease, AGAIN, now_ms, 0, reason)
             fate = _fate(lease, 0)
@@ -399,6 +404,7 @@ class JobProcessingLoop:
         return self._config.job_timeout_ms or self._reader.config.max_poll_interval_ms + lease.duration_ms
 
     def _look(self) -> None:
+        """Check the running handlers against `job_timeout_ms`. A timer repeats this while any are running."""
         self._timer = asyncio.get_running_loop().call_later(LOOK_S, self._look) if self._running else None
         now_ms = self._reader.now_ms()
         for lease, handling in self._running.items():
@@ -494,7 +500,8 @@ class JobProcessingLoop:
 def _exit_caused_by(lease: Lease) -> SystemExit | None:
     """Return the exception if asyncio.run is cancelling all tasks because a task of this handler has called sys.exit.
 
-    asyncio's own loop shows which task that was. Under uvloop, each job counts at an exit with an error.
+    asyncio's own loop shows which task that was. uvloop does not, so there an exit with an error is blamed on each
+    running job.
     """
     error = sys.exception()
     if not isinstance(error, SystemExit):

@@ -1,9 +1,10 @@
-"""The shell of process(): passes records to handlers, commits those that are done, and ends gracefully.
+"""One run of `Consumer.process`: passes records to handlers, commits those that are done, and ends gracefully.
 
-Owns the tasks: `concurrency` workers, one task that polls, and one that commits. A record is committed only after it is
-done. A run ends with `stop`, with the first failure that stops it, or when it is cancelled. Then no more handlers are
-called. Those that are running finish, but asynchronous ones are cancelled if process() was. What is done is committed,
-and the consumer's position is the first record that is not done.
+`RecordScheduler` makes the decisions, and this module does the IO. It owns the tasks: `concurrency` workers, one task
+that polls, and one that commits. A record is committed only after it is done. A run ends with `stop`, with the first
+failure that stops it, or when it is cancelled. Then no more handlers are called. Those that are running finish, but
+asynchronous ones are cancelled if process() itself was cancelled. What is done is committed, and the consumer's
+position is the first record that is not done.
 """
 
 import asyncio
@@ -170,7 +171,7 @@ class ProcessingLoop:
                 await self._failures.close()
         return self.statistics
 
-    # -- records in
+    # -- polling records
 
     async def _feed(self) -> None:
         while not self._ended.is_set():
@@ -208,7 +209,7 @@ class ProcessingLoop:
         limit_ms = self._source.max_poll_interval_ms / 2
         return bool(self._source.group) and began_ms is not None and self._clock.monotonic_ms() - began_ms > limit_ms
 
-    # -- records through
+    # -- handling records
 
     async def _work(self) -> None:
         task = asyncio.current_task()
@@ -275,7 +276,7 @@ class ProcessingLoop:
                 task.uncancel()
 
     async def _attempt(self, work: InFlightRecord) -> None:
-        """Call the handler, and carry out the policy if it fails. `_handle` gives up what is then still under way."""
+        """Call the handler, and carry out the policy if it fails. `_handle` gives the record up if it is left open."""
         error = await self._call(work)
         if error is None:
             if not work.progress.is_lost:
@@ -324,7 +325,7 @@ class ProcessingLoop:
     async def drain(self, partitions: tuple[TopicPartition, ...]) -> Mapping[TopicPartition, CommitPoint]:
         """See RevocationDrainer.
 
-        Also handles records that lie before one whose handler was called, for half the time allowed.
+        For up to half the rebalance timeout, it also handles waiting records with offsets below one that was started.
         """
         ending = self._core.drain(partitions)
         await self._drained(ending)

@@ -1,7 +1,8 @@
-"""A worker's calls: finds the queue's coordinator, avoids nodes that fail, and creates or checks the queue.
+"""The calls of a queue's worker: finds the queue's coordinator, avoids failing nodes, and creates or checks the queue.
 
-Any node forwards calls to the coordinator. So calls need not wait until the coordinator is found, and they succeed even
-if the client cannot reach it directly. Owns the task that looks for the coordinator.
+The call Take leases jobs, and Settle reports their results. Any node forwards calls to the coordinator. So calls need
+not wait until the coordinator is found, and they succeed even if the client cannot reach it directly. Owns the task
+that looks for the coordinator.
 """
 
 import asyncio
@@ -30,7 +31,8 @@ from penstock.protocol.reasons import Reason
 from penstock.v1 import queue_service_pb2 as pb
 
 FIND_INTERVAL_MS = 10_000
-"""How often the coordinator is looked up, as a former one forwards silently, and how long a failed node is avoided."""
+"""How long a failed node is avoided, and how often the coordinator is looked up. A former coordinator forwards calls
+silently, so no error shows that it has moved."""
 FIND_ATTEMPT_MS = 3_000
 SAY_AFTER_MS = 10_000
 """When calls have failed for this long, one warning is logged."""
@@ -73,9 +75,10 @@ class QueueCoordinatorClient:
     # -- before the first job
 
     async def prepare(self, needs: QueueNeeds, *, may_create: bool) -> int:
-        """Check the topics, and see to it that the queue has what is needed, or gets it from the first Take.
+        """Check that the topics exist and that the queue has the needed settings. Create the queue if it is missing.
 
-        Returns the id of the queue that has it. 0 stands for whichever queue the first Take finds or creates.
+        Returns the queue's id. If the defaults will do, it may return 0: the first Take then finds or creates the
+        queue.
         """
         metadata = self._session.metadata
         metadata.want(self._config.topics)

@@ -1,9 +1,13 @@
-"""A worker's state: its leased jobs and their deadlines, how many more to take, and the settlements to send. Pure.
+"""The state machine of a queue's worker: its leased jobs, how many more to take, and the results to send. Pure.
+
+A queue leases single records to workers as *jobs*, like a share group in Kafka. The call Take fetches jobs. A
+*settlement* is the worker's result for a job (done, again, give up, or untouched), and is sent with a Take or a Settle.
 
 Invariants:
 
 - A job is started only while a quarter of its lease is left, by the worker's own clock (rule 48).
-- A job that is not started soon goes back untouched. So it loses no delivery, and other workers can have it.
+- A job that is not started soon goes back untouched. So this delivery does not count against its limit, and other
+  workers can have it.
 - A suspect, a job that may crash its workers, does not run together with jobs started recently or taken later.
 - The first settlement of a job counts. It is sent until it is answered.
 """
@@ -238,7 +242,7 @@ class WorkerCore:
     # -- time
 
     def look(self, now_ms: int) -> list[Lease]:
-        """Return unstarted jobs and ask for extensions, as far as that is due. Return the leases that have ended."""
+        """Do what is due: put back unstarted jobs, and ask for extensions. Return the leases that have ended."""
         while self._taken and self._taken[0].return_ms <= now_ms:
             self._return_first(now_ms)
             self._pace.jobs = 0  # the worker has become slower

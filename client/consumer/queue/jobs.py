@@ -1,4 +1,4 @@
-"""A record that a queue has leased to this worker. Pure."""
+"""`Job`, a record that a queue has leased to this worker, and the `Lease` of that delivery. Pure."""
 
 from typing import Any, Self
 
@@ -42,12 +42,13 @@ class Lease:
         self.began_ms = 0
         """When the worker has started the job."""
         self.is_last = False
-        """The queue gives the job up if this delivery fails. Older nodes report this only for suspects."""
+        """The queue gives the job up if this delivery fails. Older nodes report this only for suspects: jobs that
+        may have crashed a worker."""
         self.extend_until_ms: int | None = None
         """The lease is extended in the background until this time. If it is None, only the application extends it."""
         self.is_extending = False
         self.is_settled = False
-        """A settlement was made, and further ones are ignored. It may not be durable yet."""
+        """The job's result (its settlement) was given, and further ones are ignored. It may not be durable yet."""
         self.is_over = False
         """The worker has seen `until_ms` pass. An extension may still succeed."""
         self.is_lost = False
@@ -78,7 +79,7 @@ def held_until_ms(began_ms: int, duration_ms: int) -> int:
 
 
 def jobs_of(response: pb.TakeResponse, sent_ms: int, owner: str) -> list[Job]:
-    """Return the jobs of an answer to a call that was sent at this time."""
+    """Return the jobs in the response to a Take that was sent at `sent_ms`."""
     duration_ms = response.lease.ToMilliseconds()
     until_ms = held_until_ms(sent_ms + response.waited.ToMilliseconds(), duration_ms)
     jobs, most = list[Job](), response.max_deliveries

@@ -16,7 +16,7 @@ STARTS = {"earliest": pb.QUEUE_START_EARLIEST, "latest": pb.QUEUE_START_LATEST}
 _SHARED = ("topics", "client_id", "max_poll_interval_ms")
 """The settings of groups that queues have too."""
 _OF_LOGS = ("auto_offset_reset", "on_divergence", "check_crc", "max_response_bytes", "rack")
-"""The settings of consumers that read partitions themselves."""
+"""The settings that apply only to consumers that read partitions themselves, and so not to a queue."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ def _is_name(name: object, most: int) -> bool:
 
 
 def split_queue(options: Mapping[str, Any], plain: object) -> tuple[dict[str, Any], QueueConfig | None]:
-    """Separate the settings of a queue from the others. `plain` has the defaults of those that need no group.
+    """Separate the settings of a queue from the others. `plain` is a ConsumerConfig with the default values.
 
     Raises InvalidRequestError for a queue's settings without a queue, and for settings that do not apply to a queue.
     """

@@ -1,5 +1,8 @@
 """The IO around a queue's worker: takes jobs while the application asks for them, and sends settlements.
 
+A job is a record that the queue leases to this worker, and a settlement is the worker's result for it. The call Take
+fetches jobs, and Settle sends settlements. `WorkerCore` makes the decisions.
+
 Owns one timer and at most two tasks: one for a Take, and one for a Settle. A Take is never cancelled, except by its
 timeout, because the jobs in a response that nobody reads would use up a delivery attempt. For that reason each Take
 waits only briefly. Cancelling a poll loses nothing: a job is given out, or goes back untouched.
@@ -121,7 +124,7 @@ class QueueReader:
         self._timer_ms = NEVER_MS
         self._is_planned = self._is_closed = False
         self._waited_in_vain = False
-        """A release has run out of time, and no call was answered since."""
+        """A call of `release` has run out of time, and no call was answered since."""
         self._error: BaseException | None = None
         """An error for the next poll to raise. No jobs are taken until then."""
         self._refusal: BaseException | None = None
@@ -455,7 +458,7 @@ class QueueReader:
             else:
                 self.core.add(jobs, response.ByteSize(), now_ms)
             self._queue_id = self._queue_id or response.queue_id
-        if not sent:  # else it has not waited for jobs that were being read
+        if not sent:  # a Take with settlements does not wait for jobs, so it may have missed some
             for poll in self._polls:
                 poll.is_answered = True
         if self._handlers is not None:
