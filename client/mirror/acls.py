@@ -1,8 +1,9 @@
 """Copies the ACLs of a mirror's source, once. No user gets more rights to the mirrored topics than at the source.
 
-ACLs of topics are renamed like the topics, and those of topics that are not mirrored are left out. A deny ACL is never
-left out if an allow ACL that it restricts is copied. In the target, no ACL is removed, nobody becomes an administrator,
-and nobody gets a right to a topic that is not mirrored.
+A mirror copies topics from a source cluster to a target cluster, and "here" means the target. ACLs of topics are
+renamed like the topics, and those of topics that are not mirrored are left out. A deny ACL is never left out if an
+allow ACL that it restricts is copied. In the target, no ACL is removed, nobody becomes an administrator, and nobody
+gets a right to a topic that is not mirrored.
 """
 
 import ipaddress
@@ -41,7 +42,7 @@ class AclCopy:
 
 
 class AclPlan(NamedTuple):
-    """The ACLs that the target needs. Those that deny come first, so that an interrupted copy allows no more."""
+    """The ACLs that the target needs. Those that deny come first, so that an interrupted copy never allows too much."""
 
     acls: list[Acl]
     left_out: int
@@ -236,7 +237,7 @@ def _for_certificates(acl: Acl) -> Iterator[Acl]:
 
 
 def _fence_notes(copied: Mapping[Acl, Sequence[Acl]], names: Mapping[str, str]) -> Iterator[str]:
-    """Warn of denials that may only fence producers at the source before a promotion. An ACL does not tell."""
+    """Warn of copied denials of WRITE: they may be meant only to stop the source's producers before a promotion."""
     for acl, made in copied.items():
         is_fence = acl.denies and acl.resource_type == "topic" and acl.operation in {"write", "all"}
         if is_fence and any(_concerns(acl, name) for name in names):

@@ -1,4 +1,7 @@
-"""Turns the batches that a source has returned into batches that continue the target's log without a gap. Pure."""
+"""Turns the batches from a mirror's source into batches that continue the target's log without a gap. Pure.
+
+A mirror keeps the source's offsets. So offsets that have no batch at the source are filled with empty batches.
+"""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -18,7 +21,7 @@ BATCH_OVERHEAD_BYTES = 600
 
 @dataclass(slots=True)
 class EpochRun:
-    """Batches without a gap between them, which can be sent once the target has stored one leader epoch."""
+    """Consecutive batches of one leader epoch of the source. They can be sent once the target has stored that epoch."""
 
     source_epoch: int
     batches: list[StoredBatch] = field(default_factory=list)
@@ -26,7 +29,7 @@ class EpochRun:
 
 
 def runs_of(batches: Iterable[StoredBatch], offset: int) -> list[EpochRun]:
-    """Return what continues a log that ends at `offset`. Raises InvalidBatchError.
+    """Return the runs of batches that continue a log which ends at `offset`. Raises InvalidBatchError.
 
     Only a gap before a batch is filled (rule 60). It counts as a part of that batch's epoch.
     """

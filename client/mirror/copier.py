@@ -1,4 +1,6 @@
-"""Copies the records of the topics that this process holds: the shell around a PartitionMirrorCore for each partition.
+"""Copies a mirror's records from the source cluster to the target: the IO around each partition's PartitionMirrorCore.
+
+Only the process whose random *token* is in a topic's setting `mirror` may write to the topic. It *holds* the topic.
 
 One task for each leader of the source fetches, one sends the cores' requests to the target, and one samples the
 source's ends and reports the lag. A partition that fails waits by itself, and the others go on.
@@ -63,7 +65,7 @@ class CopyOptions:
     memory_bytes: int = DEFAULT_MEMORY_BYTES
     """The memory for records in flight. A larger batch is copied all the same."""
     accepts_gap: bool = False
-    """A partition goes on from the source's start if that has passed the end of its copy."""
+    """If the source has deleted records before they were copied, go on from its log start instead of stopping."""
 
 
 @dataclass(slots=True, eq=False)
@@ -108,7 +110,7 @@ class RecordCopier:
         self.sampling = asyncio.Event()
         """Set whenever the source's ends are asked for."""
         self.outlasts_refusals = False
-        """If True, of the errors from copying schemas only FINAL_ERRORS end the tasks."""
+        """If True, an error in copying schemas ends the tasks only if it is one of FINAL_ERRORS."""
         self._source = source
         self._target = target
         self._schemas = schemas
@@ -131,9 +133,9 @@ class RecordCopier:
             yield from topic.partitions
 
     def hold(self, present: TargetTopic, source: SourceTopic | None, stop: PartitionStop | None = None) -> None:
-        """Copy a topic with the token that it has, or go on with its new partitions and settings.
+        """Start to copy a topic with the token in its setting, or take up its new partitions and settings.
 
-        If there is no `source`, `stop` says why. No two topics may be copies of the same one.
+        If there is no `source`, `stop` says why. No two topics may be copies of the same source topic.
         """
         setting, topic = present.setting, self.topics.get(present.name)
         if topic is None or (topic.present.topic_id, topic.token) != (present.topic_id, setting.token):
@@ -179,7 +181,7 @@ class RecordCopier:
         payload_share = FIRST_PAYLOAD_SHARE  # of the memory that batches take: small ones are mostly overhead
         while led := [one for one in self.partitions() if self._source.leader_of(one.core.source) == leader]:
             max_bytes = self._fetch_bytes()
-            asked, wait_ms = self._wanting(led, max_bytes)
+            asked, wait_ms = self._partitions_to_fetch(led, max_bytes)
             if not asked:
                 await wait_for_event(self._answered, TICK_MS)
                 continue
@@ -197,7 +199,9 @@ class RecordCopier:
         share = self._options.memory_bytes // (2 * COPIES * len(self._fetchers))
         return max(LEAST_FETCH_BYTES, min(MOST_FETCH_BYTES, share))
 
-    def _wanting(self, led: Sequence[HeldPartition], max_bytes: int) -> tuple[dict[SourcePosition, HeldPartition], int]:
+    def _partitions_to_fetch(
+        self, led: Sequence[HeldPartition], max_bytes: int
+    ) -> tuple[dict[SourcePosition, HeldPartition], int]:
         """Return the partitions that want records now, and how long their fetch may wait."""
         share = self._options.memory_bytes // (COPIES * len(self._fetchers))
         if sum(one.core.queued_bytes for one in led) >= share:

@@ -1,4 +1,7 @@
-"""Compares the end offsets of copies and their source, and decides when group offsets may be copied (rules 61, 78)."""
+"""Compares a mirror's copies with their source's end offsets, and decides when group offsets may be copied.
+
+"Here" is the target cluster. See the replication rules 61 and 78.
+"""
 
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
@@ -40,7 +43,7 @@ async def compare_partitions(
 ) -> dict[TopicPartition, PartitionCopy]:
     """Ask both sides about the partitions, by their names at the source. Those without a leader here are left out.
 
-    No two topics may be copies of the same one.
+    No two topics may be copies of the same source topic.
     """
     if not topics:
         return {}
@@ -97,7 +100,7 @@ def partition_name(partition: TopicPartition) -> str:
 
 
 class OutputBarrier:
-    """Tells when all that the source had at the first look is here, in every topic that is mirrored from it.
+    """A barrier that is passed once all records that the source had at the first `look` are copied, in all topics.
 
     A program writes its outputs before it commits its offsets. So offsets that were read before the barrier's first
     check may be copied once it is passed: the output for all input below them is copied then (rule 78).
@@ -121,7 +124,7 @@ class OutputBarrier:
         """The first high watermark that the source has reported for each partition, by its name in the target."""
 
     async def look(self, own: Collection[TargetTopic] = ()) -> str:
-        """Return what is not here yet. If that is nothing, the barrier is passed. Raises both clusters' errors.
+        """Return a text that says what is not copied yet, or "" if the barrier is passed. Raises both clusters' errors.
 
         `own` has the caller's topics, with its tokens.
         """
@@ -142,7 +145,7 @@ class OutputBarrier:
         return reasons[0] if reasons else ""
 
     async def settle(self, own: Collection[TargetTopic] = ()) -> str:
-        """Look, and once more after a moment if the barrier is not passed."""
+        """Call `look`, and call it again after CATCH_UP_MS if the barrier is not passed."""
         if not await self.look(own):
             return ""
         await self._target.clock.sleep_ms(CATCH_UP_MS)

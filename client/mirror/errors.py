@@ -8,7 +8,7 @@ class MirrorError(Exception):
 
 
 class SourceUnavailableError(MirrorError):
-    """The source did not answer, or could not. The same call may succeed later."""
+    """The source did not answer, or answered with a temporary error. The same call may succeed later."""
 
 
 class MirrorReplacedError(MirrorError):
@@ -28,7 +28,7 @@ FINAL_ERRORS = (MirrorReplacedError, OtherClusterError, SchemaConflictError)
 
 
 class PromotionRefusedError(MirrorError):
-    """No topic was promoted. `reasons` has a sentence for each obstacle."""
+    """No topic was promoted, that is, made writable. `reasons` has a sentence for each obstacle."""
 
     def __init__(self, reasons: Sequence[str]) -> None:
         super().__init__("; ".join(reasons))

@@ -1,6 +1,7 @@
-"""Forced promotion: makes mirrored topics writable without their source, and says what may be missing.
+"""`penstock mirror promote --force`: makes mirrored topics writable without their source, and says what may be missing.
 
-Each partition is then a prefix of the source's. Groups may repeat records, but skip none that the target has.
+Each partition is then a prefix of the source's. Groups may repeat records, but skip none that the target has. "Here" is
+the target cluster.
 """
 
 import asyncio
@@ -96,9 +97,11 @@ class ForcedPromotionJob:
         return self.result
 
     async def _take(self, topic: TargetTopic) -> None:
+        """Put a new token into the topic's setting `mirror`, so that no running mirror can write to it any more."""
         self._topics[topic.name] = await close_topic(self._target, topic)
 
     async def _open(self, topic: TargetTopic) -> None:
+        """Remove the topic's setting `mirror`, which makes it writable."""
         ends = [self._ends.get(TopicPartition(topic.name, index)) for index in range(topic.partitions)]
         await self._target.set_mirror(topic if None in ends else topic.ending_at(filter(None, ends)), None)
         self.result.promoted.append(topic.name)

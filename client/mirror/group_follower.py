@@ -1,4 +1,8 @@
-"""Keeps copying the offsets of groups that still run at the source, never ahead of their output records (rule 78)."""
+"""Keeps copying the committed offsets of consumer groups that still run at a mirror's source.
+
+An offset is raised only after the group's *outputs*, the records that it wrote before that commit, are copied too (rule
+78). "Here" is the target cluster. A group has *moved* once it was handed over to the target with its final offsets.
+"""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -67,7 +71,7 @@ class GroupOffsetFollower:
         self._failed_rounds = 0
 
     async def follow(self, topics: Collection[TargetTopic]) -> str:
-        """Copy the offsets that have changed. Return what those of an earlier call still wait for.
+        """Copy the offsets that have changed. Return what offsets read by an earlier call still wait for, or "".
 
         Raises the errors of both clusters, and a temporary refusal that has lasted for several calls.
         """
@@ -110,7 +114,7 @@ class GroupOffsetFollower:
     async def _copy(
         self, groups: Sequence[SourceGroup], copies: dict[TopicPartition, PartitionCopy]
     ) -> dict[str, PenstockError]:
-        """Return an error for each group that has one."""
+        """Copy the groups' offsets. Return an error for each group that failed."""
         for group_id in (*self.moved, *(one.group_id for one in groups)):
             self._here.forget(group_id)
         results = await copy_groups(self._target, groups, copies, final=False)
@@ -129,7 +133,7 @@ class GroupOffsetFollower:
         offsets = {(one.group_id, at): offset.offset for one in groups for at, offset in one.offsets.items()}
         if self._waiting is None:
             self._waiting = _Waiting(now_ms, offsets, OutputBarrier(self._source, self._target, self._topics))
-        else:  # a group that was set back makes its outputs anew
+        else:  # a group whose offsets were reset writes its outputs again
             lowest = {key: min(offset, offsets[key]) for key, offset in self._waiting.offsets.items() if key in offsets}
             self._waiting = self._waiting._replace(offsets=lowest)
         return self._waiting
@@ -157,7 +161,7 @@ def _held_back(
 ) -> SourceGroup:
     """Lower each offset to the highest that is known to have its outputs here.
 
-    Without any, that is the start of the log: a group without an offset might begin at the end.
+    If no offset is known to be safe, the log's start is used, because a group without an offset might begin at the end.
     """
     offsets = {}
     for at, there in group.offsets.items():

@@ -1,4 +1,7 @@
-"""Copies the committed offsets of consumer groups, for the running mirror, a move and a promotion.
+"""Copies the committed offsets of consumer groups from a mirror's source to its target, which is called "here".
+
+The running mirror uses this, and so do a *move* (`move-group` hands one group over with its final offsets) and a
+*promotion* (the copied topics become writable).
 
 An offset is copied only if the partition has not diverged from the source, which is checked after the offset was read
 (rule 61). It is capped at the end of the copy (rule 65). An offset that was committed at the target is never
@@ -82,7 +85,10 @@ def by_origin(offsets: Iterable[GroupOffset], origins: Mapping[bytes, str]) -> O
 
 
 def with_deletions(group: SourceGroup, here: Offsets, *, final: bool = False) -> SourceGroup:
-    """Give the group NO_OFFSET where only a copy of an offset is left. With `final`, also if a move made the copy."""
+    """Add NO_OFFSET for each offset that the source has deleted, and whose copy is still here.
+
+    With `final`, that includes the copies that a move has made.
+    """
     origins = {OFFSET_ORIGIN_COPIED, OFFSET_ORIGIN_FINAL} if final else {OFFSET_ORIGIN_COPIED}
     gone = {at: NO_OFFSET for at, one in here.items() if one.origin in origins and group.is_settled}
     return replace(group, offsets={**gone, **group.offsets})
@@ -146,7 +152,7 @@ def rises(group: SourceGroup, here: Offsets) -> bool:
 def set_back(
     groups: Iterable[SourceGroup], here: Mapping[str, Offsets], copies: Mapping[TopicPartition, PartitionCopy]
 ) -> Iterator[str]:
-    """Yield a sentence for each group that would get records at the source which are below the offsets of its move."""
+    """Yield a warning for each moved group whose offsets at the source were reset to below those of its move."""
     skipped = Counter[str]()
     for group in groups:
         topics = {at.topic for at, one in group.offsets.items() if one != NO_OFFSET}
@@ -195,7 +201,7 @@ class GroupOffsetCopy:
 async def copy_group(
     target: MirrorTarget, group: SourceGroup, copies: dict[TopicPartition, PartitionCopy], *, final: bool
 ) -> list[GroupOffsetCopy]:
-    """Copy the group's offsets of those partitions that the source continues. `copies` must be newer than `group`."""
+    """Copy the group's offsets of the partitions that have not diverged. `copies` must be newer than `group`."""
     chosen = [
         (partition, committed, copy)
         for partition, committed in sorted(group.offsets.items())
@@ -261,7 +267,7 @@ async def raise_to_starts(
 async def _raise_group(
     target: MirrorTarget, group_id: str, topics: Mapping[str, TargetTopic], starts: Mapping[TopicPartition, int]
 ) -> list[PenstockError]:
-    """Only the offsets of a move are raised as final ones: after a refusal, the mirror still follows the others."""
+    """Raise a group's offsets. Only those of a move become final, so the mirror can still update the others."""
     offsets = [
         pb.CopiedOffset(
             topic_id=topics[partition.topic].topic_id,

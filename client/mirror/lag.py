@@ -1,4 +1,4 @@
-"""How far a partition's copy is behind its source, in time. Pure.
+"""Measures how far a mirror's copy of a partition is behind its source, in time. Pure.
 
 Record timestamps are no use for this, because producers set them. So the source's end offset is sampled, and the lag is
 the age of the latest sample that the copy has reached.

@@ -1,4 +1,7 @@
-"""Moves one group: gives it exactly the offsets with which it has stopped at the source."""
+"""`penstock mirror move-group`: hands one consumer group over from a mirror's source to its target ("here").
+
+The group gets exactly the offsets with which it has stopped at the source.
+"""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -47,8 +50,8 @@ async def move_group(
 ) -> MovedGroup:
     """Wait until the group has stopped at the source and the copy has reached its offsets. Then copy them exactly.
 
-    With `has_outputs` it waits for all mirrored topics too (rule 78). `tell` gets each new reason to wait. Raises
-    MirrorError and PenstockError. It may be repeated.
+    With `has_outputs` it also waits for all mirrored topics, because they may hold records that the group has written
+    (rule 78). `tell` gets each new reason to wait. Raises MirrorError and PenstockError. It may be repeated.
     """
     deadline_ms, told = target.clock.monotonic_ms() + timeout_ms, ""
     stopped, barrier = None, None
@@ -123,5 +126,5 @@ def _check_reached(partition: TopicPartition, committed: SourceOffset, copy: Par
         raise _NotYetError(
             f"the copy of {name} has not reached offset {committed.offset}; see `penstock mirror status`"
         )
-    if not copy.has_caught_up:  # until then it goes on after a gap, unasked (rule 60)
+    if not copy.has_caught_up:  # until then the mirror may skip a gap without asking (rule 60)
         raise _NotYetError(f"the first copy of {name} is not complete; see `penstock mirror status`")

@@ -1,4 +1,7 @@
-"""The copy of one partition: what to read next, what to send to the target, and when to stop. A pure core.
+"""The state machine of a mirror for one partition: what to read next, what to send, and when to stop. Pure.
+
+Batches are read from the source cluster and wait in a queue until the target cluster ("here") has them. A *run* is a
+sequence of batches of one *source epoch*, a leader epoch of the source.
 
 Invariants: the target's log and the queue together are a prefix of one history of the source (rule 61). The target
 has stored a source epoch before it gets a batch of it (rule 62). There is one request to the target at a time. After
@@ -90,7 +93,7 @@ TargetRequest: TypeAlias = AppendBatches | SaveState
 
 
 class PartitionMirrorCore:
-    """The state of one partition's copy, under one token. All times are monotonic."""
+    """The state of one partition's copy, while this process has the topic's write token. All times are monotonic."""
 
     def __init__(  # noqa: PLR0915  one for each attribute
         self, source: TopicPartition, source_topic_id: bytes, *, accepts_gap: bool = False
@@ -111,7 +114,8 @@ class PartitionMirrorCore:
         self.source_start = self.source_end = 0
         """The start of the source's log and its high watermark, at the last answer."""
         self._undecided: tuple[int, str] | None = None
-        """The first open transaction's offset at the last sample, and what it holds up if it was seen before."""
+        """The offset of the first open transaction at the last sample, and a message about it if it was open before
+        too."""
         self.queued_bytes = 0
         self.skipped_below = 0
         self.may_lack_tombstones = False
@@ -301,9 +305,10 @@ class PartitionMirrorCore:
         self._stop = stop_of(pb.MIRROR_STOP_CAUSE_DIVERGED, text)
 
     def _rewritten_offset(self, batches: Sequence[StoredBatch]) -> int | None:
-        """After a failed request the position goes back, and the source checks its log only up to there.
+        """Return the offset at which these batches contradict the leader epochs of an earlier read, or None.
 
-        What was sent beyond may still arrive. So no newer epoch may begin below what was read (rule 61).
+        After a failed request the position goes back, and the source checks its log only up to there. What was sent
+        beyond may still arrive. So no newer epoch may begin below what was read (rule 61).
         """
         if self._offset >= self._read_end:
             return None
@@ -348,7 +353,7 @@ class PartitionMirrorCore:
     def _choose_request(self, now_ms: int, interval_ms: int) -> tuple[TargetRequest | None, int]:
         if not self._knows_end:
             return AppendBatches((), 0), 0
-        if self._lag is None:  # after the end: until the leader knew the token, another process could add an epoch
+        if self._lag is None:  # only now: until the leader knew our token, another process could store an epoch
             return SaveState(None), 0
         if self._queue and not self._may_send(self._queue[0]):
             state = self.state(now_ms, interval_ms)

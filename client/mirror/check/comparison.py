@@ -1,4 +1,4 @@
-"""Compares one partition with its copy.
+"""Compares one partition of a mirror's source with its copy, for `penstock mirror check`.
 
 Both logs are walked together. Two records at one offset must be equal. A record that only one side has is a difference,
 unless compaction may have removed it from the other one: then the last values of its key decide.
@@ -36,7 +36,7 @@ _ONLY = ("the source has a record, and the copy has none", "the copy has a recor
 
 
 class PartitionComparison:
-    """The comparison of one pair. It fills in `result`."""
+    """The comparison of a partition with its copy. It fills in `result`."""
 
     def __init__(
         self,

@@ -1,4 +1,7 @@
-"""Reads one side of a check: a range of one partition, through changes of its leader."""
+"""Reads a range of one partition for `penstock mirror check`, and goes on when the partition's leader changes.
+
+A check compares two *sides*: a partition of the mirror's source, and its copy. Each side has a cursor of its own.
+"""
 
 import asyncio
 from collections import deque
@@ -21,7 +24,7 @@ class UnreadableLogError(Exception):
 
 
 class CheckedLog(NamedTuple):
-    """One side of a pair."""
+    """One of the two logs that are compared: the source's partition, or its copy."""
 
     name: str
     """The side's name in messages."""
@@ -70,7 +73,7 @@ class LogCursor:
 
     @property
     def is_empty(self) -> bool:
-        """Whether `fill` is due."""
+        """Whether nothing is buffered and the end is not reached, so that `fill` must be called."""
         return not self.records and not self.batches and self._position.offset < self.end
 
     @property
@@ -126,13 +129,13 @@ class LogCursor:
         return self.records[0]
 
     async def take(self) -> list[ComparedRecord]:
-        """Return the next few records, or None at the end."""
+        """Return the next few records, or an empty list at the end."""
         await self.peek()
         records, self.records = list(self.records), deque()
         return records
 
     def _is_passed(self, bounds: SourceBounds | None) -> bool:
-        """Go on at the log's start, if that is above the position."""
+        """Skip to the log's start if retention has moved it above the position. Return whether it has."""
         if bounds is None or bounds.start <= self._position.offset:
             return False
         self.skip_to(bounds.start)
@@ -141,7 +144,7 @@ class LogCursor:
     async def _fetch(self) -> SourceRead:
         cluster, position = self._log.cluster, self._position
         leader = cluster.leader_of(position.partition)
-        if leader is None:  # this tells why
+        if leader is None:  # `inspect` returns the fault that says why
             return (await cluster.inspect([position]))[0]
         reads = await cluster.fetch(leader, [position], self._log.fetch_bytes, FETCH_WAIT_MS)
         return reads[0] if reads else SourceRead(position)

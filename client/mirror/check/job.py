@@ -1,4 +1,4 @@
-"""Checks many partitions, one after the other."""
+"""Runs `penstock mirror check`: compares partitions of a mirror's source with their copies, one after the other."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -26,9 +26,9 @@ async def check_partitions(
 ) -> list[PartitionCheck]:
     """Compare each pair, as far as both sides had come when the call began. Return the results in the same order.
 
-    Nobody else may fetch from the two meanwhile. `memory_bytes` is for batches and keys; one batch is decoded whatever
-    its size. `on_progress` gets the number of offsets that were compared, and of all. Raises what `describe` raises: a
-    partition that cannot be read is a result.
+    Nobody else may fetch from `source` and `copy` meanwhile. `memory_bytes` is for batches and keys; one batch is
+    decoded whatever its size. `on_progress` gets the number of offsets compared so far, and the total. Raises only the
+    errors of `describe`: if a partition cannot be read, its result says so.
     """
     there = await source.describe({pair.source.topic for pair in pairs}.__contains__)
     here = await copy.describe({pair.copy.topic for pair in pairs}.__contains__)
@@ -66,6 +66,7 @@ async def _run(comparisons: Sequence[PartitionComparison], on_progress: Callable
 
 
 def _obstacle(pair: PartitionPair, there: SourceCluster, here: SourceCluster) -> str:
+    """Return why the pair cannot be compared, or "". `there` is the source, and `here` has the copy."""
     origin = there.topics.get(pair.source.topic)
     if origin is None:
         return f"the source has no topic {pair.source.topic!r}"

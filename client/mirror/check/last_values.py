@@ -1,6 +1,7 @@
-"""Tracks each key's last value in a compacted partition, at the source and at the target. Spills to a file.
+"""Tracks each key's last value in a compacted partition and in its copy, for `penstock mirror check`.
 
-Keys are kept as digests of 128 bits. The file is a temporary database of SQLite, which deletes it.
+Keys are kept as digests of 128 bits. When there are too many for memory, they spill to a temporary SQLite database,
+whose file SQLite deletes.
 """
 
 import sqlite3

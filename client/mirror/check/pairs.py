@@ -1,4 +1,4 @@
-"""Pairs each partition of the source with its copy in the target."""
+"""Pairs each partition of a mirror's source with its copy in the target cluster, for `penstock mirror check`."""
 
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
@@ -18,7 +18,7 @@ class PartitionPair(NamedTuple):
     is_compacted: bool = False
     """The topic is compacted on at least one side."""
     is_promoted: bool = False
-    """The copy follows the source no longer, and may have records and retention of its own."""
+    """The copy was promoted to an ordinary, writable topic. It may have records and retention of its own."""
     source_topic_id: bytes = b""
     """The id of the topic that was copied. If it is empty, any topic with the name is accepted."""
 
@@ -28,8 +28,8 @@ async def pairs_of(
 ) -> list[PartitionPair]:
     """Return the pairs of these topics of the target, or by default of all that are mirrored from this source.
 
-    A named topic that is not mirrored counts as promoted. It has forgotten its name at the source, so `origins` gives
-    that where it differs. Raises MirrorError and PenstockError.
+    A named topic that is not mirrored counts as promoted. The target no longer stores its name at the source, so
+    `origins` must give that name if it differs. Raises MirrorError and PenstockError.
     """
     present = await target.topics()
     if unknown := [name for name in names if name not in present]:

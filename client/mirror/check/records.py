@@ -1,4 +1,4 @@
-"""Records as a check compares them, whatever the form of their batch. Pure."""
+"""Decodes batches of Kafka's or Penstock's format into the records that `penstock mirror check` compares. Pure."""
 
 from typing import NamedTuple
 
@@ -13,7 +13,7 @@ SHOWN_KEY_BYTES = 40
 
 
 class ComparedRecord(NamedTuple):
-    """All that a copy must keep of a record. None is absent, which differs from empty."""
+    """All that a copy must keep of a record. A key or value of None is null, which differs from empty."""
 
     offset: int
     key: bytes | None

@@ -1,4 +1,7 @@
-"""What a check has found."""
+"""The results of `penstock mirror check`, which compares each partition of a mirror's source with its copy.
+
+A *promoted* copy has become an ordinary, writable topic, and no longer follows the source.
+"""
 
 from dataclasses import dataclass, field
 from enum import Enum
@@ -21,7 +24,7 @@ class CheckVerdict(Enum):
     """Equal up to an offset. From there on the source has other records than those written to the promoted copy."""
     DIFFERENT = "different"
     UNCHECKED = "unchecked"
-    """A side could not be read, and what was read is equal."""
+    """The source or the copy could not be read completely, and what was read is equal."""
 
 
 class RecordDifference(NamedTuple):
@@ -45,7 +48,7 @@ class PartitionCheck:
     differences: list[RecordDifference] = field(default_factory=list)
     """The first differences, sorted by offset."""
     behind_offsets: int = 0
-    """What a mirrored copy lacked when the check began. Aborted and compacted records count too."""
+    """How many offsets a mirrored copy lacked when the check began. Aborted and compacted records count too."""
     late_records: int = 0
     """The source's records beyond the end of a promoted copy. After an open transaction, each offset counts."""
     diverged_at: int | None = None

@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 async def open_kafka_source(
     bootstrap: str, properties: Path | PropertiesFile | None, *, unverified: bool = False
 ) -> "KafkaSource":
-    """Connect to a Kafka cluster. Raises SourceUnavailableError, and MirrorError for what trying again cannot mend.
+    """Connect to a Kafka cluster. Raises SourceUnavailableError, and MirrorError if a retry would not help.
 
     `bootstrap` has addresses separated by commas; if it is empty, the file's are used. `properties` is the file that
-    Kafka's tools take with --command-config. `unverified` accepts Kafka before 3.1. Rule 61 then holds as far as the
-    source tells ids of topics and leader epochs.
+    Kafka's tools take with --command-config. `unverified` accepts Kafka before 3.1. Divergence (rule 61) is then
+    detected only as far as the source reports topic ids and leader epochs.
     """
     if find_spec("kafka") is None or find_spec("cryptography") is None:
         raise MirrorError(f"a mirror of Kafka needs libraries that are not installed: {install_command('kafka')}")

@@ -56,10 +56,11 @@ class _BatchError(Exception):
 
 
 def abort_filter(aborted: Iterable[AbortedTransaction]) -> Callable[[int, int, bool], bool]:
-    """Return a function that says whether a batch is of an aborted transaction. It must see those of all transactions.
+    """Return a function that says whether a batch belongs to an aborted transaction.
 
-    It takes, in the order of the log: producer id, last offset, and whether the batch is a marker. A producer's first
-    marker after a listed offset is the one that aborts. So its type is not read, which the cleaner may have removed.
+    Call it for every transactional batch, in the order of the log, with the producer id, the last offset, and whether
+    the batch is a marker. A producer's first marker after a listed offset is the one that aborts. So the marker's type
+    is not read: Kafka's log cleaner may have removed it.
     """
     ahead = sorted(aborted, key=lambda entry: entry.first_offset, reverse=True)
     aborting: set[int] = set()
@@ -91,7 +92,8 @@ def committed_batches(
 class _OldMessage(LegacyRecordBatch):  # type: ignore[misc]  # the library has no types
     """A message of format 0 or 1, which may wrap others. The library would decompress them without a limit."""
 
-    HEADER_STRUCT_V0, HEADER_STRUCT_V1 = struct.Struct(">qIIbb"), struct.Struct(">qIIbbq")  # no length leads back
+    # The lengths are unsigned, so that a damaged one cannot send the parser backwards.
+    HEADER_STRUCT_V0, HEADER_STRUCT_V1 = struct.Struct(">qIIbb"), struct.Struct(">qIIbbq")
 
     def _decompress(self, key_offset: int) -> bytes:
         packed, codec = self._read_key_value(key_offset)[1], self.compression_type
@@ -118,7 +120,7 @@ def _in_format_2(data: bytes) -> Iterator[bytes]:
             return
         try:
             batch = old.as_batch() if (old := _OldMessage(data[begin:end], magic)).validate_crc() else None
-        except Exception as error:  # the library raises whatever Python does where the bytes end
+        except Exception as error:  # truncated input makes the library raise all kinds of errors
             raise _BatchError(last, f"has format {magic}, and cannot be converted: {error}") from error
         if batch is None:
             raise _BatchError(last, "has a wrong CRC", SourceFaultKind.UNAVAILABLE)
@@ -145,7 +147,7 @@ def _read(  # noqa: C901  one loop, because a call for each step would cost more
             return
         is_marker = attributes & _CONTROL != 0
         is_empty = (attributes & _TRANSACTIONAL and is_aborted(producer, last, is_marker)) or is_marker or not count
-        # Penstock's port puts a marker at the last offset of a batch that has lost its last record.
+        # Penstock's Kafka listener puts a marker at the last offset of a batch that has lost its last record.
         if last < next_offset and delta >= 0 and (is_marker or not batches):
             continue
         if delta < 0 or base < (next_offset if batches else 0):

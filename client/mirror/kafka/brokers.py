@@ -1,7 +1,7 @@
-"""The connections to a cluster's brokers, by address.
+"""A mirror's pools of connections to the brokers of a Kafka cluster, by address.
 
-Kafka answers the requests of a connection in order. So each request has a connection to itself while it lasts, and
-those of fetches, which the broker may throttle, are never used for anything else.
+Kafka answers the requests of a connection in order. So each request has a connection to itself while it lasts, and the
+connections for fetches, which the broker may throttle, are never used for anything else.
 """
 
 import asyncio
@@ -42,7 +42,7 @@ class Brokers:
         """The last refusal of each broker, with the time until which it is not tried again."""
 
     async def call(self, address: Address, api: Api, fields: Fields) -> Response:
-        """Return the broker's response. All requests only read, so one is repeated if its connection was too old."""
+        """Return the broker's response. All requests only read, so one is repeated if its connection was lost."""
         with contextlib.suppress(ConnectionLostError):
             async with self.connection(address) as connection:
                 return await connection.call(api, fields)

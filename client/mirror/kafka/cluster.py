@@ -1,4 +1,4 @@
-"""Keeps a Kafka cluster's metadata, and renews it from whichever brokers answer."""
+"""Keeps the metadata of the Kafka cluster that a mirror reads, and refreshes it from whichever brokers answer."""
 
 import asyncio
 import contextlib
@@ -79,7 +79,7 @@ class Cluster:
     async def _renew_all(self) -> None:
         loop = asyncio.get_running_loop()
         await asyncio.sleep(max(0.0, self._next_renewal_s - loop.time()))
-        with contextlib.suppress(MirrorError):  # reads go on to fail, and say why
+        with contextlib.suppress(MirrorError):  # the reads keep failing, and report the cause
             await self.renew(list(self.topics))
         self._next_renewal_s = loop.time() + RENEWAL_PAUSE_S
 
@@ -120,7 +120,7 @@ class Cluster:
         return answers
 
     async def metadata_at(self, address: Address, fields: Fields) -> ClusterMetadata:
-        """Return what one broker says."""
+        """Return the metadata as one broker reports it."""
         response = await self.brokers.call(address, METADATA, fields)
         self.brokers.login.check_cluster(address, response.cluster_id)
         found = metadata_of(response)

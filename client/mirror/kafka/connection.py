@@ -1,4 +1,4 @@
-"""One connection to a Kafka broker, with one request at a time. After a failure or a cancellation it is closed."""
+"""A mirror's connection to a Kafka broker, with one request at a time. A failure or a cancellation closes it."""
 
 import asyncio
 import math

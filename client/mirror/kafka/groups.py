@@ -1,4 +1,4 @@
-"""Reads the consumer groups of a Kafka cluster: how many members they have, and then their offsets."""
+"""Reads the consumer groups of a Kafka cluster for a mirror: how many members they have, and then their offsets."""
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
@@ -24,8 +24,8 @@ from penstock.protocol.address import Address
 
 GROUPS_PER_REQUEST = 200
 MAX_PROBED_OFFSETS = 20_000
-"""A limit on the number of partitions times the number of further groups. Above it, a group's new offsets are looked
-for only in topics where it already has some."""
+"""To find offsets in open transactions, the mirror also asks for each partition in which a group has no offset yet.
+If (groups - 1) * partitions exceeds this limit, it does so only in topics where the group already has offsets."""
 RETRY_PAUSES_S = (0.1, 0.4, 1.0)
 """The pauses between attempts while a coordinator moves or loads."""
 SHARE = "share"
@@ -85,8 +85,8 @@ async def _read_groups(cluster: Cluster, group_ids: Collection[str] | None) -> l
 async def list_groups(cluster: Cluster) -> dict[str, ListedGroup]:
     """Return all groups that the user may see.
 
-    Each broker lists those that it coordinates, and no answer reveals groups that have no coordinator. The leaders of
-    the topic of offsets show that, if the user may describe it.
+    Each broker lists the groups that it coordinates, so groups without a coordinator would be missed silently. To
+    detect that, the leaders of `__consumer_offsets` are checked, if the user may describe that topic.
     """
     before = (await cluster.metadata([_OFFSETS_TOPIC])).topics.get(_OFFSETS_TOPIC)
     brokers = dict(cluster.addresses)
@@ -146,7 +146,7 @@ class _Coordinator:
         members = await self._members(names)
         offsets = await self._offsets(dict.fromkeys(names), is_stable=True)
         names = [name for name in names if name in members or offsets[name].committed or not offsets[name].is_stable]
-        # Among all offsets of a group, Kafka does not show a transaction that holds the first one of a partition.
+        # A request for all offsets of a group does not reveal an open transaction with a partition's first offset.
         if (await self._brokers.version(self._address, OFFSET_FETCH) or 0) >= _STABLE_SINCE:
             probes = {name: wanted for name in names if (wanted := self._without_offset(offsets[name]))}
             for name, more in (await self._offsets(probes, is_stable=True)).items():
@@ -209,7 +209,7 @@ def _topics(wanted: _Wanted) -> list[dict[str, Any]] | None:
 
 def _offsets_of(name: str, answer: Any) -> _Offsets:
     answer = _checked(name, answer, ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSTABLE_OFFSET_COMMIT)
-    found = _Offsets(is_stable=answer.error_code != ErrorCode.UNSTABLE_OFFSET_COMMIT)  # as Penstock's port says it
+    found = _Offsets(is_stable=answer.error_code != ErrorCode.UNSTABLE_OFFSET_COMMIT)  # as Penstock reports it
     gone = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
     for topic in answer.topics or ():
         for one in topic.partitions:

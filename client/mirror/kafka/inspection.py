@@ -1,4 +1,4 @@
-"""Asks a leader for the bounds of its logs, and whether they still have the history that the mirror has copied.
+"""Asks a Kafka leader for the bounds of its logs, and whether they still have the history that the mirror has copied.
 
 Fetch is unsuitable for this: a follower answers it too, a new leader answers with a high watermark that is too low, a
 throttled response has no partitions, and below the log start it does not report divergence. ListOffsets and
@@ -39,7 +39,7 @@ _UNKNOWN_TOPIC = SourceFault(SourceFaultKind.UNKNOWN_TOPIC, "the source has no t
 
 
 class Query(NamedTuple):
-    """A position, and what the metadata adds to it."""
+    """A position to ask about, with the partition's leader, topic id and leader epoch from the metadata."""
 
     position: SourcePosition
     leader: int
@@ -69,7 +69,7 @@ def query_for(cluster: Cluster, position: SourcePosition) -> Query | SourceFault
         return fault
     if topic is None or leader is None:
         return unavailable("the partition has no leader")
-    # Kafka 2.8 brought ids of topics. Before it, a Fetch could not name the epoch that was read last.
+    # A topic without an id means Kafka before 2.8, where a Fetch cannot name the epoch that was read last.
     last_epoch = NO_EPOCH if position.leader_epoch is None or not topic.topic_id else position.leader_epoch
     if last_epoch > leader.epoch:
         return unavailable(f"the leader has epoch {leader.epoch}, but records of epoch {last_epoch} were copied")

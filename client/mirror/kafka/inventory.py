@@ -1,4 +1,7 @@
-"""What a Kafka cluster has besides records and groups: the sizes of logs, ACLs, and what a mirror does not copy."""
+"""Reads the rest of what a mirror needs to know of a Kafka cluster, besides records and groups.
+
+That is the sizes of logs, offsets by time, ACLs, and a list of what the mirror does not copy, such as quotas.
+"""
 
 import contextlib
 from collections.abc import Awaitable, Collection, Iterable
@@ -49,7 +52,7 @@ _OPERATIONS = {
 _OTHER_OPERATIONS = {13: "create_tokens", 14: "describe_tokens", 15: "two_phase_commit"}
 
 
-async def _if_told(call: Awaitable[list[_T]]) -> list[_T]:
+async def _or_empty(call: Awaitable[list[_T]]) -> list[_T]:
     with contextlib.suppress(MirrorError):
         async with time_limit(OPTIONAL_TIMEOUT_S):
             return await call
@@ -63,7 +66,7 @@ async def log_sizes(cluster: Cluster, partitions: Collection[TopicPartition]) ->
     for partition in partitions:
         if (leader := cluster.leader(partition)) is not None:
             led.setdefault(cluster.addresses[leader.node_id], set()).add(partition)
-    found = await together(_if_told(_sizes_at(cluster, address, some)) for address, some in led.items())
+    found = await together(_or_empty(_sizes_at(cluster, address, some)) for address, some in led.items())
     return {partition: size for some in found for partition, size in some}
 
 
@@ -148,7 +151,7 @@ async def find_unmovable(cluster: Cluster) -> list[str]:
     """See `MirrorSource.unmovable`. What the user may not see, or the source does not tell, is left out."""
     await cluster.metadata(())
     finders = (_hidden_groups, _share_groups, _scram_users, _quotas, _transactional_ids)
-    return [sentence for some in await together(_if_told(find(cluster)) for find in finders) for sentence in some]
+    return [sentence for some in await together(_or_empty(find(cluster)) for find in finders) for sentence in some]
 
 
 def _sentence(what: str, names: Iterable[str], advice: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""Opens connections that are ready for requests: TLS, SASL, and the cluster's id. Finds out why that fails."""
+"""Opens a mirror's connections to Kafka brokers: does TLS and SASL, checks the cluster id, and diagnoses failures."""
 
 import asyncio
 import contextlib

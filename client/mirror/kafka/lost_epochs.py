@@ -1,4 +1,8 @@
-"""Compares records to distinguish a real divergence from epochs that a new replica lost by compaction (rule 61)."""
+"""Decides whether a Kafka partition has really diverged from a mirror's copy, by comparing their records (rule 61).
+
+The mirror detects divergence by leader epochs. But a new replica of a compacted partition does not know the epochs
+whose records were all compacted away. When it becomes the leader, its log seems to have diverged although it has not.
+"""
 
 import asyncio
 
@@ -15,7 +19,7 @@ _COMPARING = "the leader lacks the epoch that was read last, so the mirror compa
 
 
 class LostEpochJudge:
-    """The comparisons, which run one at a time. A verdict holds for one position under one epoch of the leader."""
+    """The runner of the comparisons, one at a time. A verdict holds for one position and one leader epoch."""
 
     def __init__(self, source: MirrorSource) -> None:
         self.target: MirrorTarget | None = None  # without it nothing is compared, and each divergence is real

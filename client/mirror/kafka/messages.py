@@ -90,7 +90,7 @@ class Api(NamedTuple):
             head = io.BytesIO(frame[:_MAX_HEADER_BYTES])
             found = self.response.parse_header(head, version=version).correlation_id
             response = self.response.decode(frame[head.tell() :], version=version)
-        except Exception as error:  # the library raises whatever Python does where the bytes end
+        except Exception as error:  # truncated input makes the library raise all kinds of errors
             raise ValueError(f"its answer to {self.name} is not readable") from error
         if found != correlation_id:
             raise ValueError("it answered another request")

@@ -17,7 +17,7 @@ class PartitionLeader(NamedTuple):
 
 
 class TopicMetadata(NamedTuple):
-    """A topic."""
+    """The metadata of a topic, with the leader of each partition."""
 
     error_code: int
     topic_id: bytes = b""
@@ -29,7 +29,7 @@ class TopicMetadata(NamedTuple):
 
 
 class ClusterMetadata(NamedTuple):
-    """A cluster. A topic that was asked for and does not exist has an error code."""
+    """The brokers and topics of a cluster. A topic that was asked for and does not exist has an error code."""
 
     brokers: Mapping[int, Address]
     topics: Mapping[str, TopicMetadata]
@@ -47,9 +47,9 @@ def _topic(topic: Any) -> TopicMetadata:
         topic.error_code,
         topic.topic_id.bytes if topic.topic_id else b"",
         {one.partition_index: PartitionLeader(one.leader_id, one.leader_epoch) for one in topic.partitions},
-        min((len(one.replica_nodes) for one in topic.partitions), default=0),  # one that moves has more
+        min((len(one.replica_nodes) for one in topic.partitions), default=0),  # a reassignment adds replicas
         topic.is_internal,
-        not rights or _READ in rights,  # Kafka 2.4 sends no rights as an empty set; a told one has DESCRIBE
+        not rights or _READ in rights,  # Kafka 2.4 sends "unknown" as an empty set; a real one has DESCRIBE
     )
 
 

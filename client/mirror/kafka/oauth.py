@@ -1,4 +1,4 @@
-"""Gets tokens for OAUTHBEARER from an identity provider, with client credentials (RFC 6749, section 4.4)."""
+"""Gets a mirror's tokens for SASL/OAUTHBEARER from an identity provider, with client credentials (RFC 6749, 4.4)."""
 
 import asyncio
 import base64
@@ -24,7 +24,7 @@ _PROVIDER = "the identity provider of sasl.oauthbearer.token.endpoint.url"
 
 
 class TokenSource:
-    """Keeps the latest token."""
+    """The source of OAuth tokens. It caches the latest one, and renews it when it is due."""
 
     def __init__(self, credentials: ClientCredentials) -> None:
         self._credentials = credentials

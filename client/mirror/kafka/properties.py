@@ -1,4 +1,7 @@
-"""Reads Java's properties files, and the JAAS entry in one of their values. Pure. No error shows a value."""
+"""Parses Java's properties files, and the JAAS entry in `sasl.jaas.config`, for a mirror's connection to Kafka. Pure.
+
+No error message shows a value, because it may be a password.
+"""
 
 import codecs
 import re

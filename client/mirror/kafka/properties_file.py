@@ -1,4 +1,7 @@
-"""The file that Kafka's tools take with --command-config. It is read once, because it may be a pipe."""
+"""Reads the properties file with a mirror's settings for Kafka, the file that Kafka's tools take with --command-config.
+
+It is read only once, because it may be a pipe.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -14,7 +17,7 @@ MAX_PROPERTIES_BYTES = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class PropertiesFile:
-    """A file that has been read."""
+    """The path and the parsed contents of a properties file."""
 
     path: Path
     values: Mapping[str, str] = field(repr=False)

@@ -1,4 +1,8 @@
-"""Reads the partitions of a Kafka cluster: `fetch` and `inspect` of a MirrorSource."""
+"""Reads the partitions of a Kafka cluster for a mirror: `fetch` and `inspect` of a MirrorSource.
+
+`fetch` returns committed batches, and `inspect` returns the bounds of logs. Both return a partition's error as a
+*fault* in its result, and do not raise it. Fetches are made smaller while Kafka throttles the mirror.
+"""
 
 import asyncio
 import itertools
@@ -43,7 +47,7 @@ _PASSING = {SourceFaultKind.UNAVAILABLE, SourceFaultKind.UNKNOWN_TOPIC}
 @dataclass(slots=True)
 class _Progress:
     turn: int = 0
-    """When the partition last got records."""
+    """The sequence number of the last read that got records of the partition. The lowest is fetched first."""
     is_behind: bool = True
     unreadable: SourceRead | None = None
     paused_until_s: float = 0.0  # above 0: its next batch did not fit into the quota
@@ -51,7 +55,7 @@ class _Progress:
 
 @dataclass(slots=True)
 class _Throttling:
-    """A broker's answers in a row that had nothing, because they would have exceeded the quota."""
+    """The state of a broker whose last answers were empty, because they would have exceeded the quota."""
 
     halvings: int = 0
     since_s: float = 0.0
@@ -87,7 +91,7 @@ class PartitionReader:
         answers = await together(inspect_at(self._cluster, at, some, self._judge) for (at, _), some in requests.items())
         found = {read.position: self._with_unreadable(read) for read in itertools.chain(reads, *answers)}
         for position, _, bounds, _ in found.values():
-            if bounds is not None:  # throttled answers do not tell
+            if bounds is not None:  # a throttled Fetch has no bounds, so this is noted here too
                 self._progress_of(position.partition).is_behind = position.offset < bounds.stable_end
         return [found[position] for position in positions]
 
@@ -151,7 +155,7 @@ class PartitionReader:
                 reads = [] if first is None else self._throttled(connection, first, was_trial=is_trial)
             else:
                 self._throttlings.pop(address, None)
-                if throttling.is_trial:  # the batch fits, and the size that does is still to be found
+                if throttling.is_trial:  # one batch fits into the quota; the right request size is not known yet
                     self._throttlings[address] = _Throttling(throttling.halvings)
                 reads = await self._reads(connection, address, queries, response)
             left_s = deadline_s - loop.time()
@@ -181,9 +185,10 @@ class PartitionReader:
         return []
 
     def _request(self, queries: list[Query], max_bytes: int, wait_s: float) -> Fields:
-        """Kafka fills a response in the order of the request, and only its first batch may exceed the limits.
+        """Build a Fetch request.
 
-        So the partition that has waited longest comes first, even if its topic has to be named twice for that.
+        Kafka fills a response in the order of the request, and only its first batch may exceed the limits. So the
+        partition that has waited longest comes first, even if its topic has to be named twice for that.
         """
         progress = {one.position.partition: self._progress_of(one.position.partition) for one in queries}
         max_bytes = max(1, min(max_bytes, MAX_FETCH_BYTES))
@@ -239,7 +244,10 @@ class PartitionReader:
         return reads
 
     def _with_gap(self, read: SourceRead, query: Query, connection: Connection) -> SourceRead:
-        """Kafka before 4.0 may compact a log's last batch away. Only its empty answer proves that (rule 60)."""
+        """Add an empty batch at the log's end if compaction has removed the last batch there.
+
+        Kafka before 4.0 may do that, and only an empty answer below the end proves it (rule 60).
+        """
         end = read.bounds.stable_end if read.bounds else 0
         if read.position.offset >= end or not self.compacts.get(read.position.partition.topic):
             return read

@@ -1,6 +1,7 @@
-"""How to connect to Kafka, by the keys of Java's client and of librdkafka (docs/reference/kafka-properties.md).
+"""A mirror's settings for connecting to Kafka, read from the keys of Java's client and of librdkafka.
 
 Keys that do not concern security are ignored. A security key that is not supported causes an error that names it.
+docs/reference/kafka-properties.md lists the keys.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""The MirrorSource for a Kafka cluster."""
+"""A Kafka cluster as the source from which a mirror copies topics. Implements the interface MirrorSource."""
 
 from collections.abc import Callable, Collection, Sequence
 from typing import Self
@@ -93,7 +93,7 @@ class KafkaSource:
             return await offsets_at(self._cluster, partitions, time_ms)
 
     async def acls(self) -> tuple[list[Acl], list[str]]:
-        """Return the ACLs, and a sentence for each that has no equal here."""
+        """Return the ACLs, and a sentence for each that has no equivalent in Penstock."""
         async with time_limit():
             return await read_acls(self._cluster)
 

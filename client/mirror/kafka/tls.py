@@ -1,4 +1,4 @@
-"""Makes a TLS context from the `ssl.*` keys of Kafka's clients. Everything here raises ValueError, naming the key.
+"""Makes a mirror's TLS context from the `ssl.*` keys of Kafka's clients. Errors are ValueErrors that name the key.
 
 The format of a key store is detected from its content, not from `ssl.*.type`: Java, too, reads PKCS #12 under the type
 JKS.
@@ -85,7 +85,7 @@ def provider_context(values: Mapping[str, str]) -> ssl.SSLContext:
 def _trust(context: ssl.SSLContext, values: Mapping[str, str]) -> None:
     keys = ("ssl.truststore.certificates", "ssl.truststore.location", "ssl.ca.pem", "ssl.ca.location")
     key = next((key for key in keys if values.get(key)), None)
-    if key is None or values[key] == "probe":  # librdkafka's word for the system's
+    if key is None or values[key] == "probe":  # "probe" is librdkafka's word for the system's CAs
         context.load_default_certs()
     elif key == "ssl.ca.location" and Path(values[key]).is_dir():
         context.load_verify_locations(capath=values[key])

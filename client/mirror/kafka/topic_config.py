@@ -1,4 +1,4 @@
-"""Turns the settings of a Kafka topic into those of a topic that behaves like it. Pure.
+"""Converts the settings of a Kafka topic into those of a Penstock topic that behaves like it, for a mirror. Pure.
 
 The effective values are used, even if they are broker defaults, because Kafka's defaults differ from Penstock's.
 Settings of the topic itself are also listed in `explicit`, so that Kafka's tools show them at the target as they did at
@@ -32,7 +32,7 @@ _NO_LIMIT = str(2**63 - 1)
 
 
 class KafkaSetting(NamedTuple):
-    """A value in effect."""
+    """The effective value of a setting of a Kafka topic."""
 
     value: str
     is_own: bool = False
@@ -40,7 +40,7 @@ class KafkaSetting(NamedTuple):
 
 
 class ConvertedConfig(NamedTuple):
-    """The settings here, and a sentence for each that cannot move as it is."""
+    """The settings for Penstock, and a note for each setting that cannot be copied unchanged."""
 
     config: TopicConfig
     notes: list[str]
@@ -103,7 +103,7 @@ def _number(setting: TopicSetting, text: str) -> float:
 
 
 def _nearest(setting: TopicSetting, asked: float, config: TopicConfig, replication_factor: int) -> float:
-    """Return the nearest value within the limits. For a duration, -1 is none."""
+    """Return the nearest value within the limits. For a duration, -1 means no limit."""
     if setting.type in {SettingType.CHOICE, SettingType.BOOLEAN}:
         return asked
     if setting.type is SettingType.RATIO:
@@ -120,6 +120,7 @@ def _nearest(setting: TopicSetting, asked: float, config: TopicConfig, replicati
 
 
 def _keep(config: TopicConfig, name: str, given: KafkaSetting) -> None:
+    """Store a topic's own setting as the text `name=value`, so that Kafka's tools still show it."""
     has_room = sum("=" in one for one in config.explicit) < MAX_KEPT
     if given.is_own and has_room and name and "=" not in name and len(name + given.value) <= MAX_KEPT_CHARACTERS:
         config.explicit.append(f"{name}={given.value}")

@@ -1,4 +1,4 @@
-"""Describes the topics of a Kafka cluster."""
+"""Reads the topics of a Kafka cluster for a mirror: their ids, partitions and settings. Leaves out internal topics."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -19,9 +19,9 @@ EMPTY_ATTEMPTS = 50
 after this many attempts."""
 PAUSE_S = 0.2
 _TOPIC = 2
-"""Kafka's number for the type of resource."""
+"""Kafka's code of the resource type TOPIC."""
 _SET_BY_TOPIC = 1
-"""Kafka's number for the source of a setting."""
+"""Kafka's code of the config source DYNAMIC_TOPIC_CONFIG: the topic itself has the setting."""
 _INTERNAL = frozenset({"__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata"})
 """Kafka's internal topics, in case a broker does not mark them."""
 _SERVICE_NAMES = frozenset({"_schemas", "__remote_log_metadata"})

@@ -1,8 +1,9 @@
-"""Asks leaders where earlier leader epochs end, and so whether their logs still continue what was read (rule 61).
+"""Checks whether the logs of a mirror's Penstock source have diverged from what was read of them (rule 61).
 
-Consume has no request for that. But if it is asked for an offset beyond any log, it refuses with DIVERGED, and that
-error contains the epoch's end offset. No record is sent. Nodes before 0.12 answer OFFSET_ABOVE_END if the log has only
-later epochs. A leader never truncates its log, so one request per leader epoch is enough.
+It asks leaders where earlier leader epochs end, as Kafka's OffsetForLeaderEpoch does. Penstock's Consume stream has no
+request for that. But if it is asked for an offset beyond any log, it refuses with DIVERGED, and that error contains the
+epoch's end offset. No record is sent. Nodes before 0.12 answer OFFSET_ABOVE_END if the log has only later epochs. A
+leader never truncates its log, so one request per leader epoch is enough.
 """
 
 import asyncio
@@ -32,7 +33,7 @@ class DivergenceChecker:
         """The last answer for each partition, with the topic's id."""
 
     async def faults(self, address: str, positions: Sequence[LedPosition], timeout_ms: int) -> list[SourceFault | None]:
-        """Return for each position why the log at this node does not continue it, or why that is not known."""
+        """Return for each position a fault if this node's log has diverged or could not be checked, else None."""
         ends: dict[int, EpochEnd | SourceFault] = {}
         asked: dict[int, StoredCursor] = {}
         for index, (at, leader_epoch) in enumerate(positions):

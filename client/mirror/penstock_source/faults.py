@@ -1,4 +1,7 @@
-"""Interprets a source's answers for a position: turns errors into faults, and detects divergence. Pure."""
+"""Interprets the answers of a Penstock cluster that a mirror reads: detects divergence, and classifies errors. Pure.
+
+The result is a *fault* (SourceFault): the reason why a partition cannot be read at a position.
+"""
 
 from typing import NamedTuple
 
@@ -29,9 +32,9 @@ def epoch_of(position: SourcePosition) -> int:
 def divergence(position: SourcePosition, end: EpochEnd) -> SourceFault | None:
     """Return the fault if the log does not have the position's epoch up to its offset (rule 61).
 
-    A log remembers the epoch of the record before its start. So if it has only later epochs, the records below a
-    position at its start or above are not those that were read. Nodes before 0.12 let such a position pass. Below
-    the start nothing is left to compare, and the position is refused for that.
+    A log remembers the epoch of the record before its start. So if it has only later epochs and the position is not
+    below its start, its records are not those that were read. Nodes before 0.12 let such a position pass. Below the
+    start nothing is left to compare, and the position is refused for that.
     """
     if end.found_epoch is None:
         if position.offset < end.end_offset:

@@ -1,8 +1,8 @@
-"""Reads the source's consumer groups, many at a time.
+"""Reads the consumer groups and their committed offsets from a Penstock cluster that is a mirror's source.
 
-To prove that a group's offsets are settled, its coordinator waits for open transactions and writes a no-op record. That
-is too costly for the read of all groups, which happens every few seconds. So it is done only for groups that are
-requested by id.
+A group's offsets are *settled* if no open transaction can still change them. To prove that, its coordinator waits for
+open transactions and writes a no-op record. That is too costly for the read of all groups, which happens every few
+seconds. So it is done only for groups that are requested by id.
 """
 
 from collections.abc import Collection
