@@ -1,4 +1,4 @@
-"""The client's clock. Pure cores get `now_ms` as an argument; the code around them asks a Clock.
+"""The client's clock. State machines get `now_ms` as an argument; the code that does their IO asks a Clock.
 
 The simulator has its own Clock. An application's tests may set the time: then records get that timestamp, but timeouts
 still run in real time.
@@ -14,7 +14,7 @@ from penstock import _system
 
 
 class Clock(Protocol):
-    """The source of time for the client's shells."""
+    """The source of time for the parts of the client that do IO."""
 
     def monotonic_ms(self) -> int:
         """Milliseconds since an arbitrary point, for deadlines. The time that the machine sleeps counts.

@@ -258,7 +258,7 @@ def access_denied(user: str, operation: str, name: str, resource_type: str = "TO
 
 
 def naming(operation: str, error: PenstockError) -> PenstockError:
-    """If DESCRIBE was denied, name this operation instead. It includes DESCRIBE, so one new ACL is enough."""
+    """Rewrite a denial of DESCRIBE as one of `operation`, which implies DESCRIBE, so that one new ACL is enough."""
     refused = error.metadata
     if not isinstance(error, AccessDeniedError) or refused.get("operation") != "DESCRIBE":
         return error

@@ -73,7 +73,7 @@ _watched: set[str] = set()
 
 
 def opened(producer: ProducerExitHooks) -> None:
-    """Hold a producer until it is `closed`."""
+    """Register an open producer, and keep a reference to it until `closed` is called."""
     for other in list(_open):
         if other.loop.is_closed():
             _give_up(other, "its event loop was closed while the producer was open")
@@ -118,7 +118,7 @@ def _close(producers: Sequence[ProducerExitHooks], timeout_s: float, occasion: s
 def _submit(producer: ProducerExitHooks, work: Coroutine[Any, Any, None]) -> concurrent.futures.Future[None]:
     try:
         return asyncio.run_coroutine_threadsafe(work, producer.loop)
-    except RuntimeError:  # another thread has just closed it, and its loop
+    except RuntimeError:  # another thread has just closed the producer and its loop
         work.close()
         return producer.closed
 
@@ -137,7 +137,7 @@ def _running() -> list[ProducerExitHooks]:
 def _wind_up(loop: asyncio.AbstractEventLoop) -> None:
     """End a loop that the program has left, as asyncio.run does. That closes its producers.
 
-    The program's own tasks are cancelled: they must not go on, and commit a transaction, say.
+    The program's own tasks are cancelled, so that they cannot go on and, for example, commit a transaction.
     """
     tasks = asyncio.all_tasks(loop)
     for task in tasks:
@@ -189,7 +189,10 @@ def _watch_hosts() -> None:
 
 
 def _watch_skipping(finalizer: Any) -> None:
-    """A child waits for its queues and children before the finalizer, and skips it if a signal handler raises there."""
+    """Close the producers of a multiprocessing child even if its finalizer is skipped.
+
+    The child first waits for its queues and children, and skips the finalizer if a signal handler raises meanwhile.
+    """
 
     def before_threads() -> None:
         if sys.modules["multiprocessing.util"].is_exiting() and finalizer.still_active():
@@ -244,7 +247,7 @@ def _child_returns() -> None:
 
 
 def _child_ends() -> None:
-    """Called when the child's function has returned and no finalizer will close the producers. Another thread does."""
+    """Close the producers after the child's other threads, when its function has returned and no finalizer will run."""
     if threading.current_thread() is (main := threading.main_thread()) and not main.is_alive():  # newer Pythons waited
         close_all()
         return
@@ -331,7 +334,10 @@ def _close_and_die(number: int = signal.SIGTERM, timeout_s: float = 0, only: Seq
 
 
 class _AtExitHandler:
-    """An atexit handler that also acts after all others, which may send: atexit then drops its last reference."""
+    """An atexit handler that flushes the producers, and closes them after all other handlers, which may still send.
+
+    Closing happens in `__del__`, because atexit drops its reference only when all handlers have run.
+    """
 
     def __call__(self) -> None:
         flush_all()

@@ -54,17 +54,17 @@ class NativeThread:
         self._running = native_lock()
 
     def start(self) -> None:
-        """Start it. Other greenlets do not run meanwhile."""
+        """Start the thread. Other greenlets do not run meanwhile."""
         self._running.acquire()
         _original("start_new_thread")(self._run, ())
 
     def join(self, timeout: float | None = None) -> None:
-        """Wait for its end, for at most `timeout` seconds."""
+        """Wait for the thread's end, for at most `timeout` seconds."""
         if self._running.acquire(timeout=-1 if timeout is None else timeout):
             self._running.release()
 
     def is_alive(self) -> bool:
-        """Return whether it runs."""
+        """Return whether the thread is running."""
         return self._running.locked()
 
     def _run(self) -> None:
@@ -104,7 +104,7 @@ def _is_no_late_event(line: Any) -> bool:
 
 
 def _call_plugin(plugin: Callable[..., object], arguments: tuple[object, ...]) -> None:
-    """Ask for the token of a call. gRPC would start a threading.Thread, in the middle of its C code."""
+    """Run gRPC's credentials plugin, which gets a call's token, in a native thread instead of a threading.Thread."""
     try:
         _original("start_new_thread")(plugin, arguments)
     except RuntimeError:  # Python 3.12 starts no thread while it exits
@@ -122,7 +122,8 @@ def selector() -> selectors.BaseSelector:
 def own_running_loop() -> Iterator[None]:
     """Hide this greenlet's running event loop from all others, and theirs from this one.
 
-    asyncio has one for each thread. Django refuses database queries where it sees one, and so does asyncio.run.
+    asyncio tracks the running loop per thread, so all greenlets would see it. Where a loop is running, Django refuses
+    database queries and asyncio.run refuses to start.
     """
     greenlet = importlib.import_module("greenlet")
     own, hidden, is_active = greenlet.getcurrent(), None, True

@@ -1,4 +1,4 @@
-"""Imports the module of a package's name when a program first uses that name (PEP 562).
+"""Lazy imports for packages: the module that defines a name is imported when a program first uses the name (PEP 562).
 
 So a program that only produces does not load the admin client and the consumer. The client's own modules import each
 other by their full paths. They must not use the lazy names, or they could deadlock: an import would wait for the lock

@@ -47,7 +47,7 @@ def relay() -> None:
         while vars(line := lines[0]).setdefault("claim", _thread.get_ident()) == _thread.get_ident():
             try:
                 line.handle()
-            except BaseException as error:  # noqa: BLE001 - no caller could hear of it
+            except BaseException as error:  # noqa: BLE001 - there is no caller to raise it to
                 if isinstance(error, SystemExit | KeyboardInterrupt) and green.library():
                     green.raise_in_main(error)
                 else:

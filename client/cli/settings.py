@@ -1,6 +1,7 @@
-"""The global options. They are accepted before the noun and after the verb, and combined into one Settings.
+"""The global options of the `penstock` command line, such as --bootstrap-server, combined into one Settings.
 
-This module defines which command accepts which option. An option that a command cannot use is refused, never ignored.
+They may come before the command's name or after it. This module defines which command accepts which option. An option
+that a command cannot use is refused, never ignored.
 """
 
 import functools
@@ -73,7 +74,7 @@ class Settings:
         return self.bootstrap or os.environ.get("PENSTOCK_BOOTSTRAP")
 
     def tls(self) -> AbstractContextManager[None]:
-        """Give all clients in this context the settings for TLS, as `servers` finds the addresses."""
+        """Give all clients in this context the TLS settings: from the options, the environment or the dev cluster."""
         options = {name: value for field, name in OPTIONS.items() if (value := getattr(self, field))}
         return tls_environment(options, {} if self._named_servers else _running_dev_cluster()[1])
 
@@ -85,8 +86,8 @@ class Settings:
     def admin(self, kind: type[AnyAdmin] = Admin) -> AnyAdmin:  # type: ignore[assignment]  # python/mypy#3737
         """Create an admin client.
 
-        It fails soon if the cluster refuses connections. But it waits with --timeout, and if the processes of the dev
-        cluster run: then the cluster is starting.
+        The client fails soon if the cluster refuses connections. It keeps trying only if --timeout is given, or if it
+        connects to a dev cluster whose processes are running, because that cluster is then still starting.
         """
         servers = self.servers()
         waits = self.timeout is not None or servers == _running_dev_cluster()[0]
@@ -94,7 +95,7 @@ class Settings:
         return kind(servers, timeout_ms=timeout_ms, address_map=self.addresses)
 
     async def check_cluster(self) -> None:
-        """Return when a node answers. Raises the errors of `admin`. For commands that use other clients."""
+        """Return when a node answers. Raises the errors of `admin`. For commands whose client is no Admin."""
         async with self.admin() as admin:
             await self.check_identity(admin)
             await admin.list_brokers()
@@ -139,7 +140,7 @@ def dev_cluster() -> DevCluster | None:
 
 
 def _running_dev_cluster() -> tuple[str | None, Mapping[str, str]]:
-    """Return its addresses, and the environment that clients need for TLS."""
+    """Return the running dev cluster's addresses, and the environment that clients need for TLS."""
     cluster = dev_cluster()
     if cluster is None or not any(cluster.is_running(node_id) for node_id in cluster.node_ids):
         return None, {}

@@ -1,4 +1,4 @@
-"""Copies records in transactions. Each one also commits the offsets that it has reached.
+"""Copies one topic into another for `penstock topic copy`, in transactions that also commit the source's offsets.
 
 So after any interruption the next run goes on where the last committed transaction ended: for `read_committed`
 consumers, no record is lost or duplicated.
@@ -60,7 +60,7 @@ class TopicCopier:
 
     @property
     def passed(self) -> int:
-        """How many offsets of the parts are done."""
+        """How many offsets of the ranges in `parts` are done."""
         return sum(min(self._offsets[at], part.stop) - part.start for at, part in self._parts.items())
 
     @property
@@ -69,7 +69,7 @@ class TopicCopier:
         return all(self._offsets[at] >= part.stop for at, part in self._parts.items())
 
     async def run(self, *, follows: bool) -> None:
-        """Copy the parts; if it `follows`, go on with newer records until stopped.
+        """Copy the ranges in `parts`. With `follows`, go on with newer records until stopped.
 
         Raises the errors of transactions.
         """
@@ -132,7 +132,7 @@ class TopicCopier:
         }
 
     def _is_read(self, partition: int) -> bool:
-        """Return whether the part of a partition was read, so that others need not wait for more of it."""
+        """Return whether a partition's range was read to its end, so that the merge need not wait for it."""
         source_partition = TopicPartition(self._source, partition)
         is_assigned = source_partition in self._consumer.assignment()
         at = self._consumer.position(source_partition) if is_assigned else self._offsets.get(partition, 0)

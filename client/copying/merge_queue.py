@@ -1,9 +1,9 @@
-"""Merges the records of several partitions by timestamp. Each partition keeps its own order. Pure.
+"""Merges the records of several partitions by timestamp, for `penstock topic copy`. Pure.
 
-A key may have records in several partitions, because partitions were added or producers chose them in another way.
-Merging by timestamp restores the order in which these records were written. A record waits here until every partition
-has supplied its next record, so that none with an earlier time can follow. Partitions that are read to their end are
-not waited for.
+Each partition keeps its own order. A key may have records in several partitions, because partitions were added or
+producers chose them in another way. Merging by timestamp restores the order in which these records were written. A
+record waits here until every partition has supplied its next record, so that none with an earlier time can follow.
+Partitions that are read to their end are not waited for.
 """
 
 from collections import deque

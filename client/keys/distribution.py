@@ -1,4 +1,4 @@
-"""The distribution of a topic's records over its partitions and keys, as shares, and the advice that follows. Pure."""
+"""Computes how a topic's records spread over partitions and keys, and the advice of `penstock topic keys`. Pure."""
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
@@ -70,7 +70,7 @@ class KeyDistribution:
 
 
 def spread_of(tally: KeyCounter, logs: Iterable[LogSize], shown_keys: int, *, is_complete: bool) -> KeyDistribution:
-    """Make shares of what was counted. If it `is_complete`, `logs` are needed only for the size in bytes."""
+    """Turn the counts into shares. If all records were read (`is_complete`), `logs` supply only the sizes in bytes."""
     read = tally.partitions
     if is_complete:
         logs = [one._replace(records=read[one.partition].read if one.partition in read else 0) for one in logs]
@@ -157,7 +157,7 @@ def named(numbers: Iterable[int]) -> str:
 
 
 def _heavy(spread: KeyDistribution, name: Callable[[bytes], str]) -> Iterator[KeySkewAdvice]:
-    """Find keys that make their partition a bottleneck: with its part of the other records, it is far above average."""
+    """Find keys that make their partition a bottleneck: with such a key, it has BUSY times the average load."""
     if len(spread.partitions) == 1:
         return
     least = (BUSY - 1) / (len(spread.partitions) - 1)

@@ -1,4 +1,7 @@
-"""Reads the selected parts of a topic, and counts their keys."""
+"""Reads a sample of a topic and counts its keys, for `penstock topic keys`.
+
+The module `sampling` selects the *windows*: the ranges of offsets that are read of each partition.
+"""
 
 import asyncio
 from collections.abc import Callable, Mapping

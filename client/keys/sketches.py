@@ -17,8 +17,8 @@ from penstock.protocol.keys import murmur2
 # The Misra-Gries sketch for weights, as in "A High-Performance Algorithm for Identifying Frequent Items in Data
 # Streams" (Anderson and others, 2017): each key has a counter; when there are too many, the lighter keys are dropped,
 # and the others lose as much as the heaviest of those had. So a counter is too low by at most what was taken off,
-# which is known. Until then all counts are exact. Here each key has two counters, of records and of bytes, and stays
-# for either.
+# which is known. Until then all counts are exact. Here each key has two counters, of records and of bytes, and is kept
+# if either is high enough.
 
 MAX_COUNTED_KEYS = 32_768
 """The most keys that have counters. A counter is too low by at most 4/MAX_COUNTED_KEYS of the total: 0.012 %."""

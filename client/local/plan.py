@@ -90,14 +90,15 @@ class ClusterPlan:
 
     @property
     def voters(self) -> tuple[NodePlan, ...]:
-        """The first 1, 3 or 5 nodes. The others are observers."""
+        """The nodes that vote in the metadata's Raft group: the first 1, 3 or 5. The others are observers."""
         count = len(self.nodes)
         return self.nodes[: 5 if count >= 5 else 3 if count >= 3 else 1]
 
     def with_kafka(self, base_port: int) -> Self:
         """Return the plan with ports for Kafka's clients: base_port for node 1, the next one for its peers, and so on.
 
-        After those of all nodes come the ports to which the Kafka ports forward gRPC clients.
+        The gRPC client ports follow after the Kafka and peer ports of all nodes. A Kafka port forwards gRPC clients
+        there.
         """
         behind = base_port + 2 * len(self.nodes)
         nodes = [

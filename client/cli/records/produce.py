@@ -180,7 +180,7 @@ class ConsoleProducer:
     async def _send_all(self, producer: Producer) -> None:
         async for entries in ahead(batches(self._entries)):
             for entry in entries:
-                while not self._is_taken(producer, entry):
+                while not self._try_send(producer, entry):
                     await producer.wait_for_room()
                 self.tally.sent += 1
                 self.tally.last_line = entry.line
@@ -189,7 +189,7 @@ class ConsoleProducer:
                 text = f"stopped reading after {MAX_FAILURES:,} records failed in a row"
                 raise InputStoppedError(text, self.tally.first_failed)
 
-    def _is_taken(self, producer: Producer, entry: InputRecord) -> bool:
+    def _try_send(self, producer: Producer, entry: InputRecord) -> bool:
         """Send a record, or return False if there is no room for it."""
         line, key, value, headers, partition, timestamp_ms = entry
         on_delivery = partial(self.tally.deliver, line, self.tally.sent + 1)
@@ -240,7 +240,7 @@ def summarize(
 
 
 def say_notes(progress: InputProgress) -> None:
-    """Write to standard error what may have been misread."""
+    """Write to standard error the notes about input that may have been misread."""
     for note in filter(None, progress.notes.copy().values()):
         say(f"penstock: {note}")
 
@@ -269,7 +269,7 @@ def how_to_go_on(tally: DeliveryCounters, stopped: InputStoppedError, progress: 
 
 
 def _rest(position: InputPosition, progress: InputProgress) -> str:
-    """Return the options that select the input from here on."""
+    """Return the command-line options that select the input from `position` on."""
     if progress.shares_lines:
         return f"--from-record {progress.passed_by + position.number}"
     instead = " instead of --from-record" if progress.passed_by else ""
@@ -484,7 +484,7 @@ def produce(  # noqa: PLR0913  the options of the command
     if problem := source.problem():
         raise typer.BadParameter(problem[1], param_hint=problem[0])
     options = cast(
-        ProducerOptions,  # the two texts were checked above
+        ProducerOptions,  # acks and compression were checked above
         {
             "acks": ACKS[acks],
             "compression": compression,

@@ -1,4 +1,4 @@
-"""`penstock schema`: list, show, register, check and delete schemas, and say what they may change."""
+"""`penstock schema`: list, show, register, check and delete schemas, and set compatibility levels."""
 
 import json
 import sys
@@ -212,7 +212,7 @@ def delete(
 def _given(
     file: Path, type_: SchemaFormatChoice | None, references: list[str] | None
 ) -> tuple[str, SchemaFormat, list[SchemaReference]]:
-    """Return what the command line says of a schema. Errors of the file are errors of usage."""
+    """Return the text, format and references of the schema in `file`. A bad file is a usage error."""
     kind: SchemaFormat | None = type_.value if type_ else format_of(file)
     if kind is None:
         text = f"{file} does not end in {', '.join(ENDINGS)}: name its type, as in --type avro"
@@ -300,7 +300,7 @@ def _versions(numbers: list[int]) -> str:
 
 
 def _readable(text: str) -> str:
-    """Indent JSON on a terminal. In files and pipes a schema is what was registered."""
+    """Indent JSON on a terminal. Files and pipes get the schema exactly as it was registered."""
     if not sys.stdout.isatty() or "\n" in text:
         return text
     try:

@@ -1,4 +1,4 @@
-"""`penstock transaction`: list, describe and abort the transactions of programs."""
+"""`penstock transaction`: lists, describes and aborts the transactions of producers."""
 
 from enum import StrEnum
 from typing import Annotated, Any, cast

@@ -1,4 +1,8 @@
-"""`penstock backup`: makes, lists, checks, deletes and restores backups."""
+"""`penstock backup`: makes, lists, checks, deletes and restores backups.
+
+This module has the commands and their output; the package `backup` does the work. PLACE is the folder or S3 prefix of
+the backups. It may also hold tiers: the old records that topics with `remote_storage` have moved off the nodes' disks.
+"""
 
 import asyncio
 import signal
@@ -55,12 +59,12 @@ TakeOver = Annotated[
 
 
 def pace_of(rate: str | None) -> ByteRateLimiter:
-    """Read --rate."""
+    """Parse --rate, and return a limiter for that many bytes per second."""
     return ByteRateLimiter(None if rate is None else bytes_option(rate, "--rate"))
 
 
 def now_ms() -> float:
-    """Return the monotonic time."""
+    """Return the monotonic time in ms."""
     return time.monotonic() * 1000
 
 
@@ -80,7 +84,7 @@ def with_cluster(settings: Settings, work: Callable[[BackupAdmin], Awaitable[int
 
 
 def size_text(size: int) -> str:
-    """Return a number of bytes for people."""
+    """Format a number of bytes with a unit, as in "1.5 MiB"."""
     number, unit = float(size), "B"
     for larger in ("KiB", "MiB", "GiB", "TiB"):
         if number < 1024:
@@ -159,7 +163,7 @@ def create(  # noqa: PLR0913  the options of the command
 
 
 def _every_option(text: str | None, *, is_for_once: bool) -> int | None:
-    """Read --every, in ms."""
+    """Parse --every, in ms. `is_for_once` says that an option was given which suits only a single backup."""
     if text is None:
         return None
     every_ms = parse_duration(text)
@@ -322,12 +326,12 @@ def _damage_table(damaged: list[DamagedObject], manifests: list[BackupManifest])
     """Return a row for each damaged object, or for each range of offsets that is lost with it."""
     rows: list[tuple[Cell, ...]] = []
     for one in damaged:
-        row = one.name, one.problem, ", ".join(_users(one.name, manifests))
+        row = one.name, one.problem, ", ".join(_backups_with(one.name, manifests))
         rows += [(*row, *lost) for lost in one.lost] or [(*row, *NOTHING)]
     return OutputTable(("object", "problem", "backups", *LostOffsets._fields), rows)
 
 
-def _users(name: str, manifests: list[BackupManifest]) -> list[str]:
+def _backups_with(name: str, manifests: list[BackupManifest]) -> list[str]:
     return [manifest.name for manifest in manifests if name in manifest.objects]
 
 
@@ -451,7 +455,7 @@ def restore(  # noqa: PLR0913  the options of the command
 
 
 def _losses(result: RestoreProgress) -> list[str]:
-    """Say what the backup has lost. Tables show the offsets."""
+    """Return a line for each kind of data that the damaged backup has lost. A table of the offsets follows them."""
     metadata = ["Lost, and not restored: users, ACLs, limits and schemas"] if result.lacks_metadata else []
     queues = [f"Lost, and not restored: which jobs of queue {name!r} are done" for name in result.lost_queues]
     return [*metadata, *queues, *(["Lost, and not restored: the records at these offsets"] if result.lost else [])]

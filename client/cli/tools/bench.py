@@ -29,7 +29,7 @@ BAR_WIDTH = 40
 
 
 class BenchmarkProgressPrinter:
-    """A printer of a line each second to standard error, if it is a terminal: that second's throughput, and the p99."""
+    """A callback that prints each second's throughput and the p99 latency to standard error, if that is a terminal."""
 
     def __init__(self) -> None:
         self._shown = sys.stderr.isatty()
@@ -230,7 +230,7 @@ class _BenchmarkTopicOptions:
         return TemporaryTopic(name, self.partitions or DEFAULT_PARTITIONS, self.replication_factor)
 
 
-def _producing(settings: Settings, acks: str, compression: str, **others: Any) -> ProducerOptions:
+def _producer_options(settings: Settings, acks: str, compression: str, **others: Any) -> ProducerOptions:
     for option, value, choices in (("--acks", acks, ACKS), ("--compression", compression, COMPRESSIONS)):
         if value not in choices:
             raise typer.BadParameter(f"{value!r} is not one of {', '.join(choices)}", param_hint=option)
@@ -287,7 +287,7 @@ def _sending(verb: Verb, text: str) -> Callable[..., int]:
         histogram: HistogramFile = None,
     ) -> int:
         sizes = {"batch_bytes": batch_bytes, "linger_ms": linger_ms, "buffer_bytes": buffer_bytes}
-        options = _producing(settings, acks, compression, **sizes)
+        options = _producer_options(settings, acks, compression, **sizes)
         fresh = _BenchmarkTopicOptions(topic, partitions, replication_factor).fresh()
         plan = BenchmarkPlan(
             topic=fresh.name if fresh else topic or "",
@@ -355,7 +355,7 @@ def consume(  # noqa: PLR0913  the options of the command
         warmup_s=warmup,
         keys=keys,
         compressible=compressible,
-        options=_producing(settings, "all", compression, batch_bytes=batch_bytes),
+        options=_producer_options(settings, "all", compression, batch_bytes=batch_bytes),
     )
     return _run(settings, "consume", plan, fresh, form=cast(Form, form))
 

@@ -136,7 +136,7 @@ def _secure(cluster: DevCluster, wanted: bool | None) -> None:
 
 
 def _tier(cluster: DevCluster, folder: Path | None) -> None:
-    """Give a stopped cluster a location for its tiers. Without the option, it keeps the one that it has."""
+    """Set the folder for tiered storage of a stopped cluster. Without --tier, the present one stays."""
     if folder is None or (location := str(folder.absolute())) == cluster.plan.tier_location:
         return
     if any(map(cluster.is_running, cluster.node_ids)):
@@ -154,14 +154,14 @@ def _auto_create(cluster: DevCluster, wanted: bool | None) -> None:
 
 
 def _environment(cluster: DevCluster) -> list[str]:
-    """Say how programs connect to a secure cluster. `penstock` itself needs no settings."""
+    """Return the lines that say how programs connect to a secure cluster. `penstock` itself needs no settings."""
     if not cluster.plan.secure:
         return []
     return ["programs connect in this environment:", *(f"  {line}" for line in exports(cluster.client_environment))]
 
 
 def _kafka_commands(cluster: DevCluster) -> list[str]:
-    """How to use the cluster with Kafka's tools."""
+    """Return the lines that show how to use the cluster with Kafka's tools."""
     plan = cluster.plan
     port = plan.nodes[0].kafka_port
     if not port:
@@ -192,7 +192,7 @@ def _add_schemas(cluster: DevCluster) -> None:
 
 
 def _add_metrics(cluster: DevCluster) -> None:
-    """Choose the ports for metrics in the same way."""
+    """Choose the ports for metrics anew at each start, as `_add_schemas` does."""
     plan = cluster.plan
     if not any(cluster.is_running(node_id) for node_id in cluster.node_ids):
         others = {port for node in plan.nodes for port in node.ports if port != node.metrics_port}
@@ -200,7 +200,7 @@ def _add_metrics(cluster: DevCluster) -> None:
 
 
 def _add_console(cluster: DevCluster) -> None:
-    """Choose the ports of the web console in the same way."""
+    """Choose the ports of the web console anew at each start, as `_add_schemas` does."""
     plan = cluster.plan
     if not any(cluster.is_running(node_id) for node_id in cluster.node_ids):
         others = {port for node in plan.nodes for port in node.ports if port != node.console_port}
@@ -208,21 +208,21 @@ def _add_console(cluster: DevCluster) -> None:
 
 
 def _registry(plan: ClusterPlan) -> list[str]:
-    """Where Confluent's serializers find the schema registry."""
+    """Return the line that says where Confluent's serializers find the schema registry."""
     scheme = "https" if plan.secure else "http"
     addresses = [f"{scheme}://{HOST}:{node.schemas_port}" for node in plan.nodes if node.schemas_port]
     return [f"schema.registry.url for Confluent's serializers: {','.join(addresses)}"] if addresses else []
 
 
 def _metrics(plan: ClusterPlan) -> list[str]:
-    """Where Prometheus finds the metrics."""
+    """Return the line that says where Prometheus finds the metrics."""
     scheme = "https" if plan.secure else "http"
     addresses = [f"{scheme}://{HOST}:{node.metrics_port}/metrics" for node in plan.nodes if node.metrics_port]
     return [f"metrics for Prometheus: {', '.join(addresses)}"] if addresses else []
 
 
 def _console(plan: ClusterPlan) -> list[str]:
-    """Where a browser finds the console. Each node serves the whole cluster, so one address is enough."""
+    """Return the line with the console's URL. Each node serves the whole cluster, so one address is enough."""
     port, scheme = plan.nodes[0].console_port, "https" if plan.secure else "http"
     return [f"console: {scheme}://{HOST}:{port}"] if port else []
 

@@ -1,4 +1,4 @@
-"""`penstock topic copy`: rewrites a topic into one with another number of partitions, key by key in order."""
+"""`penstock topic copy`: copies a topic into one with another number of partitions, and keeps each key's order."""
 
 import asyncio
 import signal
@@ -116,7 +116,7 @@ async def _copy(
         request_timeout_ms=timeout_ms,
         address_map=settings.addresses,
     )
-    async with producer:  # first: it ends what a former run has begun
+    async with producer:  # opened first, because that ends an open transaction of an earlier run
         if not await _committed(admin, endpoints):
             starts = await admin.list_offsets(endpoints.source.name, "earliest")
             await admin.alter_offsets(
@@ -159,7 +159,7 @@ async def _committed(admin: Admin, endpoints: TopicCopyEndpoints) -> dict[int, i
 
 
 async def _parts(admin: Admin, endpoints: TopicCopyEndpoints) -> dict[int, range]:
-    """Return what is left to copy of each partition, up to its present end."""
+    """Return the range of offsets that is left to copy of each partition, up to its present end."""
     committed, name = await _committed(admin, endpoints), endpoints.source.name
     starts = {one.partition: one.offset for one in await admin.list_offsets(name, "earliest")}
     ends = {one.partition: one.offset for one in await admin.list_offsets(name, "latest")}

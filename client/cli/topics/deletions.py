@@ -1,4 +1,7 @@
-"""Estimates the most that a topic's new settings would delete. It only asks the leaders for offsets and sizes."""
+"""Estimates how much a topic's new retention or compaction settings would delete, so `penstock topic alter` can warn.
+
+The estimate is an upper bound. It reads no records, and only asks the leaders for offsets and sizes.
+"""
 
 from math import inf
 from typing import Any, NamedTuple
@@ -14,14 +17,14 @@ MARGIN_MS = 60_000
 
 
 class DeletionWarning(NamedTuple):
-    """A warning of what a change of settings deletes, for people and for JSON."""
+    """A warning of what a change of settings deletes, as text and as a JSON object."""
 
     text: str
     document: dict[str, Any]
 
 
 def _limits(config: TopicConfig) -> tuple[float, float, float, bool]:
-    """Return the retention in effect: in ms, in bytes, and in ms of finished jobs; and whether it is compacted."""
+    """Return the effective retention_ms, retention_bytes and finished_retention_ms, and whether compaction is on."""
     policy = "" if config.restoring else config.cleanup_policy
     if "delete" not in policy or config.mirror:
         return inf, inf, inf, "compact" in policy
@@ -30,7 +33,10 @@ def _limits(config: TopicConfig) -> tuple[float, float, float, bool]:
 
 
 async def deletions_by(admin: Admin, planned: TopicDescription) -> DeletionWarning | None:
-    """Return a warning of what the `planned` settings delete, or None if no more than now. Errors become its text."""
+    """Return a warning of what the `planned` settings delete, or None if they delete no more than the present ones.
+
+    Errors of the cluster are not raised: the warning then says that the amount is not known.
+    """
     (ms, size, finished_ms, compacts), name = _limits(planned.config), planned.name
     if (ms, size, finished_ms, compacts) == (inf, inf, inf, False):
         return None

@@ -82,7 +82,7 @@ def _length(selections: Mapping[int, PartitionSamplePlan]) -> int:
 
 
 async def _extents(admin: Admin, topic: TopicDescription) -> tuple[list[PartitionBounds], dict[int, int]]:
-    """Return what each partition has, and the sizes in bytes that are known. Raises UnavailableError without leader."""
+    """Return each partition's bounds, and the known sizes in bytes. Raises UnavailableError if one has no leader."""
     for one in topic.partitions:
         if one.leader is None:
             text = f"partition {one.partition} of {topic.name!r} has no leader, so its keys cannot be read"
@@ -101,7 +101,7 @@ async def _extents(admin: Admin, topic: TopicDescription) -> tuple[list[Partitio
     return extents, sizes
 
 
-# ---- Shows how records spread over partitions and keys: as a picture, as JSON, or as a table of the keys. Pure.
+# ---- Shows how records spread over partitions and keys: as bar charts, as JSON, or as a table of the keys. Pure.
 
 KEY_WIDTH = 24
 """How many characters of a key are shown in a table."""
@@ -123,18 +123,18 @@ def picture(
     width: int,
     ascii_only: bool,
 ) -> list[OutputTable | str]:
-    """Return the lines for people, at most `width` characters long."""
+    """Return the report for a terminal, with bar charts and advice, in lines of at most `width` characters."""
     lines = textwrap.wrap(_headline(topic, spread), width)
     if spread.records:
         shares = [one.share for one in spread.partitions]
         rows: list[list[Cell]] = [
-            [one.partition, one.records, one.size, _right(one.share)] for one in spread.partitions
+            [one.partition, one.records, one.size, _percent_cell(one.share)] for one in spread.partitions
         ]
         table = OutputTable(("partition", "records", "bytes", "share"), rows)
         lines += ["", *_with_bars(table, shares, width, ascii_only=ascii_only)]
     if spread.keys:
         shares = [one.records_share for one in spread.keys]
-        rows = [[key_text(one.key), one.partition, _right(one.size_share), _right(one.records_share)]
+        rows = [[key_text(one.key), one.partition, _percent_cell(one.size_share), _percent_cell(one.records_share)]
                 for one in spread.keys]  # fmt: skip
         table = OutputTable(("key", "partition", "bytes", "records"), rows)
         lines += ["", *_with_bars(table, shares, width, ascii_only=ascii_only)]
@@ -206,7 +206,7 @@ def _headline(topic: str, spread: KeyDistribution) -> str:
     return f"{text}. Read: {read}; {keys}"
 
 
-def _right(share: float) -> str:
+def _percent_cell(share: float) -> str:
     return percent(share).rjust(5)
 
 

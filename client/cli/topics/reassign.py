@@ -1,4 +1,4 @@
-"""`penstock topic reassign`, `reassignments` and `elect-leaders`: which nodes have partitions, and which lead them."""
+"""`penstock topic reassign`, `reassignments` and `elect-leaders`: move replicas and leaders between nodes."""
 
 from collections.abc import Sequence
 from dataclasses import asdict

@@ -82,7 +82,7 @@ class MissingReplicas:
 
 
 async def missing_replicas(admin: Admin, topics: Sequence[TopicDescription]) -> dict[bytes, list[MissingReplicas]]:
-    """Return what is missing, by topic id and in the order of the nodes. Nothing is asked if nothing is missing."""
+    """Return the replicas that are out of sync, by topic id and sorted by node. If there are none, no call is made."""
     found = {topic.topic_id: _behind(topic) for topic in topics}
     if not any(found.values()):
         return {topic_id: [] for topic_id in found}

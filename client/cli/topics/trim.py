@@ -53,7 +53,7 @@ def trim(  # noqa: PLR0913  the options of the command
         former = await admin.list_offsets(wanted, "earliest", partitions=partition)
         goals = list((await offsets_at(admin, wanted, point, partition)).values())
         if settings.dry_run:
-            latest = await admin.list_offsets(wanted, "latest", partitions=partition)  # goals are not above later ends
+            latest = await admin.list_offsets(wanted, "latest", partitions=partition)  # after the goals: ends grow
             return _show(settings, former, [_could(goal, one) for goal, one in zip(goals, latest, strict=True)])
         going = sum(max(0, goal - one.offset) for goal, one in zip(goals, former, strict=True))
         confirm(settings, f"Permanently delete {going} offsets from {len(goals)} partition(s) of {wanted}?")
@@ -69,6 +69,7 @@ def register(app: typer.Typer) -> None:
 
 
 def _point(before: str | None, before_offset: int | None, before_time: str | None, *, everything: bool) -> Place:
+    """Return the position before which records are deleted. Exactly one of the options must give it."""
     given: list[Place] = [] if before is None else [place_option(before, "--before")]
     given += [] if before_offset is None else [before_offset]
     given += [] if before_time is None else [Timestamp(parse_time(before_time, "--before-time"))]
@@ -79,7 +80,7 @@ def _point(before: str | None, before_offset: int | None, before_time: str | Non
 
 
 def _could(goal: int, latest: PartitionOffset) -> TrimmedPartition:
-    """Return the result that trimming would have."""
+    """Return the result that trimming up to `goal` would have, for --dry-run."""
     if goal <= latest.offset:
         return TrimmedPartition(latest.topic, latest.partition, goal)
     text = f"partition {latest.partition} of {latest.topic!r}: offset {goal} is above the end {latest.offset}"
