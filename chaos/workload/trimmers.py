@@ -1,7 +1,7 @@
-"""Trimmers: they delete the oldest records of partitions, and alter the retention by size of other topics.
+"""Clients of a chaos run that trim partitions (delete their oldest records), and alter other topics' `retention_bytes`.
 
-Before each trim, a trimmer asks for the start and the end of the log. So the history also shows the result of the
-previous trim.
+Before each trim, a trimmer asks for the start and the end of the log. So the run's recorded history, which is checked
+afterwards, also shows the result of the previous trim.
 """
 
 from penstock.chaos.workload.ends import ask_ends, ask_starts

@@ -1,6 +1,7 @@
-"""A whole workload: creates the topics, starts the clients, stops them, and reads everything at the end.
+"""The workload of a chaos run: creates the topics, starts the clients, stops them, and reads everything at the end.
 
-Owns the tasks of the processes. If a process fails with an exception, or a client breaks its contract, `failure`
+Each client is a `Process`, which runs as an asyncio task here. A `Crew` runs the members of one consumer group, and a
+`Pool` the workers of one queue. If a process fails with an exception, or a client breaks its contract, `failure`
 reports it and `stop` raises WorkloadError.
 """
 
@@ -53,7 +54,7 @@ class Workload:
 
     @property
     def progress(self) -> Progress:
-        """Return the counts so far."""
+        """Return the clients' progress counters."""
         return self._common.progress
 
     @property
@@ -94,10 +95,10 @@ class Workload:
         self._begin(HealthObserver(self._common, node_id, address))
 
     async def stop(self, patience_s: float, *, is_sound: bool = False) -> None:
-        """Begin no more operations, and wait until all are complete, for about `patience_s`. The rest is then unknown.
+        """Stop the clients. Operations in flight get about `patience_s`; after that their outcome counts as unknown.
 
-        With `is_sound`, the cluster is healthy, so groups and queues must get through everything, which takes more
-        time. Raises WorkloadError if the workload itself failed.
+        With `is_sound`, the cluster is healthy, so groups and queues must process all remaining records, which takes
+        more time. Raises WorkloadError if the workload itself failed.
         """
         self._common.patience_s = patience_s
         self._common.stopping.set()

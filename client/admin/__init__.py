@@ -3,7 +3,7 @@
 import sys
 
 from penstock.client.admin.admin import Admin
-from penstock.client.admin.cluster import USAGE_TIMEOUT_MS as USAGE_TIMEOUT_MS  # was here when this was a module
+from penstock.client.admin.cluster import USAGE_TIMEOUT_MS as USAGE_TIMEOUT_MS  # programs may import it from here
 from penstock.client.moved import ADMIN_BASES
 
 __all__ = ["Admin"]

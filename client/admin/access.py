@@ -1,4 +1,4 @@
-"""Users, tokens and ACLs for `Admin`: their descriptions, messages and requests. Any broker answers."""
+"""The part of `Admin` for users, tokens and ACLs: its types, and its requests, which any broker can answer."""
 
 from collections.abc import Iterable
 from dataclasses import KW_ONLY, dataclass, field
@@ -131,7 +131,7 @@ class AclFilter:
     """Also match the ACLs that apply to `resource_name` through a prefix or `*`."""
 
 
-# ---- Turns users and ACLs into the API's messages and back. Pure, besides the time that a password takes.
+# ---- Converts users and ACLs to the API's messages and back. Pure, but hashing a password takes some time.
 
 MAX_PASSWORD = 1_000
 """The maximum length of a password in characters. Nodes refuse longer ones."""
@@ -166,7 +166,7 @@ _MECHANISM_NAMES: dict[int, PasswordMechanism] = {int(number): name for name, nu
 
 
 def passwords_of(password: str, salts: dict[PasswordMechanism, bytes]) -> list[pb.ScramCredential]:
-    """Return what the cluster keeps of a password, for each mechanism with a salt. Takes some milliseconds each.
+    """Return the SCRAM credentials of a password, one for each mechanism in `salts`. Each takes some milliseconds.
 
     Raises InvalidRequestError, which never has the password in it.
     """

@@ -3,8 +3,12 @@
 A call goes to any broker that answers, and has a timeout. It is retried when that is harmless: reads, calls with a
 request id, and changes to absolute values. Later reads of the same Admin see the changes that it made.
 
-A short method is written out here. A longer one calls a function in the module of its subject, which also has the types
-that it returns. `make blocking` generates the blocking Admin from this class.
+Short methods are implemented here. Longer ones call a function in a sibling module (`groups`, `queues` and so on),
+which also defines their result types. `make blocking` generates the blocking Admin from this class.
+
+Terms: a node is a broker, and its store is its partition data on disk. Voters are the nodes of the controller quorum. A
+queue leases single records, its jobs, to workers, much like a Kafka share group. A job is settled when it is done or
+given up; one that is given up can be written to a dead-letter topic as a "dead letter".
 """
 
 import asyncio

@@ -1,4 +1,7 @@
-"""The calls of the admin client that any broker answers. Owns its session and the last metadata version that it saw."""
+"""Sends those RPCs of `Admin` that any broker can answer, and tracks the highest metadata version in the responses.
+
+A client "starts afresh" when its cluster was replaced or rolled back: it drops all that it knew of the former cluster.
+"""
 
 import contextlib
 from collections.abc import Callable, Iterable
@@ -56,13 +59,16 @@ class AdminCaller:
         return self.session
 
     async def read(self, rpc: Callable[[BrokerConnection], Any], request: object, returns: type[T]) -> T:
-        """Make a read. It never shows an older state than an earlier read, whichever node answers."""
+        """Make a read-only call. It never shows an older state than an earlier read, whichever node answers."""
         return await self.call_any_cluster(rpc, request, returns, CallRetryPolicy(self.timeout_ms))
 
     async def change(
         self, rpc: Callable[[BrokerConnection], Any], request: object, returns: type[T], *, repeatable: bool
     ) -> T:
-        """Make a change. It fails if the client starts afresh meanwhile: it was meant for the former cluster."""
+        """Make a call that changes the cluster. It fails if the client starts afresh meanwhile.
+
+        The change was then meant for the former cluster. `repeatable` says that a retry after a lost answer is safe.
+        """
         return await self._call(
             rpc, request, returns, CallRetryPolicy(self.timeout_ms, write=True, repeatable=repeatable)
         )
@@ -70,7 +76,7 @@ class AdminCaller:
     async def call_any_cluster(
         self, rpc: Callable[[BrokerConnection], Any], request: Any, returns: type[T], policy: CallRetryPolicy
     ) -> T:
-        """Make a call that destroys nothing. If the client starts afresh meanwhile, it goes to the next cluster."""
+        """Make a call that destroys nothing. If the client starts afresh meanwhile, send it to the new cluster."""
         clock = self.open_session().clock
         deadline_ms = clock.monotonic_ms() + policy.timeout_ms
         try:
@@ -110,7 +116,9 @@ class AdminCaller:
         self, rpc: Callable[[BrokerConnection], Any], request: object, returns: type[T], policy: CallRetryPolicy
     ) -> T:
         session = self.open_session()
-        answer = await session.caller.call(lambda c: partial(_greeting, session, c, rpc(c)), request, returns, policy)
+        answer = await session.caller.call(
+            lambda c: partial(_call_and_learn_addresses, session, c, rpc(c)), request, returns, policy
+        )
         self.version = max(self.version, getattr(answer, "metadata_version", 0))
         return answer
 
@@ -118,7 +126,7 @@ class AdminCaller:
         self.version = 0
 
 
-async def _greeting(
+async def _call_and_learn_addresses(
     session: ClientSession, connection: BrokerConnection, call: Any, request: object, **options: Any
 ) -> Any:
     """Make a call. After the first one, fetch the cluster's addresses, as a fallback for the bootstrap addresses."""

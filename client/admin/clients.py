@@ -1,4 +1,4 @@
-"""Asks each node for the usage by its clients, and adds up the answers."""
+"""Implements `Admin.list_clients`: asks each node how much its clients produce and consume, and adds up the answers."""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -113,6 +113,6 @@ def _sum(same: Sequence[ClientUsage]) -> ClientUsage:
         sum(one.produced_bytes_per_s for one in same),
         sum(one.consumed_bytes_per_s for one in same),
         sum(one.requests_per_s for one in same),
-        max(one.busy_percent for one in same),  # each node has its own time
+        max(one.busy_percent for one in same),  # a share of one node's time, so a sum would mean nothing
         tuple(sorted({name for one in same for name in one.slowed_by})),
     )

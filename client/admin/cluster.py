@@ -101,7 +101,10 @@ async def health(caller: AdminCaller) -> HealthReport:
 async def check_downtime(
     caller: AdminCaller, request: cluster_service_pb2.CheckDowntimeRequest
 ) -> cluster_service_pb2.CheckDowntimeResponse:
-    """Ask a node. If it may be cut off, or is too old to reserve, use the first better answer of another node."""
+    """Ask any node whether a node or a machine may go offline.
+
+    If the node that answers may be cut off, or is too old to make a reservation, ask all nodes and use the best answer.
+    """
     returns, timeout_ms = cluster_service_pb2.CheckDowntimeResponse, min(caller.timeout_ms, USAGE_TIMEOUT_MS)
     request.min_metadata_version, request.request_id = caller.version, caller.open_session().unique()
     answer = await caller.read(lambda c: c.cluster.CheckDowntime, request, returns)
@@ -127,7 +130,7 @@ def _is_too_old(
 def downtime_of(
     request: cluster_service_pb2.CheckDowntimeRequest, answer: cluster_service_pb2.CheckDowntimeResponse
 ) -> DowntimeCheck:
-    """Return the answer as `Admin` gives it."""
+    """Convert the response of CheckDowntime to the result of `Admin.check_downtime`."""
     check = DowntimeCheck(request.node_id, tuple(answer.objections), tuple(answer.single_replicas))
     if _is_too_old(request, answer):
         return replace(check, caveat=NOT_RESERVED)
@@ -135,7 +138,7 @@ def downtime_of(
 
 
 async def release_downtime(caller: AdminCaller, node_id: int, machine: str) -> bool:
-    """See `Admin.release_downtime`. If the nodes at hand are too old for the call, the others are asked in turn."""
+    """See `Admin.release_downtime`. If the nodes that answer are too old for the call, ask each node in turn."""
     request = cluster_service_pb2.ReleaseDowntimeRequest(node_id=node_id, machine=machine)
     returns = cluster_service_pb2.ReleaseDowntimeResponse
     try:
@@ -285,9 +288,9 @@ def change_of(metadata: cluster_service_pb2.ClusterMetadata) -> VoterChange | No
 
 
 def judged(cluster: ClusterDescription, health: HealthReport, node_id: int) -> DowntimeCheck:
-    """Return whether a node may go offline. This is stricter than a node's check: any problem is a reason to wait.
+    """Decide in the client whether a node may go offline, for clusters that are too old for CheckDowntime.
 
-    Raises InvalidRequestError for an unknown node.
+    This is stricter than that call: any problem is a reason to wait. Raises InvalidRequestError for an unknown node.
     """
     known = [broker.node_id for broker in cluster.brokers]
     if node_id not in known:

@@ -1,4 +1,7 @@
-"""What `Admin` returns about topics, brokers, the cluster and its health. Immutable."""
+"""The immutable types that `Admin` returns about topics, brokers, the cluster and its health.
+
+A node is a broker, and its store is its partition data on disk. Voters are the nodes of the controller quorum.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -42,7 +45,10 @@ class TopicDescription:
 
 @dataclass(frozen=True, slots=True)
 class BrokerListener:
-    """What a node advertises to clients in another network, as `host:port`. A protocol that it lacks is empty."""
+    """A named listener: the gRPC and Kafka addresses that a node advertises to clients in another network.
+
+    Each is `host:port`, or empty if the listener does not serve that protocol.
+    """
 
     name: str
     address: str
@@ -80,7 +86,7 @@ class BrokerDescription:
 
 @dataclass(frozen=True, slots=True)
 class BrokerUsage:
-    """What a node's process uses. All None if the node did not answer."""
+    """The CPU time, memory and disk space that a node uses. The figures are None if the node did not answer."""
 
     node_id: int
     cpu_time_ms: int | None
@@ -91,7 +97,8 @@ class BrokerUsage:
     error: PenstockError | None = None
     """Why the node did not answer. UNSUPPORTED: its version is too old."""
     store_state: str | None = None
-    """How full the store is: "ok", "nearly-full" or "full". None, here and below: the node's version does not say."""
+    """How full the store is: "ok", "nearly-full" or "full". This and the following figures are None if the node is too
+    old to report them."""
     store_used_bytes: int | None = None
     """Space of all rows, including those that will be deleted."""
     store_capacity_bytes: int | None = None
@@ -105,12 +112,12 @@ class BrokerUsage:
     store_checked_ms: int | None = None
     """Unix time at which the last whole check of the store ended. None also if there was none."""
     address_error: PenstockError | None = None
-    """Why its own address does not lead to the node from here, if another node has passed the call on."""
+    """Why this client cannot reach the node at its advertised address. Set if another node forwarded the call."""
 
 
 @dataclass(frozen=True, slots=True)
 class VoterChange:
-    """A node that becomes a voter, or stops being one. The cluster goes on with it by itself."""
+    """A node that becomes a voter, or stops being one. The cluster completes the change by itself."""
 
     node_id: int
     voter: bool
@@ -167,7 +174,10 @@ class HealthReport:
 
 @dataclass(frozen=True, slots=True)
 class DamagedRange:
-    """The offsets from `start_offset` to below `end_offset` in a store's `file`. If `lost`, no replica has them all."""
+    """Damaged records in a store's `file`, from `start_offset` up to but excluding `end_offset`.
+
+    `lost` means that some of the records are intact on no replica.
+    """
 
     topic: str
     partition: int
@@ -239,7 +249,7 @@ class LogDescription:
     kept_for: str = ""
     """A text that says what keeps records older than `finished_retention_ms`. Only the leader sets it."""
     tier_bytes: int = 0
-    """The size of the partition's tier. The other fields describe the disk alone; new records may be in both."""
+    """The partition's bytes in tiered storage. The other fields describe the disk alone; a record may be in both."""
 
 
 @dataclass(frozen=True, slots=True)

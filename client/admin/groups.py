@@ -1,4 +1,4 @@
-"""Consumer groups and their offsets for `Admin`: descriptions, messages and requests. Any broker answers."""
+"""The part of `Admin` for consumer groups and their offsets: its types, and its requests, which any broker answers."""
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -23,7 +23,7 @@ AssignorName: TypeAlias = Literal["sticky", "range", "roundrobin"]
 
 
 class Shift(NamedTuple):
-    """A position relative to the committed offset: `offsets` forward, or back if negative. It stays in the log."""
+    """A position relative to the committed offset: `offsets` forward, or back if negative. Clamped to the log."""
 
     offsets: int
 

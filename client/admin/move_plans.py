@@ -1,4 +1,7 @@
-"""Plans which nodes should have which partitions. Pure: `Admin` reads the cluster and applies the plan."""
+"""Plans partition reassignments: to balance the nodes, to empty a node, or to change a replication factor.
+
+Pure: `Admin` reads the cluster and applies the plan. A partition's "spread" is how many machines and racks it is on.
+"""
 
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -14,7 +17,7 @@ from penstock.protocol.topology import ClusterTopology
 
 # ---- How much each node has, and which node should get the next replica.
 #
-# A replica counts with its size and with REPLICA_BYTES more, so that many empty partitions are spread too.
+# A replica's weight is its size plus REPLICA_BYTES, so that many empty partitions are spread too.
 
 REPLICA_BYTES = 1 << 20
 
@@ -71,7 +74,7 @@ class BrokerLoads:
     def of(
         cls, racks: Mapping[int, str], partitions: Iterable[PartitionPlacement], topology: ClusterTopology | None = None
     ) -> "BrokerLoads":
-        """Count the partitions."""
+        """Add up the load that the partitions put on each node."""
         load = cls(racks, topology=topology or ClusterTopology(racks))
         for partition in partitions:
             load.count(partition, partition.replicas)
@@ -105,7 +108,7 @@ class BrokerLoads:
 
 
 def hindrances(cluster: ClusterDescription, *leaving: int) -> str:
-    """Say why other nodes cannot take replicas, as the end of a refusal. Empty if all can."""
+    """Return why other nodes cannot take replicas, as text to append to an error message. Empty if all can."""
     others = [broker for broker in cluster.brokers if broker.node_id not in leaving]
     causes = {
         "is down": [one for one in others if one.fenced],
@@ -118,7 +121,7 @@ def hindrances(cluster: ClusterDescription, *leaving: int) -> str:
 
 
 def racks_of(cluster: ClusterDescription, without: Iterable[int] = ()) -> dict[int, str]:
-    """Return the nodes that can take replicas, with their racks: those that are up, stay, and have room."""
+    """Return the nodes that can take replicas, with their racks: those that are not down, draining or full."""
     return {
         broker.node_id: broker.rack
         for broker in cluster.brokers
@@ -173,7 +176,7 @@ def _move(one: PartitionPlacement, replicas: tuple[int, ...]) -> PlannedMove:
     return PlannedMove(*one.name, one.replicas, replicas, added * one.size_bytes)
 
 
-# ---- Plans another number of replicas, and the way out of a node.
+# ---- Plans a new replication factor, and the moves that empty a node.
 
 ReplicaAssignments = dict[TopicPartition, tuple[int, ...]]
 """The replicas of the partitions that change, the preferred leader first."""
@@ -214,7 +217,7 @@ def _most_dispensable(partition: PartitionPlacement, replicas: Sequence[int], lo
 def without_node(
     partitions: Iterable[PartitionPlacement], node_id: int, load: BrokerLoads, successor: int | None = None
 ) -> ReplicaAssignments:
-    """Move every replica of a node to other nodes, or to `successor` where its machine has no other one.
+    """Move every replica of a node to other nodes, or to `successor` unless its machine has a replica already.
 
     `load` must exclude the node. Raises InvalidRequestError if a partition needs more nodes than are left.
     """
@@ -247,7 +250,7 @@ def _largest_first(partitions: Iterable[PartitionPlacement]) -> list[PartitionPl
     return sorted(partitions, key=lambda one: (-one.size_bytes, one.name))
 
 
-# ---- Plans an even spread of bytes and leaderships over the nodes, in all and of each topic, with little copying.
+# ---- Plans an even distribution of bytes and leaderships over the nodes, in total and per topic, with little copying.
 #
 # The plan has three steps. First, each partition may get as many machines and racks as it can. Second, replicas move
 # from fuller to emptier nodes, without reducing any partition's machines or racks. If any must move, three plans
@@ -274,8 +277,9 @@ def balanced(
 ) -> ReplicaAssignments:
     """Return the new replicas of the partitions that change. `load` changes with the plan.
 
-    The spread is mended if nodes name machines, or with `mend_spread`. Otherwise only the racks of `load.racks` count.
-    With `swap`, large topics are evened out further, however much the nodes must hold meanwhile.
+    Each partition first gets as many machines and racks as it can if the nodes have machine names, or with
+    `mend_spread`. Otherwise only the racks of `load.racks` count. With `swap`, large topics are evened out further,
+    however much the nodes must hold meanwhile.
     """
     placed = list(partitions)
     if mend_spread or load.topology.machines:
@@ -328,7 +332,7 @@ def _put(placed: list[PartitionPlacement], load: BrokerLoads, index: int, replic
 
 
 class _Balance:
-    """A placement that is being balanced, with the loads of the nodes in all and by topic."""
+    """A placement that is being balanced, with the loads of the nodes in total and by topic."""
 
     def __init__(self, placed: Sequence[PartitionPlacement], load: BrokerLoads, tolerance: float) -> None:
         self.placed = list(placed)
@@ -402,7 +406,7 @@ class _Balance:
         )
 
     def even_out_leaders(self) -> None:
-        """Even out the preferred leaders of each topic, and the nodes' as far as no topic gets less even by it."""
+        """Even out the preferred leaders of each topic, then the nodes' totals as far as no topic gets less even."""
         is_changed = True
         while is_changed:
             for topic, indexes in self._indexes.items():
@@ -430,7 +434,7 @@ class _Balance:
         _put(self.placed, self._load, index, replicas)
 
     def _even_out(self, indexes: Sequence[int], load: BrokerLoads, max_peak: float) -> None:
-        """Move replicas of these partitions, whose loads are `load`. Moves that pass no node's average come first."""
+        """Even out `load`, the load of these partitions. Moves that take no node past the average come first."""
         lightest = min((self.placed[index].weight for index in indexes), default=0)
         least_gap = max(self._tolerance * load.average(), (1 + TOLERANCE) * lightest)
         sweep = partial(self._sweep, indexes, load, least_gap, max_peak)
@@ -441,7 +445,7 @@ class _Balance:
     def _sweep(
         self, indexes: Sequence[int], load: BrokerLoads, least_gap: float, max_peak: float, *, is_exact: bool
     ) -> bool:
-        """Let each node give to those with less, the fullest to the emptiest first. Return whether a replica moved."""
+        """Move replicas from fuller to emptier nodes, the fullest and emptiest first. Return whether any moved."""
         weights, average, has_moved = load.weights, load.average(), False
         nodes = sorted(load.racks, key=lambda node: (weights[node], self._load.weights[node], node))
         for source in reversed(nodes):
@@ -463,7 +467,7 @@ class _Balance:
         return has_moved
 
     def _movable(self, indexes: Sequence[int], source: int) -> dict[int, list[int]]:
-        """Return by node the partitions that it can take from the source and keep their spread, the largest first."""
+        """Return, by node, the partitions that can move there from `source` without losing spread, largest first."""
         topology, found = self._load.topology, defaultdict(list)
         held = [index for index in indexes if source in self.placed[index].replicas]
         for index in sorted(held, key=lambda index: -self.placed[index].size_bytes):
@@ -535,7 +539,7 @@ class _Balance:
 def _path(
     led: Mapping[int, Mapping[int, Sequence[int]]], load: BrokerLoads, may_lead: Callable[[int, int], bool]
 ) -> list[tuple[int, int]] | None:
-    """Return changes of preferred leaders that take one from a node with many and give one to a node with two fewer.
+    """Return leader changes that shift one preferred leadership from a node to another that has at least two fewer.
 
     `led` has, for each node, the replicas of the partitions that it leads, by index. A change is the index of a
     partition and its new leader. The changes form a chain, in which each node passes one leadership on.

@@ -1,4 +1,7 @@
-"""Asks each node which logs it has."""
+"""Implements `Admin.list_logs`: asks each node for its partition logs with their sizes, like Kafka's DescribeLogDirs.
+
+A "stray" log belongs to a partition that is not assigned to its node.
+"""
 
 import asyncio
 from collections.abc import Iterable, Mapping

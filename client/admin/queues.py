@@ -1,4 +1,9 @@
-"""Queues for `Admin`: descriptions, messages and requests. Any broker answers."""
+"""The part of `Admin` for queues: its types, and its requests, which any broker can answer.
+
+A queue leases single records of topics, its jobs, to workers, much like a Kafka share group. A job is "open" while it
+is leased, put back, delayed or waiting for its key, and "settled" once it is done or given up. A job that is given up
+is written to the dead-letter topic, if there is one, as a "dead letter". See docs/queue-concepts.md.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
@@ -17,10 +22,10 @@ from penstock.v1 import queue_service_pb2 as pb
 # ---- What `Admin` returns about queues. Immutable.
 
 QueueStart: TypeAlias = Literal["earliest", "latest", "by_duration"]
-"""Where a queue begins in a topic that it meets for the first time."""
+"""Where a queue begins in a topic that it reads for the first time."""
 QueueResetPoint: TypeAlias = int | Literal["earliest", "latest", "forget"] | Timestamp | BeforeEnd | str
 """Where a queue begins anew: an offset, an end of the log, the first record at or after a time, or the text of a
-position, like "-100", "-2h" or "2026-01-31". With "forget" it is as if it had never met the topics."""
+position, like "-100", "-2h" or "2026-01-31". "forget" drops the queue's state in the topics altogether."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +49,7 @@ class QueueSettings:
 
 @dataclass(frozen=True, slots=True)
 class QueueCounts:
-    """The jobs of a queue, or of one of its partitions. Totals count since it began, was reset or restored."""
+    """The jobs of a queue, or of one of its partitions. Totals count since its creation, reset or restore."""
 
     waiting: int
     """Jobs that are neither leased nor given up. Records that the queue has not read yet are counted by offsets."""
@@ -295,7 +300,7 @@ def _offset_messages(offsets: Iterable[QueueOffset]) -> list[pb.QueueOffset]:
     return [pb.QueueOffset(**one._asdict()) for one in wanted]
 
 
-# ---- Settings, and looking.
+# ---- Requests that create, alter, delete, list and describe queues.
 
 
 async def create_queue(
@@ -441,7 +446,7 @@ async def reset_queue(
 async def _offsets_at(
     caller: AdminCaller, name: str, position: Place, topics: Sequence[str], partitions: Sequence[TopicPartition]
 ) -> list[QueueOffset]:
-    """Resolve a position that the coordinator accepts only as offsets. It raises those to the log starts."""
+    """Resolve a position that the coordinator accepts only as offsets. The coordinator clamps them to the log start."""
     request = pb.ResetQueueRequest(queue=name, validate_only=True)
     names = _names([*topics, *(one.topic for one in partitions)])
     found = await _reset(caller, _at(request, names, "latest" if isinstance(position, int | BeforeEnd) else position))
@@ -455,7 +460,7 @@ async def _offsets_at(
 
 
 def _at(request: pb.ResetQueueRequest, topics: Sequence[str], position: object) -> pb.ResetQueueRequest:
-    """Complete a request for whole topics."""
+    """Fill in a request that resets whole topics to a time, to "earliest" or to "latest"."""
     request.topics.extend(topics)
     if isinstance(position, Timestamp):
         _check_number("a time in ms", position.ms, -MAX_OFFSET, MAX_OFFSET)
@@ -467,12 +472,12 @@ def _at(request: pb.ResetQueueRequest, topics: Sequence[str], position: object) 
 
 
 async def _reset(caller: AdminCaller, request: pb.ResetQueueRequest) -> list[QueueOffset]:
-    """A second reset would undo what workers have done since the first, so none is repeated."""
+    """Send a reset. It is never retried, because a second reset would undo what workers did since the first."""
     return _offsets((await _operate(caller, "ResetQueue", request)).offsets)
 
 
 async def retry_jobs(caller: AdminCaller, name: str, max_jobs: int | None, *, validate_only: bool) -> RetriedJobs:
-    """See `Admin.retry_jobs`. It counts the letters first: jobs that fail again at once must not keep it going."""
+    """See `Admin.retry_jobs`. Dead letters are counted first, so jobs that fail again cannot make it loop forever."""
     most = limits.MAX_OPEN_JOBS if max_jobs is None else max_jobs
     _check_number("max_jobs", most, 1, _MAX_UINT32)
     answer = await _operate(caller, "RetryJobs", pb.RetryJobsRequest(queue=name, max_jobs=most, validate_only=True))

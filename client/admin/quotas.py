@@ -1,4 +1,4 @@
-"""Quotas of users, clients and addresses, for `Admin`. Any broker answers."""
+"""The part of `Admin` for the quotas of users, client ids and IP addresses. Any broker can answer its requests."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -17,7 +17,7 @@ class Quota:
     client_id: str | None = None
     """If `user` is set too, the quotas apply only to that user's clients with this id."""
     ip: str | None = None
-    """An address. It has other limits than users and clients."""
+    """A client's IP address. Addresses have different kinds of limits than users and client ids."""
     limits: Mapping[str, float] = field(default_factory=dict)
     """The limits by name, such as `producer_byte_rate`. See docs/security.md."""
 

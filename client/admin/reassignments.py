@@ -1,4 +1,4 @@
-"""Moves of partitions to other nodes, and of leaderships back to preferred leaders, for `Admin`."""
+"""The part of `Admin` for partition reassignments and preferred leader elections. Also defines `DowntimeCheck`."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -54,7 +54,7 @@ class Reassignment:
     waiting_for: tuple[int, ...]
     """The nodes of `target` that are not in sync yet. The reassignment is complete when there are none."""
     copied_bytes: int | None
-    """The total for the nodes in `waiting_for`. This and `total_bytes` are None if a node does not answer."""
+    """Bytes copied by the `waiting_for` nodes. This and `total_bytes` are None if a node does not answer."""
     total_bytes: int | None
     """What those nodes will hold in total, going by the current size of the leader's log."""
 

@@ -1,4 +1,4 @@
-"""Schemas for `Admin`: their descriptions, messages and requests. Any broker answers."""
+"""The part of `Admin` for the built-in schema registry: its types, and its requests, which any broker can answer."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -15,12 +15,12 @@ from penstock.v1 import schema_service_pb2 as pb
 Compatibility: TypeAlias = Literal[
     "none", "backward", "backward_transitive", "forward", "forward_transitive", "full", "full_transitive"
 ]
-"""Which changes a new version may make: docs/schemas.md."""
+"""A compatibility level, which says what a new version of a schema may change. See docs/schemas.md."""
 
 
 @dataclass(frozen=True, slots=True)
 class SchemaReference:
-    """Another schema that a schema uses, by the name that it has there."""
+    """A reference from one schema to another. `name` is what the referring schema calls the other one."""
 
     name: str
     subject: str
@@ -213,7 +213,7 @@ async def set_compatibility(caller: AdminCaller, subject: str | None, level: Com
 async def _message(
     caller: AdminCaller, schema: Any, format_: Format | None, references: Sequence[SchemaReference], *, register: bool
 ) -> pb.Schema:
-    """Return the schema as the API has it. Schemas that a class uses are registered first, or must be."""
+    """Convert a schema to the API's message. `register` registers the schemas that it uses; else they must exist."""
     if isinstance(schema, (str, Path, Mapping, list)):
         found = text_of(schema, format_)
     else:

@@ -36,7 +36,7 @@ _TRUTH = {"true": True, "1": True, "yes": True, "on": True, "false": False, "0":
 def config_message(config: Mapping[str, ConfigValue] | None) -> pb.TopicConfig:
     """Make the message for these settings. Raises InvalidRequestError for an unknown name or an invalid value.
 
-    It does not contain settings with the value none: see `names_of_none`.
+    Settings with the value "none" (unlimited) are left out: see `names_of_none`.
     """
     message = pb.TopicConfig()
     for name, value in (config or {}).items():
@@ -63,7 +63,7 @@ def named_as(names: Iterable[str]) -> Iterator[None]:
 
 
 def names_of_none(config: Mapping[str, ConfigValue] | None) -> list[DurationField]:
-    """Return the API's names of the settings with the value none. It is their default, so a change must reset them."""
+    """Return the API's names of the settings given as "none". That is their default, so they are reset, not set."""
     named = [(_known(name), value) for name, value in (config or {}).items()]
     return [setting.field for setting, value in named if _is_none(setting, value)]
 
@@ -89,7 +89,7 @@ def _described(setting: TopicSetting, message: pb.TopicConfig, value: Any) -> An
     """Return a setting's value for a description. `value` is None if the message lacks the field."""
     if setting.type is SettingType.DURATION:
         return setting.default if value is None else value.ToMilliseconds()
-    if value is None:  # every server knows the settings of the first level
+    if value is None:  # every server knows the settings of feature level 1
         value = getattr(message, setting.field) if setting.feature_level == 1 else setting.default
     return setting.choice_name(value) if setting.choices else value
 

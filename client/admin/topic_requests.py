@@ -96,7 +96,7 @@ async def alter_topic(
 
 
 def _check_known(asked: topic_service_pb2.TopicConfig, topic: topic_service_pb2.Topic, outcome: str) -> None:
-    """Raise UNSUPPORTED if an older node has dropped a setting, unless that was to have its default anyway."""
+    """Raise UNSUPPORTED if an older node has ignored a setting that was requested with a non-default value."""
     wanted, present = config_of(asked), {field.name for field, _ in topic.config.ListFields()}
     missing = [one for one in TOPIC_SETTINGS if one.feature_level > 1 and one.field not in present]
     if names := [one.name for one in missing if getattr(wanted, one.name) != one.default]:

@@ -1,4 +1,4 @@
-"""Transactions for `Admin`: their descriptions and requests. Any broker answers for any transactional id."""
+"""The part of `Admin` that lists and describes transactions. Any broker can answer for any transactional id."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -74,7 +74,7 @@ class TransactionDescription:
 
     summary: TransactionSummary
     instance_id: str
-    """Identifies the running program."""
+    """Identifies the running producer that uses this transactional id."""
     started_ms: int | None
     updated_ms: int
     """When its state changed last."""

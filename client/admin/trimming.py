@@ -1,6 +1,7 @@
-"""Deletes the oldest records of partitions. Asks their leaders, and follows leaders that move.
+"""Implements `Admin.trim_topic`, which deletes the oldest records of partitions, like Kafka's DeleteRecords.
 
-Each trim point is resolved to an offset before the first request. So a retry deletes no more than the first attempt.
+Requests go to the partitions' leaders, and are retried when a leader moves. Each trim point (the new log start) is
+resolved to an offset before the first request. So a retry deletes no more than the first attempt.
 """
 
 import asyncio
@@ -169,7 +170,7 @@ class _LogTrimProgress:
                 self.done[led.partition] = TrimmedPartition(*led.partition, result.log_start_offset)
 
     def _failed(self, led: PartitionWithLeaderEpoch, error: PenstockError) -> None:
-        """Note an error. It is a result, unless a retry may help. A retry is harmless after an unknown outcome too."""
+        """Record an error. It is final unless a retry may help; a retry is harmless even after an unknown outcome."""
         partition, catalog = led.partition, self._session.metadata.catalog
         catalog.learn_leader(led.topic_id, partition.partition, error.metadata)
         self._last[partition] = error
