@@ -1,6 +1,7 @@
 """The format of a backup: segments with the batches of the logs, and a manifest that lists them. Pure.
 
-Owns how both are encoded and decoded, also where a segment is damaged.
+This module encodes and decodes both, and salvages the intact batches of a damaged segment. Backups also serve as tiered
+storage: a partition's "tier" is its backed-up segments, which nodes read old records from (see `tier_format`).
 """
 
 import json
@@ -47,7 +48,7 @@ class BackupSegment(NamedTuple):
 
     @property
     def path(self) -> str:
-        """The name of the object."""
+        """The segment's path in the object store."""
         return (TIER if "." in self.name else SEGMENTS) + self.name
 
 
@@ -78,9 +79,9 @@ class BackupSegmentBuilder:
         self._last: data_pb2.StoredBatch | None = None
 
     def add(self, batch: data_pb2.StoredBatch) -> SegmentWithContent | None:
-        """Take the next batch. Return the segment that ends before it."""
+        """Add the next batch. If a segment ends just before this batch, return that segment."""
         last = self._last
-        if last is not None and _are_one(last, batch):
+        if last is not None and _can_merge(last, batch):
             last.last_offset = batch.last_offset
             return None
         cut = None
@@ -115,7 +116,7 @@ class BackupSegmentBuilder:
         return SegmentWithContent(segment, content)
 
 
-def _are_one(former: data_pb2.StoredBatch, batch: data_pb2.StoredBatch) -> bool:
+def _can_merge(former: data_pb2.StoredBatch, batch: data_pb2.StoredBatch) -> bool:
     """Return whether two empty batches can be merged. Their number depends on how the log was read."""
     return (
         former.batch == batch.batch == EMPTY_PAYLOAD
@@ -124,7 +125,7 @@ def _are_one(former: data_pb2.StoredBatch, batch: data_pb2.StoredBatch) -> bool:
     )
 
 
-# ---- The manifest: what a backup consists of.
+# ---- The manifest, which lists what a backup consists of.
 #
 # It is written last, so a backup without one does not exist. It is JSON with a checksum of its own, and names all
 # other objects by their SHA-256.
@@ -212,7 +213,7 @@ class BackupManifest:
 
     @property
     def indexes(self) -> list[str]:
-        """The index of each partition that is a tier."""
+        """The path of the index of each tiered partition."""
         return [partition.index for topic in self.topics for partition in topic.partitions if partition.index]
 
     @property
@@ -222,7 +223,7 @@ class BackupManifest:
 
     @property
     def objects(self) -> dict[str, int | None]:
-        """The names of all other objects, with their sizes where those are known."""
+        """The paths of all objects that this manifest refers to, with their sizes where those are known."""
         unsized = dict.fromkeys(METADATA + name for name in (self.metadata, *(queue.state for queue in self.queues)))
         return unsized | dict.fromkeys(self.indexes) | {one.path: one.size for one in self.segments}
 
@@ -238,7 +239,7 @@ def path_of(name: str) -> str:
 
 
 def encode_manifest(manifest: BackupManifest) -> bytes:
-    """Return the stored form."""
+    """Serialize a manifest as JSON, with its format number and checksum."""
     fields = asdict(manifest, dict_factory=lambda pairs: dict(one for one in pairs if one != ("index", "")))
     if not manifest.queues:
         del fields["queues"]
@@ -248,7 +249,7 @@ def encode_manifest(manifest: BackupManifest) -> bytes:
 
 
 def decode_manifest(path: str, data: bytes) -> BackupManifest:
-    """Read the stored form. Raises DamagedObjectError."""
+    """Parse and verify a stored manifest. Raises DamagedObjectError."""
     try:
         document = json.loads(data)
         if document["format"] not in (FORMAT_WITHOUT_QUEUES, FORMAT_WITHOUT_TIERS, FORMAT):
@@ -290,15 +291,15 @@ def _partition(partition: dict[str, Any]) -> PartitionBackup:
     return PartitionBackup(**partition, segments=tuple(BackupSegment(*segment) for segment in segments))
 
 
-# ---- What is left of a damaged segment, and which offsets are lost with the rest.
+# ---- Salvages the intact batches of a damaged segment, and works out which offsets are lost.
 #
 # The SHA-256 of a segment says only that something is wrong in it. Its batches have checksums of their own, which
-# identify the intact ones. These do not cover the offsets, so a batch must also fit to its neighbours.
+# identify the intact ones. Those checksums do not cover the offsets, so a batch must also line up with its neighbours.
 
-_HEAD = re.compile(rb"\x22([\x80-\xff]{0,3}[\x00-\x7f])")
-"""What is before each batch in a segment: the tag of the field, and the length of the batch."""
-_LATER_HEAD = re.compile(_HEAD.pattern + rb"\x08")
-"""Like _HEAD, followed by the tag of a base offset above 0. This gives fewer false matches."""
+_BATCH_PREFIX = re.compile(rb"\x22([\x80-\xff]{0,3}[\x00-\x7f])")
+"""Matches the prefix of each batch in a segment: the protobuf tag, and the length of the batch."""
+_LATER_BATCH_PREFIX = re.compile(_BATCH_PREFIX.pattern + rb"\x08")
+"""Like _BATCH_PREFIX, followed by the tag of a base offset above 0. This gives fewer false matches."""
 
 
 class OffsetGap(NamedTuple):
@@ -343,7 +344,7 @@ def _readable(content: bytes) -> Iterator[data_pb2.StoredBatch | None]:
     while at < len(content):
         batch, end = _batch_at(content, at)
         if batch is None:
-            later = chain([end], (head.start() for head in _LATER_HEAD.finditer(content, at + 1)))
+            later = chain([end], (head.start() for head in _LATER_BATCH_PREFIX.finditer(content, at + 1)))
             end = next((start for start in later if _batch_at(content, start)[0] is not None), len(content))
         yield batch
         at = end
@@ -351,7 +352,7 @@ def _readable(content: bytes) -> Iterator[data_pb2.StoredBatch | None]:
 
 def _batch_at(content: bytes, at: int) -> tuple[data_pb2.StoredBatch | None, int]:
     """Return the batch that begins here, or None if it is damaged, and where the next one should begin."""
-    head = _HEAD.match(content, at)
+    head = _BATCH_PREFIX.match(content, at)
     if head is None:
         return None, len(content)
     end = head.end() + sum((byte & 0x7F) << 7 * index for index, byte in enumerate(head[1]))
@@ -391,7 +392,7 @@ def without_gaps(
 
 
 def lost_in(topic: str, partition: int, log_start: int, found: Iterable[OffsetGap]) -> list[LostOffsets]:
-    """Return what gaps in a log mean for its readers, who see nothing below `log_start`."""
+    """Return the offsets that readers lose through these gaps. Offsets below `log_start` do not count."""
     return [
         LostOffsets(topic, partition, max(gap.start, log_start), gap.end - 1) for gap in found if gap.end > log_start
     ]
@@ -400,7 +401,7 @@ def lost_in(topic: str, partition: int, log_start: int, found: Iterable[OffsetGa
 def lost_with(
     segment: BackupSegment, found: Sequence[OffsetGap], manifests: Iterable[BackupManifest]
 ) -> list[LostOffsets]:
-    """Return what gaps in a segment mean for all partitions that have it."""
+    """Return the offsets that are lost through these gaps in a segment, in every partition that has the segment."""
     return merged(
         lost
         for manifest in manifests

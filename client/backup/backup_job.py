@@ -2,9 +2,12 @@
 
 The order of the reads makes the backup consistent. Committed offsets of groups and the states of queues are read first,
 then the ends of all partitions at about the same time, then the schemas, and finally the records. So each record up to
-its partition's end is in the backup, unless it is deleted meanwhile, and so is its schema. A job that was given up is
-open in its queue, or has its dead letter, or both. If a transaction is open at that moment, the backup of its partition
-ends before the transaction's first record.
+its partition's end is in the backup, unless it is deleted meanwhile, and so is its schema. A queue's job that was given
+up is in the queue's saved state, or in the dead-letter topic, or in both. If a transaction is open at that moment, the
+backup of its partition ends before the transaction's first record.
+
+If the repository is the nodes' `tier.location`, the backup also extends each tiered partition's "tier": its segments in
+tiered storage, which nodes read old records from (see `tier_job`).
 """
 
 import asyncio
@@ -64,7 +67,7 @@ GROUPS_AT_ONCE = 16
 QUEUES_AT_ONCE = 4
 """How many queues are saved concurrently. Each holds its open jobs in memory."""
 ATTEMPTS = 10
-"""How often a log that changes while it is read is tried. An attempt that fails because the log start has overtaken the
+"""The most attempts to read a log that changes meanwhile. An attempt that fails because the log start has overtaken the
 reader does not count: that can only repeat until the start reaches the end."""
 
 
@@ -84,7 +87,7 @@ class BackupProgress:
     is_overtaken: bool = False
     """Whether records were deleted before they were read. An older backup may still have them."""
     lost: list[LostOffsets] = field(default_factory=list)
-    """Records that have left the disks, and that their tier lacks."""
+    """Records that are neither on the nodes' disks nor in their tier."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,7 +195,7 @@ class BackupJob:
         if patterns and not names:
             raise BackupError(f"no topic matches {' or '.join(patterns)}")
         if others := {topic.name for topic in present if topic.topic_id in self._tiered} - names:
-            names |= others  # the last backup is the one that is held or restored after a disaster
+            names |= others  # after a disaster, only the last backup is kept from pruning or restored
             self.progress.notes.append(f"a backup to this location has all tiered topics, so also {min(others)}")
         restoring = [topic.name for topic in present if topic.name in names and topic.config.restoring]
         self.progress.notes += [f"topic {name} is left out: it is being restored itself" for name in restoring]
@@ -447,7 +450,7 @@ class BackupJob:
             await for_each(told, report, PARTITIONS_AT_ONCE)
 
     async def hold_former(self, reason: str) -> None:
-        """Keep the previous backup from being pruned."""
+        """Keep the previous backup from being pruned. `reason` is shown to the operator."""
         if self._former_manifest is not None:
             self._note(await self.repository.hold(self._former_manifest.name, reason))
 
@@ -471,6 +474,7 @@ def _saved_config(topic: TopicDescription) -> dict[str, Any]:
 def _takeover(
     extent: _PartitionRange, former: BackupManifest | None, present: Collection[str]
 ) -> IncrementalBackupPlan:
+    """Plan which of a partition's segments the new backup reuses from the previous one."""
     topic = extent.topic
     known = former_partitions(former, topic.topic_id.hex(), compacts="compact" in topic.config.cleanup_policy)
     partition = known[extent.partition] if extent.partition < len(known) else None

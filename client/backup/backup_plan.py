@@ -1,4 +1,8 @@
-"""Plans what a new backup can reuse from the previous one, and finds the objects that no backup needs. Pure."""
+"""Plans what a new backup can reuse from the previous one, and finds the objects that no backup needs. Pure.
+
+A "tier" is a partition's segments in tiered storage, listed by an index object. The cluster's metadata has a "pointer"
+to each tier's current index, with a sequence number. Rules are numbered as in docs/replication-rules/tiers.md.
+"""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
@@ -19,7 +23,7 @@ DAY_MS = 24 * 3_600_000
 KEPT_MS = DAY_MS
 """An object that no backup needs is kept this long, because a backup in progress may need it."""
 MIN_ARCHIVED_BYTES = 128 * 1024
-"""By default, Amazon's rules leave smaller objects where they are."""
+"""By default, S3's lifecycle rules do not archive objects below this size."""
 
 
 class StoredObjectInfo(NamedTuple):
@@ -30,21 +34,21 @@ class StoredObjectInfo(NamedTuple):
 
 
 def first_to_be_archived(stored: Mapping[str, StoredObjectInfo]) -> set[str]:
-    """Return the objects that a rule by age takes first: the oldest, and the oldest that is not too small for it."""
+    """Return the objects that a lifecycle rule would archive first: the oldest, and the oldest that is large enough."""
     by_age = sorted(stored, key=lambda name: stored[name].modified_ms)
     oldest = (next((name for name in by_age if stored[name].size >= size), None) for size in (1, MIN_ARCHIVED_BYTES))
     return {name for name in oldest if name is not None}
 
 
 class ResumePosition(NamedTuple):
-    """The offset at which reading continues. `leader_epoch`, of the record before, reveals a log that has changed."""
+    """The offset at which reading continues, and the leader epoch of the previous record, to detect a diverged log."""
 
     offset: int
     leader_epoch: int | None = None
 
 
 class IncrementalBackupPlan(NamedTuple):
-    """Segments of the last backup that stay as they are, and what is to be read."""
+    """The segments that are reused from the last backup, and the position from which the log must be read."""
 
     segments: tuple[BackupSegment, ...]
     position: ResumePosition
@@ -55,8 +59,8 @@ def takeover(
 ) -> IncrementalBackupPlan:
     """Return what a log from `log_start` to `end` can reuse from the last backup.
 
-    `present` has the segments that the store has. A small last segment is read again, if there is more: so there are
-    never many small ones.
+    `present` has the segments that the store has. If the log has grown, a small last segment is read again and
+    replaced, so that small segments do not pile up.
     """
     kept: list[BackupSegment] = []
     for segment in former.segments if former is not None else ():
@@ -75,7 +79,7 @@ def takeover(
 def former_partitions(manifest: BackupManifest | None, topic_id: str, *, compacts: bool) -> Sequence[PartitionBackup]:
     """Return a topic's partitions in the last backup, as far as they can be continued.
 
-    A compacted log changes everywhere: a tombstone may be gone, and without it older records would be valid again. So
+    A compacted log can change anywhere: a tombstone may be gone, and without it older records would be valid again. So
     it is read from its start. Segments that are the same are not written again.
     """
     found = next((one for one in manifest.topics if one.topic_id == topic_id), None) if manifest is not None else None
@@ -106,9 +110,9 @@ def pruning(
     now_ms: int,
     also: Collection[str] = (),
 ) -> BackupPrunePlan:
-    """Keep the last `keep` backups, those in `also`, and all that they need. `stored` lists the other objects.
+    """Keep the last `keep` backups, those in `also`, and all that they need. `stored` lists all but manifests.
 
-    What is younger than KEPT_MS stays. Tiers are left to `unneeded_in_tiers`.
+    Objects younger than KEPT_MS stay. Tiers are left to `unneeded_in_tiers`.
     """
     ordered = sorted(manifests, key=lambda manifest: manifest.name)
     names = tuple(one.name for one in ordered[: max(0, len(ordered) - keep)] if one.name not in also)
@@ -127,8 +131,9 @@ def last_of_days(manifests: Iterable[BackupManifest], days: int) -> list[str]:
 def unneeded_in_tiers(stored: Iterable[str], needed: Collection[str], cluster: ListTiersResponse) -> list[str]:
     """Return the objects of tiers that nobody needs, and that nobody will need again (rule 100).
 
-    `stored` must be listed before the cluster is asked. `needed` has the objects that its indexes and the kept backups
-    name. An object with a higher sequence than its partition's pointer may belong to a backup that is running.
+    `stored` must be listed before the cluster is asked. `needed` has the objects that the cluster's indexes and the
+    kept backups name. An object with a higher sequence than its partition's pointer may belong to a backup that is
+    running.
     """
     if cluster.is_restoring:  # a restore may attach the objects of any backup
         return []

@@ -1,6 +1,7 @@
-"""The calls to the cluster that is backed up or restored, which `Admin` does not offer to applications.
+"""The RPCs that backups and restores make to a cluster, beyond those that `Admin` offers to applications.
 
-They read and restore its metadata, and the batches of its logs as they are stored.
+They read and restore the cluster's metadata, and the batches of its logs as they are stored. Others manage "tiers": a
+partition's segments in tiered storage, which an index object lists.
 """
 
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
@@ -46,9 +47,9 @@ class LogStartMovedError(LogChangedError):
 
 
 class BackupLogReader:
-    """A reader of a log's batches as they are stored, which follows the partition to its new leader.
+    """Reads a log's batches as they are stored, and follows the partition to its new leader.
 
-    They are what readers of committed records get: markers and aborted batches have become empty ones.
+    The batches are those of a read_committed consumer: transaction markers and aborted batches arrive as empty batches.
     """
 
     def __init__(self, session: ClientSession, partition: TopicPartition, topic_id: bytes, timeout_ms: int) -> None:
@@ -59,10 +60,10 @@ class BackupLogReader:
         self._timeout_ms = timeout_ms
 
     async def read(self, position: ResumePosition, end: int) -> AsyncGenerator[data_pb2.StoredBatch]:
-        """Yield the batches from a position to the one that reaches `end`, each after its check.
+        """Yield the checked batches from `position` up to the one that reaches `end`.
 
-        Only the first batch from a position without epoch may begin below its offset. Raises LogChangedError,
-        RequestTimeoutError and errors of the leaders.
+        Only the first batch may begin below the position's offset, and only if the position has no leader epoch. Raises
+        LogChangedError, RequestTimeoutError and errors of the leaders.
         """
         clock, backoff = self._session.clock, Backoff(self._session.rng)
         progress_ms = clock.monotonic_ms()
@@ -81,7 +82,7 @@ class BackupLogReader:
                 await self._recover(error, backoff, progress_ms + self._timeout_ms - clock.monotonic_ms())
 
     async def _recover(self, error: PenstockError, backoff: Backoff, left_ms: float) -> None:
-        """Wait for the next attempt, or raise why none is made."""
+        """Back off before the next attempt. Raise if the error is final or the time is up."""
         if error.reason in _CHANGED:
             raise LogStartMovedError if error.reason is Reason.OFFSET_BELOW_START else LogChangedError
         if not is_retriable(error):
@@ -122,7 +123,7 @@ LATE_MS = 10_000
 
 
 class LeaderCaller:
-    """A caller of one partition's leader, which follows the partition to its new leader."""
+    """Makes calls to one partition's leader, and follows the partition to its new leader."""
 
     def __init__(self, session: ClientSession, partition: TopicPartition, topic_id: bytes, timeout_ms: int) -> None:
         """`timeout_ms` covers one call with all its attempts."""
@@ -175,7 +176,7 @@ class LeaderCaller:
 
 
 class RestoreLogWriter:
-    """A writer of a backup's batches to a partition that is being restored, which follows it to its new leader."""
+    """Writes a backup's batches to a partition that is being restored, and follows the partition to its new leader."""
 
     def __init__(
         self, session: ClientSession, partition: TopicPartition, target: tuple[bytes, str], timeout_ms: int
@@ -186,7 +187,7 @@ class RestoreLogWriter:
         self._leader = LeaderCaller(session, partition, self._topic_id, timeout_ms)
 
     async def write(self, batches: Sequence[data_pb2.StoredBatch]) -> int:
-        """Append those of the batches that the log does not have yet. Return where it ends.
+        """Append those of the batches that the log does not have yet. Return the log end offset.
 
         Raises RequestTimeoutError and errors of the leader.
         """
@@ -246,7 +247,7 @@ class BackupAdmin(Admin):
             raise BackupError(f"{text}: an administrator can run `{command}`")
 
     async def check_own_addresses(self) -> None:
-        """Raise InvalidRequestError if all nodes advertise one address. Only leaders read and take batches."""
+        """Raise InvalidRequestError if all nodes advertise one address. Each leader must be reached directly."""
         session = self._caller.open_session()
         session.connections.needs_each_node = True
         await session.metadata.refresh(self._caller.timeout_ms)
@@ -289,7 +290,7 @@ class BackupAdmin(Admin):
         )
 
     async def release_schemas(self) -> bool:
-        """Let the registry give out ids again. Return whether a mirror had locked it."""
+        """Let the schema registry assign ids again. Return whether a mirror had locked it."""
         answer = await self._caller.change(
             lambda c: c.schemas.ReleaseSchemas,
             schema_pb.ReleaseSchemasRequest(),
@@ -333,7 +334,7 @@ class BackupAdmin(Admin):
         return {partition: one.offset for partition, one in found.items()}
 
     async def list_tiers(self, *, is_latest: bool = False) -> pb.ListTiersResponse:
-        """Return the tiers of all partitions. A cluster of a version without tiers has none, and tells no UUID."""
+        """Return the tiers of all partitions. A cluster too old for tiers gives an empty response, without a UUID."""
         try:
             return await self._caller.read(
                 lambda c: services.BackupServiceStub(c.channel).ListTiers,
@@ -352,7 +353,7 @@ class BackupAdmin(Admin):
         )
 
     async def attach_tier(self, partition: TopicPartition, request: pb.AttachTierRequest) -> None:
-        """Make an index the partition's tier. Raises LogChangedError if tier or log have changed meanwhile."""
+        """Point the partition's tier at a new index. Raises LogChangedError if the tier or the log has changed."""
         leader = LeaderCaller(self._caller.open_session(), partition, request.topic_id, self._caller.timeout_ms)
         try:
             await leader.call(

@@ -1,4 +1,4 @@
-"""Runs work concurrently, with a limit."""
+"""A concurrent loop with a limit, with which backups and restores handle a few partitions or objects at a time."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable

@@ -1,4 +1,4 @@
-"""Errors of backups."""
+"""The exceptions raised when a backup is made, read or restored. An "object" is a file in the backup's object store."""
 
 
 class BackupError(Exception):
@@ -15,7 +15,7 @@ class DamagedObjectError(BackupError):
 
 
 class ArchivedObjectError(DamagedObjectError):
-    """An object is listed, but a rule of its bucket has moved it to where it cannot be read at once."""
+    """An object is listed, but a lifecycle rule of its bucket has archived it, so it cannot be read at once."""
 
     def __init__(self, name: str) -> None:
         super().__init__(name, "it is archived (InvalidObjectState): have the store restore it first")

@@ -1,4 +1,4 @@
-"""A folder as an object store. Only its owner can read it, because backups contain password verifiers."""
+"""Stores a backup's objects as files in a folder. Only the owner can read them: backups contain password verifiers."""
 
 import asyncio
 import errno
@@ -44,7 +44,7 @@ class FolderObjectStore:
         return await asyncio.to_thread(self._read, name)
 
     async def read_range(self, name: str, position: int, length: int) -> bytes:
-        """See ObjectStore. It has a thread of its own: a mount that hangs must block neither others nor an exit."""
+        """See ObjectStore. Each read has its own thread, so a hung mount blocks neither other reads nor the exit."""
         if not self._readers.acquire(blocking=False):
             raise BackupError(f"folder {self._root}: {RANGE_READERS} earlier reads have not ended")
         result: Future[bytes] = Future()
@@ -122,7 +122,7 @@ def _sync_folder(folder: Path) -> None:
 
 @contextmanager
 def _named(root: Path) -> Iterator[None]:
-    """Name the folder in errors, except where a file does not exist."""
+    """Turn an OSError into a BackupError that names the folder. FileNotFoundError is raised unchanged."""
     try:
         yield
     except FileNotFoundError:

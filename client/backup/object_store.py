@@ -1,4 +1,4 @@
-"""The interface of object stores, and the choice of a store by its address."""
+"""The interface of the object stores that hold backups, and `open_store`, which opens a folder or an S3 bucket."""
 
 import os
 from collections.abc import Collection

@@ -1,7 +1,8 @@
 """Deletes old backups, and the objects that neither a backup nor the cluster needs.
 
-The order makes it safe (rule 100): it lists the objects, deletes the old manifests, asks the cluster which objects its
-tiers need, and only then deletes objects.
+Nodes may read old records from these objects, as tiered storage ("tiers"). The order of the steps makes pruning safe
+(rule 100 in docs/replication-rules/tiers.md): it lists the objects, deletes the old manifests, asks the cluster which
+objects its tiers need, and only then deletes objects.
 """
 
 from typing import NamedTuple
@@ -16,7 +17,7 @@ from penstock.v1.backup_service_pb2 import ListTiersResponse
 
 
 class KeptBackups(NamedTuple):
-    """Which backups stay: the last ones, and the last one of each of some days."""
+    """The backups to keep: the `last` newest ones, and each day's last one for the latest `days` days with a backup."""
 
     last: int
     days: int = 0
@@ -27,14 +28,14 @@ async def prune(
 ) -> tuple[list[str], int]:
     """Return the names of the deleted backups, and the number of other deleted objects. Raises BackupError.
 
-    `cluster` is None if the location has no tiers. Then none of their objects is deleted.
+    `cluster` is None if the location has no tiers. Without it, no object of a tier is deleted.
     """
     owner = await repository.owner()
     if cluster is not None and owner is not None:
         repository.check_owner(owner, (await cluster.list_tiers()).cluster_uuid)
     stored = await repository.objects()
     manifests, damaged = await repository.manifests()
-    if damaged:  # the objects that it needs are unknown
+    if damaged:  # a damaged manifest does not say which objects its backup needs
         raise BackupError(f"{damaged[0].name}: {damaged[0].problem}. Delete this manifest first if the backup is lost")
     plan = pruning(
         manifests, kept.last, stored, now_ms, {*last_of_days(manifests, kept.days), *await repository.held()}
@@ -53,7 +54,7 @@ async def prune(
 
 
 async def _needed(repository: BackupRepository, kept: list[BackupManifest], tiers: ListTiersResponse) -> set[str]:
-    """Return the objects of the kept backups and of all pointers. A manifest names all segments of its indexes."""
+    """Return the objects of the kept backups and the current tiers. A manifest names all segments of its indexes."""
     needed = {path for manifest in kept for path in manifest.objects}
     for tier in tiers.tiers:
         if tier.index and tier.index not in needed:

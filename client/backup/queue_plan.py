@@ -1,4 +1,8 @@
-"""Selects what a backup keeps of a queue's state, and splits that into pages for a restore. Pure."""
+"""Selects what a backup keeps of a queue's state, and splits that into pages for a restore. Pure.
+
+A queue hands out single records as jobs. Its state in a partition is a `cursor`, from which on every record is still a
+job, the unfinished `jobs` below the cursor, and a `floor`, below which no job can be retried.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
@@ -49,7 +53,7 @@ def restored_partitions(state: QueueStatePage, found: Sequence[TopicToRestore]) 
     """Yield the partitions of these topics under their new names, with nothing above the ends of their logs.
 
     A log is shorter than its cursor if an unclean election has cut it during the backup. The coordinator would notice
-    that only if it reads the log before new records fill the gap, and skip those otherwise.
+    that only if it reads the log before new records fill the gap, and would otherwise skip the new records.
     """
     targets = {target.topic.name: target for target in found}
     for one in state.partitions:
@@ -70,7 +74,10 @@ def restored_partitions(state: QueueStatePage, found: Sequence[TopicToRestore]) 
 def restored_retries(
     state: QueueStatePage, found: Sequence[TopicToRestore], surviving: Mapping[bytes, str]
 ) -> Iterator[QueueOffset]:
-    """Yield how far dead letters were retried: in restored topics, and in `surviving` ones, whose names are by id."""
+    """Yield the offsets up to which dead letters were retried, in restored topics and in `surviving` ones.
+
+    `surviving` maps the ids of the topics that the cluster still has to their names.
+    """
     targets = {bytes.fromhex(target.topic.topic_id): target for target in found}
     for one in state.retried:
         if one.topic_id in targets and one.partition < len(targets[one.topic_id].topic.partitions):
@@ -83,7 +90,7 @@ def restored_retries(
 
 
 def pages_of(partitions: Iterable[QueuePartitionState], retried: Iterable[QueueOffset]) -> Iterator[QueueStatePage]:
-    """Yield the pages for RestoreQueueState. Further jobs of a partition begin a page, as the coordinator demands."""
+    """Yield the pages for RestoreQueueState. A continued partition begins a new page, as the coordinator demands."""
     page, room = QueueStatePage(retried=retried), PAGE_JOBS
     for one in partitions:
         for first in range(0, max(1, len(one.jobs)), PAGE_JOBS):

@@ -1,6 +1,7 @@
 """Restores the queues of the topics that a restore brings back.
 
-A queue that exists keeps its settings, and its state in all other topics. If its dead-letter topic is restored, so is
+A queue hands out the records of its topics to workers as jobs, and its state says which jobs are done. A queue that
+exists in the cluster keeps its settings, and its state in all other topics. If its dead-letter topic is restored, so is
 the offset up to which dead letters were retried. If a queue's state cannot be restored, the restore fails, if possible
 before any change: the workers would otherwise do all jobs of the topics again.
 """
@@ -25,7 +26,7 @@ from penstock.v1.queue_service_pb2 import QueueStatePage
 
 
 class _QueueToRestore(NamedTuple):
-    """A queue with the topics whose state it gets."""
+    """A queue to restore, with the topics in which its state is restored."""
 
     saved: QueueBackup
     topics: Sequence[TopicToRestore]
@@ -64,7 +65,7 @@ class QueueRestore:
     def __init__(
         self, cluster: BackupAdmin, read: Callable[[QueueBackup], Awaitable[QueueStatePage]], notes: list[str]
     ) -> None:
-        """`notes` gets what the operator should know."""
+        """`read` loads a queue's saved state. Messages for the operator are appended to `notes`."""
         self._cluster = cluster
         self._read = read
         self._notes = notes

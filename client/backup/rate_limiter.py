@@ -1,4 +1,4 @@
-"""Limits how many bytes per second pass. Pure: the caller waits."""
+"""Throttles a backup or a restore to a number of bytes per second. Pure: the caller does the waiting."""
 
 
 class ByteRateLimiter:

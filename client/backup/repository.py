@@ -1,4 +1,8 @@
-"""The backups of one cluster in an object store: finds and reads them, and their missing or damaged objects."""
+"""The backups of one cluster in an object store: lists, reads, verifies, and protects them from pruning.
+
+The store's address is the "location". If nodes use it as tiered storage, it also holds their "tiers", and only one
+cluster, the owner, may write there. Rules are numbered as in docs/replication-rules/tiers.md.
+"""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
@@ -52,11 +56,11 @@ class BackupRepository:
         self.renew_nonce()
 
     def renew_nonce(self) -> None:
-        """Choose the nonce for new objects of tiers. A service keeps it, so that its retries reuse their objects."""
+        """Choose the nonce for new objects of tiers. The backup service keeps it, so retries reuse their objects."""
         self.nonce = bytes.fromhex(name_of(self._unique().encode()))[: len(NO_NONCE)]
 
     async def write_checked(self, path: str, content: bytes) -> None:
-        """Write a manifest or the notice, and read it back. A torn one would stop all later runs, so it is deleted."""
+        """Write a manifest or NOTICE, and read it back. A torn one would stop all later runs, so it is deleted."""
         await self.store.write(path, content)
         if await self.store.read(path) != content:
             await self.store.delete([path])
@@ -68,12 +72,12 @@ class BackupRepository:
         return sorted(path.removeprefix(FOLDER).removesuffix(SUFFIX) for path in found if path.endswith(SUFFIX))
 
     async def held(self) -> dict[str, str]:
-        """Return the names of the backups that are never pruned, each with an object that holds it."""
+        """Return the names of the backups that are never pruned, each with the path of its HELD object."""
         holds = (path for path in await self.store.list(FOLDER) if path.endswith(HELD))
         return {path.removeprefix(FOLDER).removesuffix(HELD).partition("_")[0]: path for path in holds}
 
     async def hold(self, name: str, reason: str, holder: str = "") -> str:
-        """Keep a backup from being pruned. Return what the operator must know of that."""
+        """Keep a backup from being pruned. Return a message for the operator."""
         path = _hold_path(name, holder)
         text = f"backup {name} is never pruned, because {reason}. When nobody needs it, delete {path}"
         await self.store.write(path, f"{text}\n".encode())
@@ -93,7 +97,7 @@ class BackupRepository:
             return None
 
     async def claim(self, cluster_uuid: str, *, takes_over: bool = False) -> list[str]:
-        """Make this the location of a cluster's tiers. Return what the operator must know."""
+        """Make this the location of a cluster's tiers. Return messages for the operator."""
         if not cluster_uuid:
             raise BackupError("the cluster tells no UUID yet: upgrade all its nodes, and try again")
         owner, notes = await self.owner(), []
@@ -118,7 +122,7 @@ class BackupRepository:
         return backup_format.decode_manifest(path, await self.store.read(path))
 
     async def manifests(self) -> tuple[list[BackupManifest], list["DamagedObject"]]:
-        """Return all manifests, and those that cannot be read."""
+        """Return the readable manifests, and the damaged ones."""
         found: list[BackupManifest] = []
         damaged: list[DamagedObject] = []
         for name in await self.names():
@@ -144,7 +148,7 @@ class BackupRepository:
             raise BackupError(f"{error}. Without its manifest, nobody can read a backup: {text}") from error
 
     async def newest_complete(self, before: str, without: str = "") -> str | None:
-        """Return the newest backup older than `before` of which no object is missing or cut.
+        """Return the newest backup older than `before` of which no object is missing or truncated.
 
         `without` is an object that the backup must not need.
         """
@@ -163,7 +167,10 @@ class BackupRepository:
         return await self.store.list(SEGMENTS) | await self.store.list(METADATA) | await self.store.list(TIER)
 
     async def archived(self, needed: Iterable[str], present: Mapping[str, StoredObjectInfo]) -> list[str]:
-        """Return the archived objects. Each check costs a request, so all are checked only if an old needed one is."""
+        """Return the objects that a lifecycle rule of the bucket has archived.
+
+        Each check costs a request, so all objects are checked only if one of the oldest `needed` ones is archived.
+        """
         found: list[str] = []
 
         async def probe(name: str) -> None:
@@ -184,7 +191,7 @@ class BackupRepository:
         return content
 
     async def whole_batches(self, segment: BackupSegment) -> list[data_pb2.StoredBatch]:
-        """Return what is left of a segment that may be damaged or missing."""
+        """Return the intact batches of a segment that may be damaged or missing."""
         try:
             content = await self.store.read(segment.path)
         except DamagedObjectError:

@@ -3,6 +3,9 @@
 Schemas and users come first, then the records, then the committed offsets of groups and the queues. Until all of that
 is done, a topic refuses producers and delivers no jobs to queues. So the topic's setting `restoring` marks an
 unfinished restore.
+
+A "tier" is a partition's segments in tiered storage. A restore can "attach" it instead of copying its records: the
+cluster then reads them from the backup's location. Rules are numbered as in docs/replication-rules/tiers.md.
 """
 
 import asyncio
@@ -65,12 +68,12 @@ NAMED = 5
 class BackupReader:
     """A reader of one backup for a restore. All methods raise BackupError.
 
-    Damage ends the restore, or is left out and listed, as the operator wants.
+    Damage ends the restore. With `skips_damaged`, the damaged parts are left out and listed instead.
     """
 
     def __init__(self, place: BackupRepository, manifest: BackupManifest, *, skips_damaged: bool) -> None:
         self.lost: list[LostOffsets] = []
-        """What was left out so far."""
+        """The offsets that were left out so far."""
         self.lacks_metadata = False
         self.lost_queues: dict[str, None] = {}
         self._repository = place
@@ -78,7 +81,7 @@ class BackupReader:
         self._skips_damaged = skips_damaged
 
     async def check(self, logs: Sequence[PartitionToRestore]) -> None:
-        """Look for segments that are missing, cut or archived. Other damage shows when they are read."""
+        """Look for segments that are missing, truncated or archived. Other damage shows when they are read."""
         wanted = {one.path: one.size for log in logs for one in log.saved.segments}
         present = {name: one for name, one in (await self._repository.objects()).items() if name in wanted}
         damaged = incomplete(wanted, present)
@@ -119,7 +122,7 @@ class BackupReader:
     ) -> Sequence[data_pb2.StoredBatch]:
         """Return the batches of a segment for a log that ends at `log_end`.
 
-        Lost offsets get batches without records, so that the records behind them keep theirs.
+        Lost offsets get batches without records, so that later records keep their offsets.
         """
         try:
             return batches_in(await self._repository.read(segment.path))
@@ -273,7 +276,7 @@ class RestoreJob:
                     await self._cluster.alter_topic(name, {**wishes.config, "restoring": mark})
             if wishes.attaches:
                 self.result.notes += await self._repository.claim(cluster_uuid, takes_over=wishes.takes_over)
-                await self._repository.find(manifest.name)  # rule 100: pruning has not taken it, and waits from now on
+                await self._repository.find(manifest.name)  # rule 100: it was not pruned, and pruning now waits
             await self._fill(found, mark, source, wishes)
             for group, offsets in groups.items():
                 await self._commit(group, offsets)
@@ -287,7 +290,7 @@ class RestoreJob:
     async def _hold(self, name: str) -> str:
         """Protect a backup from the backup service of a location with tiers, which prunes every few minutes.
 
-        Return the holder, or an empty text if there is no hold.
+        Return the name under which the backup is held, or "" if it is not held.
         """
         if await self._repository.owner() is None:
             return ""
@@ -368,7 +371,7 @@ class RestoreJob:
     ) -> None:
         """Append what the log does not have yet.
 
-        With `reads_all`, also read what it has, because an interrupted restore may have left out a part of that.
+        With `reads_all`, also read the segments that the log has, to report damage that an interrupted restore skipped.
         """
         partition = log.saved
         end = await writer.write([])
@@ -392,7 +395,10 @@ class RestoreJob:
     async def _plan_groups(
         self, groups: dict[str, list[GroupOffsetBackup]], skipped: Sequence[str]
     ) -> dict[str, list[GroupOffsetBackup]]:
-        """Return the groups that get offsets. Raises BackupError if one cannot: it would read the topics again."""
+        """Return the groups whose offsets are restored.
+
+        Raises BackupError if a group cannot get its offsets, because it would then read the topics again.
+        """
         for group in chosen(groups, skipped) if skipped else ():
             del groups[group]
             self.result.notes.append(f"group {group!r} is left out: it gets no offsets in the restored topics")

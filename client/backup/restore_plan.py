@@ -44,10 +44,10 @@ def logs_of(found: Iterable[TopicToRestore]) -> list[PartitionToRestore]:
 
 
 def mark_of(backup: str, *, skips_damaged: bool, attaches: bool = False) -> str:
-    """Return the setting `restoring` of a topic until it is complete.
+    """Return the value of the topic setting `restoring`, which marks a topic until its restore is complete.
 
-    It records the options with which the restore began. Resumed with others, it would not report what was skipped
-    earlier.
+    The value records the options with which the restore began. A restore that was resumed with other options would not
+    report what was skipped earlier.
     """
     return backup + ATTACHING * attaches + SKIPPING * skips_damaged
 
@@ -93,7 +93,7 @@ def offsets_for(
 def fillers(partition: PartitionBackup, log_end: int) -> Iterator[data_pb2.StoredBatch]:
     """Yield empty batches from the end of the log to where the first segment begins.
 
-    They are removed at the end, so that the log starts where it did.
+    They keep the records at their original offsets. The restore finally trims them, so the log starts where it did.
     """
     return empty_batches(OffsetGap(log_end, partition.segments[0].start if partition.segments else partition.end))
 
@@ -104,7 +104,7 @@ def missing(partition: PartitionBackup, log_end: int) -> list[BackupSegment]:
 
 
 def requests(batches: Sequence[data_pb2.StoredBatch], log_end: int) -> Iterator[list[data_pb2.StoredBatch]]:
-    """Yield the batches from the end of the log on, as they are sent: without their producers, and in portions."""
+    """Yield the batches from `log_end` on, without producer ids, in lists that each fit into one request."""
     portion: list[data_pb2.StoredBatch] = []
     size = 0
     for stored in batches:

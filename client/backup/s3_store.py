@@ -1,4 +1,4 @@
-"""An object store in an S3-compatible bucket, using obstore. The usual environment variables configure it.
+"""Stores backups in an S3-compatible bucket, using the library obstore. The usual AWS_* variables configure it.
 
 This module retries requests itself, because the library looks only at HTTP statuses, and S3 reports a timeout as `400
 RequestTimeout`. Each request can be repeated safely. Checksums and bulk deletes are used until a store refuses them.
@@ -27,7 +27,7 @@ from penstock.protocol.text_files import FileError, read_pem
 
 # ---- Checks the environment variables of S3 before the library reads them. Pure.
 #
-# The library uses the first complete source of credentials, and otherwise asks an address that exists only at Amazon.
+# The library uses the first complete source of credentials, and otherwise asks EC2's instance metadata service.
 # It also panics on values that are invalid in a request. Messages never show a secret.
 
 _KEYS = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
@@ -37,7 +37,7 @@ _TASK, _POD, _MACHINE = (
     "AWS_METADATA_ENDPOINT",
 )
 _ROLES = (("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"), (_TASK,), (_POD, "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"))
-"""The variables for roles, in the order in which the library tries them: after the keys, and before the machine."""
+"""The variables for IAM roles, in the library's order: it tries them after access keys and before instance metadata."""
 _ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _REGIONS = ("AWS_REGION", "AWS_DEFAULT_REGION")
 _SECRETS = ("AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_TOKEN", "AWS_SSE_CUSTOMER_KEY_BASE64")
@@ -136,8 +136,8 @@ _ANSWER = re.compile(r"Server returned (?:non-2xx status code: ((\d{3})[^:]*)|er
 _NOT_DELETED = re.compile(r"DeleteObjects request failed for key (.*) \(code: (\w*)\)", re.DOTALL)
 _SIGNED = re.compile(r"(?i)((?:signature|security-token|WebIdentityToken)[=:] ?)[\w%+/=.-]{16,}")
 
-_PASSING_STATUSES = {408, 429, *range(500, 600)} - {501, 505, 507}
-_PASSING_CODES = {
+_TRANSIENT_STATUSES = {408, 429, *range(500, 600)} - {501, 505, 507}
+_TRANSIENT_CODES = {
     *("RequestTimeout", "RequestTimeoutException", "IncompleteBody", "BadDigest", "OperationAborted", "InternalError"),
     *("SlowDown", "ServiceUnavailable", "Throttling", "ThrottlingException", "IDPCommunicationError"),
 }
@@ -150,13 +150,13 @@ _ADVICE = {
     "SignatureDoesNotMatch": "check AWS_SECRET_ACCESS_KEY",
     "RequestTimeTooSkewed": "set this machine's clock",
 }
-_LASTING_CAUSES = {
+_PERMANENT_CAUSES = {
     "UnknownIssuer": "its certificate is of an unknown CA (UnknownIssuer); name the CA's file in AWS_CA_BUNDLE",
     "NotValidForName": "its certificate is for another name (NotValidForName)",
     "Expired": "its certificate has expired",
     "InvalidContentType": "it does not speak TLS; perhaps its address begins with http://",
 }
-_PASSING_CAUSES = {
+_TRANSIENT_CAUSES = {
     "kind: Timeout": "the request timed out",
     "IncompleteMessage": "it closed the connection without an answer",
     "IncompleteBody": "its answer broke off",
@@ -164,7 +164,7 @@ _PASSING_CAUSES = {
 
 
 class S3Failure(NamedTuple):
-    """The cause of a failed request, and whether a retry may succeed."""
+    """The cause of a failed request, and whether a retry may succeed (`may_pass`)."""
 
     text: str
     may_pass: bool = False
@@ -185,7 +185,7 @@ def failure_of(error: str, server: str, secrets: Iterable[str]) -> S3Failure:
         return _answered(answer[1] or "", int(answer[2] or 0), answer[3][:MAX_READ])
     if refused := _NOT_DELETED.search(summary):
         text = f"the store does not delete {_shown(refused[1])} ({refused[2]})"
-        return S3Failure(text, refused[2] in _PASSING_CODES, code=refused[2])
+        return S3Failure(text, refused[2] in _TRANSIENT_CODES, code=refused[2])
     if "BareRedirect" in causes:
         return S3Failure(f"the bucket is in another region: {_REGION}")
     if "HttpError" in causes:
@@ -208,7 +208,7 @@ def _answered(status_line: str, status: int, body: str) -> S3Failure:
         text = f"the store refuses the credentials, or does not allow them this; {text}"
     elif code in _ADVICE:
         text += f"; {_ADVICE[code]}"
-    return S3Failure(text, status in _PASSING_STATUSES or code in _PASSING_CODES, status, code)
+    return S3Failure(text, status in _TRANSIENT_STATUSES or code in _TRANSIENT_CODES, status, code)
 
 
 def _cause(causes: str) -> tuple[str, bool]:
@@ -216,7 +216,7 @@ def _cause(causes: str) -> tuple[str, bool]:
     if tls := re.search(r"(InvalidCertificate|InvalidMessage|AlertReceived|PeerIncompatible)\(\s*(\w+)", causes):
         if "CaUsedAsEndEntity" in causes:
             return "its certificate is that of a CA (CaUsedAsEndEntity); give it one with CA:FALSE", False
-        known = (text for name, text in _LASTING_CAUSES.items() if tls[2].startswith(name))
+        known = (text for name, text in _PERMANENT_CAUSES.items() if tls[2].startswith(name))
         return next(known, f"TLS: {tls[1]} ({tls[2]})"), False
     if "kind: Builder" in causes:
         return "its address cannot be used", False
@@ -224,7 +224,7 @@ def _cause(causes: str) -> tuple[str, bool]:
         return "its answer is not HTTP; perhaps its address begins with https://", False
     if said := re.findall(r'(?:message|error): "(.*)"', causes):
         return _shown(said[-1]), True
-    known = (text for sign, text in _PASSING_CAUSES.items() if sign in causes)
+    known = (text for sign, text in _TRANSIENT_CAUSES.items() if sign in causes)
     return next(known, " ".join(re.findall(r"\w+", causes)[-4:])), True
 
 
@@ -286,7 +286,7 @@ class S3ObjectStore:
         self._now_s, self._sleep = now_s, sleep
         self._has_answered = self._has_succeeded = self._has_warned = False
         self._deletes_in_bulk = True
-        self._bucket = self._open(checksum_algorithm="sha256")  # Object Lock demands one
+        self._bucket = self._open(checksum_algorithm="sha256")  # Object Lock demands a checksum
 
     def _open(self, **config: str) -> Any:
         try:
@@ -296,7 +296,7 @@ class S3ObjectStore:
             text = f"s3:// needs the library obstore: {install_command('s3')}"
             raise BackupError(text) from error
         options = {"timeout": REQUEST_TIMEOUT, "allow_http": self._endpoint.lower().startswith("http://")}
-        settings: Any = {"config": config, "client_options": options | _authorities()}
+        settings: Any = {"config": config, "client_options": options | _ca_bundle_option()}
         try:
             return Bucket.from_url(self._address, retry_config={"max_retries": 0}, **settings)
         except (BaseError, ValueError) as error:
@@ -308,7 +308,7 @@ class S3ObjectStore:
             raise _S3RequestError(self._address, self._failure(error)) from error
 
     async def list(self, prefix: str) -> dict[str, StoredObjectInfo]:
-        """See ObjectStore. After a failure it goes on where it was, unless the store lists in no order."""
+        """See ObjectStore. After a failure the listing resumes at the last name, unless the store lists unsorted."""
         found: dict[str, StoredObjectInfo] = {}
         stream = None
 
@@ -417,14 +417,14 @@ class S3ObjectStore:
             except Exception as error:  # the library has no common class, and a panic of Rust is one more
                 failure = self._failure(error)
                 self._has_answered |= bool(failure.status or failure.code)
-                if failure.is_from_proxy and self._has_succeeded:  # the address is right, and the store is away
+                if failure.is_from_proxy and self._has_succeeded:  # the address is right, but the store is down
                     failure = failure._replace(may_pass=True)
                 if once or not failure.may_pass:
                     is_of_object = failure.code in _MISSING and not failure.is_from_proxy
                     is_missing = isinstance(error, FileNotFoundError) and is_of_object
                     raise _S3RequestError(self._address, failure, is_missing=is_missing) from error
                 since_s = self._now_s() if since_s is None else since_s
-                if end := self._end_of_patience(self._now_s() - since_s):
+                if end := self._reason_to_give_up(self._now_s() - since_s):
                     raise _S3RequestError(self._address, failure._replace(text=f"{failure.text}; {end}")) from error
             else:
                 self._has_answered = self._has_succeeded = True
@@ -435,7 +435,7 @@ class S3ObjectStore:
             await self._sleep(pause_s * random.uniform(0.5, 1))  # noqa: S311  only so that requests are spread
             pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
 
-    def _end_of_patience(self, failing_s: float) -> str:
+    def _reason_to_give_up(self, failing_s: float) -> str:
         """Return why a request is no longer retried, or "" if it still is."""
         if self._has_answered:
             patience_s = RETRY_TIMEOUT.total_seconds()
@@ -447,8 +447,8 @@ class S3ObjectStore:
         return failure_of(str(error), self._endpoint or "Amazon's S3", secrets_in(os.environ))
 
 
-def _authorities() -> dict[str, Any]:
-    """Return the option for the CAs in AWS_CA_BUNDLE. They count beside those of the machine."""
+def _ca_bundle_option() -> dict[str, Any]:
+    """Return the option for the CAs in AWS_CA_BUNDLE. They are trusted in addition to the machine's CAs."""
     if not (name := os.environ.get("AWS_CA_BUNDLE")):
         return {}
     try:

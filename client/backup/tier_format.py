@@ -1,8 +1,9 @@
 """The format of tiered storage: a table of blocks in each segment, and an index of segments for each partition. Pure.
 
-Backups write both. Nodes use them to read parts of a backup. All numbers are big-endian. An object of a tier is named
+A partition's "tier" is its segments in the backup's object store. Backups write the tables and the index, and nodes use
+them to read old records from there. All numbers are big-endian. An object of a tier is named
 `TOPIC_ID.PARTITION.SEQUENCE.SHA256`, where SEQUENCE is the sequence number of the first index that will list it (rule
-97).
+97 in docs/replication-rules/tiers.md).
 """
 
 import re
@@ -28,7 +29,7 @@ BLOCK_BYTES, BLOCK_BATCHES = 1024 * 1024, 1_000
 MAX_INDEX_BYTES = 64 * 1024 * 1024
 """The maximum size of an index. It is enough for about 6 TB in one partition."""
 INDEX_SUFFIX = ".index"
-_INDEX_HEAD = b"Penstock tier index 1\n"
+_INDEX_MAGIC = b"Penstock tier index 1\n"
 _TABLE_TAG = bytes([15 << 3 | 2])
 """The protobuf tag of the table of blocks. RestoreBatchesRequest has no such field, so a restore skips the table."""
 _NONCE_TAG = bytes([14 << 3 | 1])
@@ -139,7 +140,7 @@ def entry_of(segment: BackupSegment, content: bytes | None) -> IndexEntry:
 def _entry(
     segment: BackupSegment, name: TierObjectName, content: bytes, batches: Sequence[StoredBatch], times: Sequence[int]
 ) -> IndexEntry:
-    """`times` has the latest time of each block."""
+    """Build the index entry of a segment. `times` has the latest timestamp of each block."""
     return IndexEntry(
         start=segment.start,
         end=segment.end,
@@ -192,19 +193,19 @@ A log forgets the epochs that end below its start. For those, it returns the sta
 
 
 def encode_index(entries: Iterable[IndexEntry], nonce: bytes) -> bytes:
-    """Return the stored form."""
-    return _INDEX_HEAD + nonce + b"".join(_ENTRY.pack(*entry) for entry in entries)
+    """Serialize an index."""
+    return _INDEX_MAGIC + nonce + b"".join(_ENTRY.pack(*entry) for entry in entries)
 
 
 class TierIndex:
     """The gapless list of a partition's segments. Entries stay packed, in a quarter of the memory of tuples."""
 
-    def __init__(self, path: str = "", data: bytes = _INDEX_HEAD + NO_NONCE) -> None:
+    def __init__(self, path: str = "", data: bytes = _INDEX_MAGIC + NO_NONCE) -> None:
         """Parse an index, in 0.2 s per terabyte of segments. The default is empty. Raises DamagedObjectError."""
         if path and name_of(data) != path[-64:]:
             raise DamagedObjectError(path, f"its content is damaged ({len(data)} bytes)")
-        first_row = len(_INDEX_HEAD) + len(NO_NONCE)
-        if not data.startswith(_INDEX_HEAD) or (len(data) - first_row) % _ENTRY.size:
+        first_row = len(_INDEX_MAGIC) + len(NO_NONCE)
+        if not data.startswith(_INDEX_MAGIC) or (len(data) - first_row) % _ENTRY.size:
             raise DamagedObjectError(path, "it is not an index that this version can read")
         self.path = path
         self._rows = memoryview(data)[first_row:]

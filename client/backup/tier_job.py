@@ -1,7 +1,11 @@
 """Saves a partition to its tier: extends the tier's current index, and asks the leader to attach the new one.
 
-Invariants: an index is attached only after its new segments were read back (rule 95). Of a former index, only what
-the log has in common with it is kept (rule 102). No record leaves the tier in any other way unless the operator asks.
+A "tier" is a partition's segments in tiered storage, which is the backup's object store (the "location"). An index
+object lists them. To "attach" an index is to make the tier's pointer in the cluster's metadata name it.
+
+Invariants (docs/replication-rules/tiers.md): an index is attached only after its new segments were read back (rule 95).
+A former index is kept only as far as it agrees with the log (rule 102). No record leaves the tier in any other way
+unless the operator asks.
 """
 
 from bisect import bisect_left
@@ -209,7 +213,7 @@ class TierWriter:
         return TierIndex("", encode_index(entries, NO_NONCE))
 
     async def _take_over(self, former: TierIndex, common: int, end: int) -> Sequence[StoredBatch]:
-        """Keep the segments that remain valid. Return the batches of one to rewrite, if only the location has them."""
+        """Keep the segments that remain valid. If one must be rewritten and has left the disks, return its batches."""
         log = self._log
         found = [*takewhile(lambda entry: entry.start < common, former.entries(log.start_offset))]
         if found and found[0].start > log.local_start_offset:
@@ -285,7 +289,7 @@ class TierWriter:
             self._run.note_lost(LostOffsets(*self._partition, first, last), why)
 
     async def _batches(self, reopened: Sequence[StoredBatch], offset: int, end: int) -> AsyncGenerator[StoredBatch]:
-        """Yield a former segment's batches, empty ones for what is lost after them, and then those of the log."""
+        """Yield the batches of a segment to rewrite, then empty batches for lost offsets, then the log's batches."""
         offset = reopened[-1].last_offset + 1 if reopened else offset
         lost = OffsetGap(offset, self._log.local_base_offset)
         for batch in (*reopened, *self._empty(lost, self._epochs.before(lost.end))):

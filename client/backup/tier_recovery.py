@@ -1,7 +1,7 @@
-"""Finds the records that a lost cluster has put into its tiers after its last complete backup.
+"""Rescues the records that a lost cluster wrote to tiered storage (its "tiers") after its last complete backup.
 
-They may have been deleted from its disks, so the location has their only copy. No manifest names them, and the next
-cluster's pruning would delete them (rule 105).
+They may have been deleted from its disks, so the object store (the "location") has their only copy. No backup's
+manifest names them, and the next cluster's pruning would delete them (rule 105 in docs/replication-rules/tiers.md).
 """
 
 from collections import defaultdict
@@ -33,7 +33,7 @@ _UNKNOWN_CONFIG = {"cleanup_policy": "delete", "min_insync_replicas": 2, "remote
 async def save_later_records(repository: BackupRepository, cluster_uuid: str, now_ms: int) -> list[str]:
     """Before a new cluster takes over a location, write a backup that includes those records, if there are any.
 
-    The rest of it is copied from the last backup. Return messages for the operator.
+    Everything else in the new backup is copied from the last one. Return messages for the operator.
     """
     if await repository.owner() in {None, cluster_uuid}:
         return []
