@@ -1,4 +1,4 @@
-"""Checks of settings. Their errors name the setting. Pure."""
+"""Validates the settings and arguments that applications pass to the clients, and builds the errors for them. Pure."""
 
 from penstock.client.errors import ClientClosedError, InvalidRequestError
 from penstock.client.records import CommitPoint

@@ -1,4 +1,7 @@
-"""The measured consumers: one reads a whole topic as fast as possible, one follows the records of a run."""
+"""The consumers of `penstock bench`: one measures the throughput of reading a topic, the other end-to-end latency.
+
+A record is "due" at the time at which the producer is scheduled to send it. That time is stamped into its value.
+"""
 
 import asyncio
 from collections.abc import Sequence
@@ -34,7 +37,7 @@ class ThroughputConsumer:
         self._options: ConsumerOptions = {"request_timeout_ms": int(timeout_s * 1000)}
 
     async def read(self, *, seconds: float | None = None, records: int | None = None) -> BenchmarkCounters:
-        """Read to the current end of the log, or less. The time runs from the assignment to the last record.
+        """Read to the current end of the log, or until a limit. Time is measured from assignment to the last record.
 
         Raises RequestTimeoutError if no more records arrive before the end.
         """
@@ -132,7 +135,7 @@ class EndToEndLatencyConsumer:
             reached.cancel()
             await asyncio.gather(reached, return_exceptions=True)
         if self._task.done():
-            self._task.result()  # it ends only with an error
+            self._task.result()  # the task ends only with an error, which this raises
         return self.tally
 
     async def _follow(self) -> None:
@@ -151,5 +154,6 @@ class EndToEndLatencyConsumer:
             self._look()
 
     def _look(self) -> None:
+        """Wake `wait` if the wanted number of records has arrived."""
         if self._wanted is not None and self.tally.done >= self._wanted:
             self._reached.set()

@@ -54,7 +54,7 @@ class LatencyHistogram:
         return sum(_upper(key) * count for key, count in self.counts.items()) / self.count / 1000
 
     def powers(self) -> list[tuple[int, int]]:
-        """Return rows (power of two in us, count of samples from half of it up to it), without gaps."""
+        """Return a coarse histogram without gaps: rows of (2**n in us, number of samples from 2**(n-1) up to 2**n)."""
         counts: dict[int, int] = {}
         for key, count in self.counts.items():
             power = _upper(key).bit_length()

@@ -1,4 +1,4 @@
-"""Clock, interpreter, resource use of this process, and garbage collection during a benchmark."""
+"""What `penstock bench` needs from its own process: a clock, the Python build, CPU and memory use, and GC tuning."""
 
 import gc
 import platform
@@ -52,7 +52,7 @@ class ClientResourceUsage:
 
 @contextmanager
 def patient_gc() -> Iterator[None]:
-    """Collect garbage only every GC_THRESHOLD objects. This gains a third of the throughput."""
+    """Collect garbage only every GC_THRESHOLD objects. This raises the throughput by a third."""
     before = gc.get_threshold()
     gc.set_threshold(GC_THRESHOLD, *before[1:])
     try:

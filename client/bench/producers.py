@@ -1,4 +1,7 @@
-"""The producers of a benchmark: the load on one producer, and the pools that run one or several."""
+"""The producers of `penstock bench`: a load generator for one producer, and the pools that run one or several.
+
+A run has two phases, the warm-up and the measurement. A "tally" is the `BenchmarkCounters` of one phase.
+"""
 
 import asyncio
 import json
@@ -70,7 +73,7 @@ class LoadGenerator:
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        """Close the producer. Records are still open only after an exception."""
+        """Close the producer. Records are still in flight only after an exception."""
         await self._producer.abandon()
 
     async def run(self, phase: BenchmarkPhase) -> BenchmarkCounters:
@@ -87,7 +90,7 @@ class LoadGenerator:
         return tally
 
     async def _flush(self) -> PenstockError | None:
-        """Return the error of the records that get no outcome of their own."""
+        """Wait for the records in flight. Return the error for those that get no delivery report, if there is one."""
         if self._gave_up:
             return None
         flushing, stopped = (

@@ -17,7 +17,7 @@ from penstock.protocol.reasons import Outcome, Reason
 class BenchmarkCounters:
     """The outcomes of the records in a phase, of one producer or consumer, or of several together.
 
-    Times are nanoseconds of the monotonic clock.
+    An instance is called a "tally". Times are nanoseconds of the monotonic clock.
     """
 
     sent: int = 0
@@ -103,7 +103,7 @@ class NodeResourceUsage:
 
 @dataclass(frozen=True, slots=True)
 class LatencyMeasurement:
-    """Time between two events of a record."""
+    """A histogram of the time between two events in a record's life, which `start` and `end` name."""
 
     start: str
     """ "due" or "sent"."""

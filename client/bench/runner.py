@@ -72,7 +72,7 @@ class BenchmarkRunner:
         self.stopped = asyncio.Event()
         """Set it to end the measured phase early."""
         self.is_under_way = False
-        """Whether `stopped` has an effect yet. Before, the run can only be cancelled."""
+        """Whether `stopped` has an effect yet. Until then, the run can only be cancelled."""
         self._job = job
         self._plan = job.plan
         self._tell = tell

@@ -1,9 +1,9 @@
 """Runs a producer of a benchmark in a separate process: `python -m penstock.client.bench.worker`.
 
 Standard input: one line of JSON (`servers`, `plan`). Then "go" starts the measured phase; "stop", or the end of the
-input, ends it early. Standard output: lines of JSON, each with one of `progress` (a tally, each second), `warmed` (the
-tally of the warm-up), `done` (the tally of the measured phase, with `usage`) or `error`. Ignores Ctrl-C: the parent
-process handles it.
+input, ends it early. Standard output: lines of JSON, each with one of `progress` (the counters so far, each second),
+`warmed` (those of the warm-up), `done` (those of the measured phase, with `usage`) or `error`. Ignores Ctrl-C: the
+parent process handles it.
 """
 
 import asyncio
@@ -23,6 +23,7 @@ PROGRESS_S = 1.0
 
 
 def _tell(**member: Any) -> None:
+    """Write one line of JSON to the parent process."""
     sys.stdout.write(json.dumps(member) + "\n")
     sys.stdout.flush()
 

@@ -15,7 +15,7 @@ from penstock.client.producer.partitioner import partition_of_key
 
 NS = 1_000_000_000
 MIN_STAMPED_BYTES = 16
-"""Minimum size of a record that contains its due time (payload.STAMP_BYTES)."""
+"""Minimum size of a record that contains its due time (see STAMP_BYTES)."""
 RECORD_MEMORY = 1024
 """Upper bound of the producer's memory for a record, without its value."""
 
@@ -82,7 +82,7 @@ class BenchmarkPlan:
         return records // self.producers + (self.producer < records % self.producers)
 
     def due_records(self, phase: BenchmarkPhase) -> int:
-        """Return how many records are due in a phase. Only for a share with a rate."""
+        """Return how many records are due in a phase. Only for one producer's plan that has a rate."""
         if phase.records is not None:
             return phase.records
         return self.part_of(max(1, round((phase.seconds or 0) * (self.rate or 0) * self.producers)))
@@ -118,7 +118,7 @@ class SendSchedule(NamedTuple):
 
 
 class RoundRobinPartitions:
-    """The assignment of a producer's records to partitions in turn. It finds the n-th record of a partition.
+    """Assigns a producer's records to partitions in turn, and computes which record is the n-th of a partition.
 
     With this the due time of an acknowledged record is known without storing anything for each record: the records of a
     partition are acknowledged in the order in which they were sent.

@@ -1,4 +1,4 @@
-"""The base of the blocking clients.
+"""The base class of the blocking clients, which run asyncio clients on a background thread. It also handles forks.
 
 A client that needs no broker to open starts with its first call. So a client that was opened before a fork and not used
 works in the new processes: each has its own thread and connections. A client that was used before the fork raises an
@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 class BlockingClient:
-    """The base of the blocking clients: runs the coroutines of an asyncio client on the background thread."""
+    """A client that runs the coroutines of an asyncio client on the background thread."""
 
     def __init__(self) -> None:
         self._check_settings: Callable[[], object] = lambda: None

@@ -1,4 +1,4 @@
-"""Completes futures without blocking the background thread, even if an application's thread holds their locks.
+"""Completes the blocking producer's futures without stalling its background thread on locks that the application holds.
 
 `concurrent.futures.wait` and `as_completed` lock all their futures, in Python code. A signal handler that interrupts
 them and then waits keeps the locks until it returns, and one that raises (sys.exit, Ctrl-C) leaves them locked.
@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 
 class FutureCompleter:
-    """The completer of one client's futures. Locked ones get a thread: the client may close before they are free."""
+    """Completes one client's futures. A separate thread retries locked ones, as the client may close meanwhile."""
 
     def __init__(self) -> None:
         self._locked: dict[Future[Any], tuple[object, BaseException | None]] = {}
@@ -45,7 +45,7 @@ class FutureCompleter:
 
     def recover(self) -> None:
         """Complete the futures that an exception has left locked by this thread. Called by the application."""
-        if not self._locked or is_called_by(Future.__module__):  # a wait below a signal handler needs its locks
+        if not self._locked or is_called_by(Future.__module__):  # an interrupted wait still needs its locks
             return
         for future in self._locked.copy():
             condition: Any = future._condition

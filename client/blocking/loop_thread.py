@@ -23,7 +23,7 @@ from penstock.client.network import forks
 _shared_conditions: set[weakref.ref[Any]] = set()
 T = TypeVar("T")
 
-# ---- Locks and waits that bear signals.
+# ---- Locks and waits that are safe against signal handlers.
 #
 # A signal handler can run between any two steps of the main thread, even while that thread holds a lock which the
 # background thread needs. The handler may raise there (sys.exit, Ctrl-C), or flush or close a client.
@@ -53,7 +53,10 @@ def shared_condition() -> SignalSafeCondition:
 
 
 def unlocked() -> ExitStack:
-    """A context for waiting for the background thread. It releases the locks that thread needs, and relays its log."""
+    """Return a context in which to wait for the background thread.
+
+    It releases the locks which that thread needs. On exit it takes them back, and catches up on the thread's log.
+    """
     held = ExitStack()
     for condition in (*map(call, _shared_conditions.copy()), vars(logging)["_lock"]):  # dictConfig holds the last one
         if condition is not None and condition._is_owned():  # noqa: SLF001 - as in Condition.wait
@@ -118,7 +121,7 @@ class EventLoopThread:
             self._thread.start()
             with unlocked():
                 self.loop = made.result()
-        else:  # without a wait: the callers' locks may be from before the patch, and would stop all greenlets
+        else:  # do not wait: the callers' locks may predate the monkey patch, and would then block all greenlets
             self.loop = _new_loop()
             _thread.start_new_thread(self._run, ())
 
@@ -153,7 +156,7 @@ class EventLoopThread:
                 self._ended.wait()
             if self._thread is not None:
                 self._thread.join()
-            if uwsgi.IS_HOST and not uwsgi.is_worker():  # it is about to fork, and does not say so
+            if uwsgi.IS_HOST and not uwsgi.is_worker():  # uWSGI's master forks without running fork hooks
                 forks.prepare()
 
     def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
@@ -218,7 +221,7 @@ class EventLoopThread:
             self._ended.set()
 
     def _serve(self) -> None:
-        """Run the loop until it is stopped. It outlives sys.exit: the clients have yet to flush and to commit."""
+        """Run the loop until it is stopped. It survives sys.exit: the clients have yet to flush and to commit."""
         while True:
             try:
                 self.loop.run_forever()

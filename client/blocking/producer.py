@@ -1,4 +1,4 @@
-"""The blocking producer and its transactions. Each wraps its asyncio twin, which runs on the background thread."""
+"""The blocking producer and its transactions. Each wraps its asyncio counterpart on the background thread."""
 
 import asyncio
 import contextlib
@@ -96,7 +96,7 @@ class Transaction(BlockingRecordSender[V, K]):
             self._changed.notify_all()
 
     def _hand_over_late(self, record: QueuedRecord) -> None:
-        """Accept a record that a callback sends during the commit. It belongs here until all results are in."""
+        """Accept a record that a callback sends during the commit, which takes records until all results are in."""
         if not self._is_committing or self._thread is None or not self._thread.is_current():
             super()._hand_over_late(record)
         with self._changed:
@@ -166,7 +166,7 @@ class Producer(BlockingRecordSender[V, K]):
         self._wants_tracing, self._bootstrap = tracing, bootstrap
         self._is_open = False
         self._held: exits.ProducerExitHooks | None = None
-        """The hooks for the process's exit. They are set from the producer's start until its warning was given."""
+        """The hooks for the process's exit. They stay registered until the producer has closed and warned of losses."""
         self._inner: _producer.Producer = _producer.Producer(
             bootstrap,
             acks=acks,
@@ -295,7 +295,7 @@ class Producer(BlockingRecordSender[V, K]):
                     held.closed.result()
             raise
         finally:
-            if held.closed.done():  # else the end of the process waits for it
+            if held.closed.done():  # otherwise the exit hooks wait for the close
                 self._stop()
 
     def _refuse_more(self) -> bool:

@@ -1,6 +1,7 @@
 """The methods that accept records, for the blocking Producer and its transactions.
 
-A bounded queue passes the records to the background thread, many at a time.
+The application's thread "hands over" each record to a bounded queue. A task on the background thread drains that queue
+into the asyncio producer, in "turns" of up to RECORDS_A_TURN records.
 """
 
 import asyncio
@@ -73,7 +74,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         self._turn: list[QueuedRecord] = []
         """The records that the background thread has taken last."""
         self._rest: Iterator[QueuedRecord] = iter(())
-        """The records of `_turn` that it has not passed on yet."""
+        """The records of `_turn` that the asyncio producer has not received yet."""
         self._taken = 0
         """How many records have left `_handed`."""
         self._passed = 0
@@ -387,7 +388,7 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         """Return when the asyncio producer has all records that were in the queue."""
         await asyncio.sleep(0)  # let a drainer start that was only scheduled
         with self._changed:
-            due = self._taken + len(self._handed)  # without later records: other threads may never pause
+            due = self._taken + len(self._handed)  # later records do not count: other threads may never pause
         while self._passed < due:
             self._begin_drain()  # a signal handler may be waiting in the middle of `_hand_over`
             self._has_passed.clear()

@@ -1,4 +1,5 @@
-"""Certificates for clusters whose operators have none: two authorities, and what they sign.
+"""Creates TLS certificates for clusters that have no certificate authority (CA) of their own.
 
-Only `authority`, `folder` and `pem` need the library `cryptography`, which comes with the server.
+One CA signs the certificates used between clients and nodes, and another those used between nodes. Only `authority`,
+`folder` and `pem` need the library `cryptography`, which comes with the server.
 """

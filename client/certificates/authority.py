@@ -1,4 +1,4 @@
-"""Makes and signs certificates. Takes the time from its caller, and touches no files.
+"""Creates certificate authorities (CAs), and signs TLS certificates with them. Reads no clock and touches no files.
 
 Keys are ECDSA P-256. Each certificate is limited to one purpose: a node's cannot be used as a user's, nor the reverse.
 No certificate outlives the authority that signed it.
@@ -49,7 +49,8 @@ def make_authority(
 ) -> CertificateAuthority:
     """Make an authority, which signs only certificates that are not authorities themselves.
 
-    Its name ends with digits of its key, because programs may know the authorities of several clusters.
+    Its name ends with hex digits of its key's identifier, because programs may know the authorities of several
+    clusters.
     """
     digits = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest.hex()[:6]
     subject = _subject(f"{title} {digits}")
@@ -70,7 +71,7 @@ def issue(
     now: datetime,
     lifetime: timedelta,
 ) -> x509.Certificate:
-    """Sign a certificate. The authority has not expired."""
+    """Sign a certificate. The caller must check that the authority has not expired."""
     certificate, signing_key = authority
     builder = (
         _builder(_subject(request.name), certificate.subject, key)

@@ -109,7 +109,7 @@ class CertificateFolder:
         return hosts_of(read_certificates(path)[0])
 
     def _authority(self, name: str) -> CertificateAuthority:
-        """Load an authority, or make it. The same key always makes the same one, whose signatures stay valid."""
+        """Load an authority, or create it. One recreated from its old key has the same name, so its signatures hold."""
         path, key_path = self._file(name), self._key_file(name)
         if not path.exists():
             key = self._key_of(name)
