@@ -63,7 +63,7 @@ def _program(*chosen: str, verb: str = "") -> typer.Typer:
 
 @functools.cache
 def _command(noun: str = "", verb: str = "") -> Any:
-    """Return the command of a noun, or the outline."""
+    """Return the command of a noun. Without a noun, return the top-level command, an `_Outline`."""
     if noun:
         return typer.main.get_group(_program(noun, verb=verb)).commands[noun]
     outline = typer.main.get_group(_program())

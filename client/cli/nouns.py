@@ -1,4 +1,4 @@
-"""The nouns of the command line, and which modules have their commands.
+"""The nouns of the command line, such as `topic` in `penstock topic create`, and the modules that implement them.
 
 A noun's modules are imported when somebody uses it. Importing all, and building all commands, takes longer than most
 commands themselves.

@@ -1,4 +1,4 @@
-"""The global options as the command line has them. Loads no client, so `penstock --help` is quick."""
+"""Declares the global options of the command line. It imports no client, so `penstock --help` is quick."""
 
 import inspect
 from enum import StrEnum

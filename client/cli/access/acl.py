@@ -29,7 +29,7 @@ from penstock.client.cli.settings import Settings, command
 #     alice --read topic:orders --write topic:totals
 #     --allow-principal User:alice --operation Read --topic orders --group billing
 #
-# `acl add` makes ACLs of them, and `acl remove` removes what the same options have added.
+# `acl add` turns these options into ACLs, and `acl remove` removes what the same options have added.
 
 Texts = list[str] | None
 
@@ -204,7 +204,7 @@ Resources = Annotated[
 
 
 class AclOperationChoice(StrEnum):
-    """Operations, as they are typed."""
+    """The operations, spelled as on the command line."""
 
     ALL = "all"
     READ = "read"
@@ -219,7 +219,7 @@ class AclOperationChoice(StrEnum):
 
 
 def _takes_rules(function: Callable[..., int]) -> Callable[..., int]:
-    """Let typer see the options of acl_options in place of `given`."""
+    """Give a command the options in `_OPTIONS`. Typer passes their values in `**given`."""
     own = [one for one in inspect.signature(function).parameters.values() if one.name != "given"]
     function.__signature__ = inspect.Signature([*own, *parameters()])  # type: ignore[attr-defined]  # typer reads it
     return function

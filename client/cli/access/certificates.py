@@ -1,4 +1,4 @@
-"""`penstock certificates`: certificates for the nodes and users of a cluster that has no authority of its own."""
+"""`penstock certificates`: creates and shows TLS certificates, for a cluster that has no CA of its own."""
 
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
@@ -52,7 +52,7 @@ def create(
     Example: penstock certificates create tls --node 1=broker-1.example,10.0.0.1 --user alice
     """
     check_installed()
-    from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes  # noqa: PLC0415  the same
+    from penstock.client.certificates.folder import CertificateFolder, CertificateLifetimes  # noqa: PLC0415  as below
     from penstock.client.certificates.pem import describe  # noqa: PLC0415  needs cryptography
 
     folder, now = folder.absolute(), datetime.now(UTC).replace(microsecond=0)

@@ -1,4 +1,4 @@
-"""`penstock client`: who uses the cluster, and how much."""
+"""`penstock client list`: shows the clients of the cluster, with their throughput and the quotas that throttle them."""
 
 from collections.abc import Sequence
 from dataclasses import asdict
@@ -64,7 +64,7 @@ def list_(
 
 
 def show_clients(settings: Settings, found: Sequence[BrokerClients]) -> int:
-    """Show the clients of all nodes together. Returns the exit code. Raises the error that all nodes have."""
+    """Show the clients of all nodes together. Returns the exit code. Raises if all nodes failed for the same reason."""
     errors = {str(one.node_id): one.error for one in found if one.error is not None}
     if len(errors) == len(found) and len({error.reason for error in errors.values()}) == 1:
         raise next(iter(errors.values()))

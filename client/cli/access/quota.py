@@ -1,4 +1,4 @@
-"""`penstock quota`: limits of users, clients and addresses."""
+"""`penstock quota`: lists, sets and removes the quotas of users, client ids and IP addresses."""
 
 import math
 from collections.abc import Sequence
@@ -84,7 +84,7 @@ def set_(  # noqa: PLR0913  the options of the command
       penstock quota set producer_byte_rate=1M --user alice
       penstock quota set consumer_byte_rate=5M --user-defaults
     """
-    entity = _whom((user, client_id, ip), (user_defaults, client_defaults, ip_defaults))
+    entity = _entity_of((user, client_id, ip), (user_defaults, client_defaults, ip_defaults))
     wanted = dict(_limit(text) for text in limits)
 
     async def once(admin: Admin) -> int:
@@ -119,7 +119,7 @@ def remove(  # noqa: PLR0913  the options of the command
     \b
     Example: penstock quota remove producer_byte_rate --user alice
     """
-    entity = _whom((user, client_id, ip), (user_defaults, client_defaults, ip_defaults))
+    entity = _entity_of((user, client_id, ip), (user_defaults, client_defaults, ip_defaults))
 
     async def once(admin: Admin) -> int:
         removed = await admin.remove_quota(
@@ -133,7 +133,7 @@ def remove(  # noqa: PLR0913  the options of the command
     return ask(settings, once)
 
 
-def _whom(names: Sequence[str | None], defaults: Sequence[bool]) -> QuotaEntityOptions:
+def _entity_of(names: Sequence[str | None], defaults: Sequence[bool]) -> QuotaEntityOptions:
     if any(name is not None and is_default for name, is_default in zip(names, defaults, strict=True)):
         raise typer.BadParameter("give a name or the defaults, not both")
     if any(name == "" for name in names):

@@ -1,4 +1,4 @@
-"""`penstock user`: list, create, alter and delete users. `penstock whoami`: the user that this command is."""
+"""`penstock user`: manages users and their tokens. `penstock whoami`: shows the user that the caller logs in as."""
 
 import re
 import sys
@@ -68,7 +68,7 @@ def _password(content: bytes, name: str) -> str:
     return password
 
 
-# ---- `penstock user token`: create, list and revoke the tokens with which programs say who they are.
+# ---- `penstock user token`: create, list and revoke the tokens with which programs authenticate.
 
 TOKEN_COLUMNS = ("user", "token", "created", "expires", "description")
 

@@ -1,4 +1,4 @@
-"""ACLs as people type and read them: `topic:orders`, `topic:orders-*`, `alice`. Pure."""
+"""Parses and formats ACLs in the command line's notation: `topic:orders`, `topic:orders-*`, `alice`. Pure."""
 
 import ipaddress
 from typing import NamedTuple, cast

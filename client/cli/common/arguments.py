@@ -50,7 +50,7 @@ def confirm_on_terminal(settings: Settings, question: str) -> None:
 async def each(
     names: Sequence[str], act: Callable[[str], Awaitable[None]], *, at_once: int = 1
 ) -> dict[str, PenstockError]:
-    """Call `act` for each name, `at_once` in parallel. Returns the errors by name; raises that of a single name."""
+    """Call `act` for each name, `at_once` in parallel. Returns the errors by name, or raises if there is one name."""
     failed: dict[str, PenstockError] = {}
     limit = asyncio.Semaphore(at_once)
 

@@ -46,7 +46,7 @@ def say(text: str) -> None:
 
 
 def show_json(document: Document, indent: int | None = None) -> None:
-    """Write a document to standard output. JSON's own escapes serve where its encoding lacks characters."""
+    """Write a document to standard output. Non-ASCII text is escaped unless the stream is Unicode."""
     print(json.dumps(document, indent=indent, ensure_ascii=not has_all_characters(sys.stdout)), flush=True)
 
 
@@ -117,7 +117,7 @@ def report(error: PenstockError, *, as_json: bool) -> None:
 
 
 def ask(settings: Settings, once: Callable[[Admin], Awaitable[int]]) -> int:
-    """Run `once` with an admin client, repeatedly with --watch. Returns its exit code."""
+    """Run a command's body, `once`, with an admin client; with --watch, run it repeatedly. Returns its exit code."""
 
     async def run() -> int:
         async with settings.admin() as admin:

@@ -1,4 +1,4 @@
-"""Shows the logs in the nodes' stores: for `penstock broker logs`, and the sizes in `penstock topic describe`.
+"""Shows the partition logs on the nodes' disks: for `penstock broker logs`, and the sizes in `penstock topic describe`.
 
 A node that does not answer is shown with dashes, and does not make the command fail.
 """
@@ -78,7 +78,7 @@ class PartitionLogSizes:
         return sum(log.record_count for log in logs), sum(log.size_bytes for log in logs)
 
     def tier_lines(self, topic: TopicDescription) -> list[str]:
-        """Say how much the tiers of a topic have, if it has any."""
+        """Return a line with the topic's size in tiered storage, or no line if it has nothing there."""
         size = sum(log.tier_bytes for one in topic.partitions if (log := self.of_leader(topic, one)))
         return [f"the tier has {size:,} bytes; records and bytes above are those on the disks"] if size else []
 

@@ -1,4 +1,4 @@
-"""Begins moves of partitions, shows them, and waits for their end. For all commands that move partitions.
+"""Starts partition reassignments ("moves"), shows them, and waits for them. All commands that move partitions use it.
 
 The cluster carries out the moves, so they continue if the command is interrupted. The command can be repeated.
 """
@@ -56,7 +56,7 @@ def progress_text(moving: Sequence[Reassignment]) -> str:
 
 
 def throttle_text(bytes_per_second: int | None) -> str:
-    """Return the cluster's throttle of copies, as one line."""
+    """Return the cluster's reassignment throttle, as one line."""
     if bytes_per_second is None:
         return "throttle: as copy_bytes_per_second in each node's file says"
     return f"throttle: {bytes_per_second} bytes a second from each node" if bytes_per_second else "throttle: no limit"
@@ -129,5 +129,5 @@ def refusals(refused: Sequence[ChangedPartition]) -> dict[str, Any]:
 
 
 def nodes(node_ids: Sequence[int]) -> str | None:
-    """Return node ids as a cell."""
+    """Return node ids as a table cell."""
     return ",".join(map(str, node_ids)) or None

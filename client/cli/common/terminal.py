@@ -106,7 +106,7 @@ PROGRESS_INTERVAL_S = 0.2
 
 
 class ProgressBar:
-    """A progress bar on standard error, if that is a terminal and nobody types the input. Rich redraws it."""
+    """A progress bar on standard error, shown if that is a terminal and the user is not typing the input."""
 
     def __init__(self, state: Callable[[], tuple[int, str]], size: int | None, *, shows_times: bool = True) -> None:
         # rich takes longer to import than most commands need
@@ -130,7 +130,7 @@ class ProgressBar:
             self._update()
 
     def _update(self) -> None:
-        import asyncio  # noqa: PLC0415  `penstock --help` does without
+        import asyncio  # noqa: PLC0415  `penstock --help` does not need it
 
         if self._task is not None:
             completed, text = self._state()

@@ -1,4 +1,4 @@
-"""Times, durations and positions in a topic, as options and in output: parses, formats and looks them up."""
+"""Parses and formats the command line's times, durations and log positions (`Place`), and looks up their offsets."""
 
 import contextlib
 from collections.abc import Iterable

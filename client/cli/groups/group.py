@@ -352,7 +352,7 @@ def register_seek(app: typer.Typer) -> None:
 
 
 async def _warn_of_open_transactions(admin: Admin, going: Sequence[OffsetReset]) -> None:
-    """Say where the group moves forward past the last stable offset: it will not read what is committed there later."""
+    """Warn where the group moves past the last stable offset: it skips an open transaction, which may still commit."""
     ahead = {(one.topic, one.partition): one.offset for one in going if (one.offset or 0) > (one.previous_offset or 0)}
     for topic in dict.fromkeys(topic for topic, _ in ahead):
         partitions = [partition for name, partition in ahead if name == topic]

@@ -1,4 +1,4 @@
-"""Formats consumer groups as table rows, lines and JSON documents. Pure."""
+"""Formats consumer groups for `penstock group`, as table rows, lines and JSON documents. Pure."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict

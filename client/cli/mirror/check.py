@@ -1,4 +1,4 @@
-"""`penstock mirror check`: compares topics with their source, record by record."""
+"""`penstock mirror check`: compares mirrored topics with the originals in the source cluster, record by record."""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence

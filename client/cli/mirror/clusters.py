@@ -1,4 +1,7 @@
-"""Opens the two clusters of a mirror's command, and ends the command at a signal."""
+"""Connects the `penstock mirror` commands to their two clusters, and ends a command on SIGINT or SIGTERM.
+
+The source is the Kafka or Penstock cluster that is copied from. The target is the Penstock cluster that is copied to.
+"""
 
 import asyncio
 import contextlib
@@ -65,7 +68,7 @@ class _SourceAdmin(BackupAdmin):
 
 @dataclass(frozen=True, slots=True)
 class OpenSource:
-    """A source that has answered."""
+    """An open connection to the source, for its records and its schemas."""
 
     records: MirrorSource
     schemas: PenstockSchemaCopier | RegistrySchemaCopier | None
@@ -148,6 +151,7 @@ async def _is_same(source: MirrorSource, target: MirrorTarget) -> bool:
 
 
 async def _are_topics_from(source: MirrorSource, target: MirrorTarget) -> list[bool]:
+    """Return, for each mirrored topic of the target, whether it is copied from this source."""
     cluster_id = (await source.describe(lambda _: False)).cluster_id
     return [one.setting.origin.cluster_id == cluster_id for one in (await target.topics()).values() if one.mirror]
 

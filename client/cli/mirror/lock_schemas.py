@@ -1,4 +1,8 @@
-"""`penstock mirror lock-schemas`, and the notice that other commands print about a locked registry."""
+"""`penstock mirror lock-schemas`, and the notice that other commands print about a locked registry.
+
+While a mirror copies schemas from another cluster (the source), this cluster's schema registry is locked: programs
+cannot register schemas in it. Promoting the registry unlocks it, and this command locks it again.
+"""
 
 import typer
 

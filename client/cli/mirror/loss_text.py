@@ -1,4 +1,8 @@
-"""Reports what a forced promotion of a mirror may lose, as text and as JSON. Pure."""
+"""Reports what a forced promotion of a mirror may lose, as text and as JSON. Pure.
+
+Promotion makes the mirrored topics writable. A forced one is a failover without the source cluster, so whatever was not
+copied yet is missing.
+"""
 
 from collections.abc import Iterator
 from typing import Any

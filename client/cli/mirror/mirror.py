@@ -1,4 +1,7 @@
-"""`penstock mirror run`: copies topics and follows them, or says what it would copy."""
+"""`penstock mirror run`: copies topics from a Kafka or Penstock cluster (the source) to this one (the target).
+
+Records keep their offsets, and new ones are copied until the command is stopped. --dry-run shows what would be copied.
+"""
 
 from dataclasses import replace
 from typing import Annotated
@@ -147,7 +150,7 @@ def memory_bytes(text: str | None) -> int:
 
 
 def _within_one_cluster(selection: TopicSelection) -> TopicSelection:
-    """Within one cluster, only renamed topics can be copied."""
+    """Restrict the selection to renamed topics, because only those can be copied within one cluster."""
     if all(old == new for old, new in selection.renames.items()):
         raise MirrorError(
             "the source is the cluster that is copied to. Name the other one with --bootstrap-server, or copy a topic "

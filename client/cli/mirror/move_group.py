@@ -1,4 +1,7 @@
-"""`penstock mirror move-group`: gives groups that have stopped at the source their exact offsets here."""
+"""`penstock mirror move-group`: moves consumer groups from a mirror's source cluster to the target ("here").
+
+It waits until a group has stopped at the source, and then copies its committed offsets exactly.
+"""
 
 from collections.abc import Iterator, Sequence
 from typing import Annotated, Any
@@ -66,7 +69,7 @@ def move(
 
 
 class ClientAddresses:
-    """What programs connect to. `kafka` is empty if no node listens for Kafka's clients."""
+    """The target's bootstrap addresses. `kafka` is empty if no node listens for Kafka's clients."""
 
     def __init__(self, kafka: str, penstock: str) -> None:
         self.kafka = kafka
@@ -74,7 +77,7 @@ class ClientAddresses:
 
     @classmethod
     async def of(cls, target: MirrorTarget) -> "ClientAddresses":
-        """Ask the cluster."""
+        """Look up the addresses in the target's list of brokers."""
         brokers = sorted(await target.list_brokers(), key=lambda one: one.fenced)
         kafka = [one.kafka_address for one in brokers if one.kafka_address]
         penstock = [address_text(one.host, one.port) for one in brokers]

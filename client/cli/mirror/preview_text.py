@@ -1,4 +1,4 @@
-"""The output of `penstock mirror run --dry-run`."""
+"""Formats the output of `penstock mirror run --dry-run`: what would be copied from the source, and what prevents it."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
@@ -15,7 +15,7 @@ GROUPS_SHOWN = 10
 
 
 def show_preview(settings: Settings, preview: MirrorPreview, source: SourceOptions) -> None:
-    """Write the result."""
+    """Print the preview in the requested format."""
     exact = settings.format is Format.TSV
     table = OutputTable(COLUMNS, [_row(one, exact=exact) for one in preview.topics])
     lists = [*listed("To know", preview.notes), *listed("In the way", preview.obstacles)]

@@ -1,4 +1,7 @@
-"""What `penstock mirror run` shows of its progress: a bar on a terminal, and otherwise a line now and then."""
+"""Shows the progress of `penstock mirror run`: a bar on a terminal, and otherwise a line now and then.
+
+A topic is in its "first copy" until it has caught up with the source cluster once. After that, the mirror "follows" it.
+"""
 
 import sys
 from collections import deque
@@ -34,7 +37,7 @@ class FirstCopyMeter:
         """Take a sample."""
         self.copied = sum(one.copied_records for one in topics)
         self.total = self.copied + sum(one.behind_records for one in topics)
-        if self._samples and not self._samples[-1][2]:  # until then the ends become known, and nothing is copied
+        if self._samples and not self._samples[-1][2]:  # before the first byte, the total is still being found out
             self._samples.clear()
         self._samples.append((now_ms, self.total - self.copied, copied_bytes))
         while len(self._samples) > 2 and self._samples[1][0] <= now_ms - RATE_MS:
@@ -97,7 +100,7 @@ async def _show_first_copy(runner: MirrorRunner, clock: Clock) -> None:
 
 
 async def _show_following(runner: MirrorRunner, clock: Clock) -> None:
-    """Return when a new topic needs a first copy."""
+    """Print a status line now and then, until a new topic needs a first copy."""
     complete_ms = told_ms = clock.monotonic_ms()
     while (now_ms := clock.monotonic_ms()) < complete_ms + NEW_TOPIC_MS:
         topics = runner.progress()

@@ -1,4 +1,7 @@
-"""`penstock mirror promote`: makes mirrored topics writable, with their source or without it."""
+"""`penstock mirror promote`: ends the mirroring of topics, and makes the copies in this cluster writable.
+
+Normally it first copies the remaining records from the source cluster. With --force it fails over without the source.
+"""
 
 import contextlib
 from collections.abc import Mapping, Sequence
@@ -43,7 +46,7 @@ NAMES_SHOWN = 5
 
 @dataclass(frozen=True, slots=True)
 class _Choice:
-    """What is to be promoted."""
+    """The topics to promote, and whether the schema registry is promoted too."""
 
     topics: Sequence[str]
     every: bool
@@ -111,14 +114,14 @@ def promote(  # noqa: PLR0913  the options of the command
     return with_target(settings, lambda target: _promote(settings, source, target, choice, options))
 
 
-# ---- With the source.
+# ---- A planned promotion, while the source is reachable.
 
 
 async def _promote(
     settings: Settings, given: SourceOptions, target: MirrorTarget, choice: _Choice, options: PromotionOptions
 ) -> int:
     names, present = await choice.names(target), await target.topics()
-    here = await ClientAddresses.of(target)  # first: a later failure would hide the ends for good
+    here = await ClientAddresses.of(target)  # ask first: if it failed later, the end offsets would never be shown
     async with open_source(settings, given, target, with_schemas=choice.schemas is not False) as source:
         job = PromotionJob(source.records, target, options, say, source.schemas)
         try:
@@ -131,7 +134,7 @@ async def _promote(
             _show_refusal(settings, error)
             return EXIT_FAILED
         except BaseException:
-            _tell_of_part(list(job.result.ends))
+            _report_partial_promotion(list(job.result.ends))
             raise
         if choice.every and not source.is_target:
             with contextlib.suppress(MirrorError):  # the topics are promoted, even if this fails
@@ -141,21 +144,24 @@ async def _promote(
     try:
         registry = await _release(settings, target, choice)
     except PenstockError:
-        _tell_of_part(list(result.ends), result.late)
+        _report_partial_promotion(list(result.ends), result.late)
         raise
     _show_promotion(settings, result, promoted, registry, here)
     return EXIT_UNHEALTHY if result.late else EXIT_OK
 
 
 async def _check_registry(source: OpenSource, target: MirrorTarget) -> None:
-    """Rule 67: the last records may name schemas that are not here yet."""
+    """Refuse if the source's schemas cannot be copied: its last records may need new ones (replication rule 67)."""
     if await lacks_registry(source, target):
         gone = "If that registry is gone, run `penstock mirror promote --schemas --force` first"
         raise PromotionRefusedError([f"{NO_REGISTRY}. {gone}"])
 
 
 async def _note_uncopied(source: MirrorSource, present: Mapping[str, TargetTopic], result: Promotion) -> None:
-    """Name what --all leaves behind. Where the name is taken, programs would not notice that records are missing."""
+    """Report the source's topics that have no copy here, which --all leaves behind.
+
+    If an unrelated topic here has the same name, programs would not notice that records are missing.
+    """
     cluster = await source.outline(lambda _: True)
     names = uncopied_topics(cluster, present)
     taken = [name for name in names if name in present and not cluster.topics[name].is_of_service]
@@ -168,7 +174,7 @@ async def _note_uncopied(source: MirrorSource, present: Mapping[str, TargetTopic
         result.late.append(f"the source also has {_some(taken, 'topic')}: what has that name here is no copy of it")
 
 
-def _tell_of_part(promoted: Sequence[str], late: Sequence[str] = ()) -> None:
+def _report_partial_promotion(promoted: Sequence[str], late: Sequence[str] = ()) -> None:
     if promoted:
         say(f"promoted before the failure: {', '.join(sorted(promoted))}. Run the same command again for the rest")
     for sentence in late:
@@ -176,7 +182,7 @@ def _tell_of_part(promoted: Sequence[str], late: Sequence[str] = ()) -> None:
 
 
 async def _release(settings: Settings, target: MirrorTarget, choice: _Choice) -> bool | None:
-    """Return whether the registry was unlocked, or None if that was not requested."""
+    """Unlock the schema registry. Return whether it was locked, or None if that was not requested."""
     if not choice.schemas:
         return None
     return not settings.dry_run and await release_schemas(target)
@@ -244,7 +250,7 @@ def _some(names: Sequence[str], noun: str) -> str:
     return f"{noun}{'s' * (len(names) > 1)} {', '.join(names)}"
 
 
-# ---- Without it.
+# ---- A forced promotion, without the source.
 
 
 def _force(settings: Settings, choice: _Choice) -> int:
@@ -267,7 +273,7 @@ def _force(settings: Settings, choice: _Choice) -> int:
             await job.run(names)
             registry = await _release(settings, target, choice)
         except (MirrorError, PenstockError):
-            _tell_of_part(job.result.promoted)
+            _report_partial_promotion(job.result.promoted)
             raise
         _show_forced(settings, job.result, registry, here)
         return EXIT_OK

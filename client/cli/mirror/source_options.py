@@ -1,4 +1,4 @@
-"""The options that name a mirror's source, and the environment variables that stand in for them.
+"""The options of `penstock mirror` that name the source (the cluster to copy from), and their environment variables.
 
 The source has its own credentials. The target's credentials are never sent to the source, nor the reverse.
 """
@@ -98,7 +98,7 @@ def variable_of(name: str) -> str:
 def source_of(options: Mapping[str, Any], environment: Mapping[str, str]) -> SourceOptions:
     """Combine options and variables. Pure. Raises BadParameter.
 
-    If the options name another source than the variables, no variable counts: it may be a secret of that other one.
+    If options and variables name different sources, all variables are ignored: they may hold the other one's secrets.
     """
     typed = {name: value for name, value in options.items() if value}
     found = {name: value for name in (*_OPTIONS, *_SECRETS) if (value := environment.get(variable_of(name)))}

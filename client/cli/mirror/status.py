@@ -1,4 +1,4 @@
-"""`penstock mirror status`: shows the progress of mirrored topics. It asks only the target cluster."""
+"""`penstock mirror status`: shows how far mirrored topics are behind their source. It asks only the target cluster."""
 
 import asyncio
 import re
@@ -32,8 +32,8 @@ COLUMNS = ("topic", "source", "source_topic", "status", "partitions", "behind_re
 PARTITION_COLUMNS = ("topic", "partition", "end", "source_end", "behind_records", "behind", "stopped")
 _UUID = re.compile(r"/[0-9a-f-]{36}$")
 """Matches the UUID that follows the name of a Penstock cluster."""
-_IN_ORDER = frozenset({pb.MIRROR_STATUS_FOLLOWING, pb.MIRROR_STATUS_FIRST_COPY})
-_RUNNING = _IN_ORDER | {pb.MIRROR_STATUS_INCOMPLETE}
+_HEALTHY = frozenset({pb.MIRROR_STATUS_FOLLOWING, pb.MIRROR_STATUS_FIRST_COPY})
+_RUNNING = _HEALTHY | {pb.MIRROR_STATUS_INCOMPLETE}
 
 
 def status(
@@ -71,7 +71,7 @@ def status(
         _show(settings, mirrors, with_partitions=partitions)
         if not has_caught_up:
             say("penstock: the mirror has not caught up")
-        is_in_order = all(one.status in (_RUNNING if wait else _IN_ORDER) for one in mirrors)
+        is_in_order = all(one.status in (_RUNNING if wait else _HEALTHY) for one in mirrors)
         return EXIT_OK if has_caught_up and is_in_order and not left_out_of(mirrors) else EXIT_UNHEALTHY
 
     if settings.watch:
@@ -80,7 +80,10 @@ def status(
 
 
 async def _wait(target: MirrorTarget, names: Sequence[str], timeout_s: float | None) -> bool:
-    """Return False if a topic is stopped, or the time is over. A mirror that is starting has no topics yet."""
+    """Wait until the topics have all that the source has now. Return False if one is stopped, or on a timeout.
+
+    Missing topics are waited for too, because a mirror that is starting has none yet.
+    """
     began_ms, told = target.clock.monotonic_ms(), False
     while True:
         waited_ms = target.clock.monotonic_ms() - began_ms
@@ -104,7 +107,7 @@ def has_all_of(topic: pb.MirroredTopic, ago_ms: int) -> bool:
 
 
 def left_out_of(mirrors: Sequence[pb.MirroredTopic]) -> list[str]:
-    """Return what the mirrors of these topics should copy and cannot. The topics come with their partitions."""
+    """Return what the mirrors of these topics should copy and cannot. `mirrors` must include the partitions."""
     return list(filter(None, dict.fromkeys(one.progress.left_out for topic in mirrors for one in topic.partitions)))
 
 

@@ -1,4 +1,7 @@
-"""`penstock broker`: the cluster's nodes, their logs and their stores, and how nodes join and leave."""
+"""`penstock broker`: lists the cluster's nodes and their logs, compacts their stores, and adds and removes nodes.
+
+A node is a broker. Its store is its partition data on disk, and compacting the store returns unused disk space.
+"""
 
 import asyncio
 import sys
@@ -51,7 +54,7 @@ SLACK_BYTES = 16 * 1024 * 1024
 
 
 def why_not_back(cluster: ClusterDescription, node_id: int, former_epoch: int) -> str | None:
-    """Return what the node is doing, or None once it is back and in sync. `former_epoch` is its epoch before."""
+    """Return what the node is doing, or None once it is back and in sync. `former_epoch` is from before it left."""
     node = next((broker for broker in cluster.brokers if broker.node_id == node_id), None)
     if node is None or node.node_epoch <= former_epoch or node.fenced:
         return f"node {node_id} is {'leaving' if node is not None and not node.fenced else 'offline'}"

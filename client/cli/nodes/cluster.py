@@ -1,4 +1,4 @@
-"""`penstock cluster`: the cluster's state, health, nodes and voters."""
+"""`penstock cluster`: shows the cluster's state and health, balances it, and changes the controller quorum's voters."""
 
 import asyncio
 from collections import Counter
@@ -388,7 +388,7 @@ def brokers_table(brokers: tuple[BrokerDescription, ...], controller: int | None
 
 
 def with_commits(table: OutputTable, brokers: Iterable[BrokerDescription]) -> OutputTable:
-    """Add the commit to a table with a row for each broker. It is appended: scripts count the columns."""
+    """Add the git commit to a table with a row for each broker. It goes last, as scripts count the columns."""
     rows = [(*row, broker.commit) for row, broker in zip(table.rows, brokers, strict=True)]
     return OutputTable((*table.columns, "commit"), rows)
 
@@ -427,7 +427,7 @@ def _health_document(report: HealthReport) -> dict[str, Any]:
 
 
 def _each(problems: Iterable[HealthProblem]) -> OutputTable:
-    """Return a table for programs, with a row for each partition."""
+    """Return a table for programs, with a row for each problem. Similar problems are not merged."""
     return OutputTable(("reason", "message"), [(one.reason, one.message) for one in problems])
 
 
@@ -449,7 +449,7 @@ def _cluster_document(cluster: ClusterDescription) -> dict[str, Any]:
     }
 
 
-# ---- `penstock cluster voters`, `add-voter` and `remove-voter`: who replicates the metadata.
+# ---- `penstock cluster voters`, `add-voter` and `remove-voter`: the nodes that replicate the metadata.
 
 Node = Annotated[int, typer.Argument(metavar="NODE", min=1, help="Id of the node.", show_default=False)]
 WaitForVoters = Annotated[bool, typer.Option("--wait", help="Wait until the change is complete.")]

@@ -1,4 +1,8 @@
-"""`penstock broker check-store` and `penstock topic give-up`."""
+"""The commands for records that are damaged on disk.
+
+`penstock broker check-store` has nodes verify their data, and repair it from other replicas. `penstock topic give-up`
+abandons damaged records that no replica has, so that readers skip them.
+"""
 
 from dataclasses import asdict
 from typing import Annotated

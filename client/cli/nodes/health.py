@@ -1,4 +1,4 @@
-"""A cluster's health for people: its problems as a table, and the advice for each. Pure."""
+"""Formats the report of `penstock cluster health`: the problems as a table, and the advice for each. Pure."""
 
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
@@ -33,13 +33,13 @@ def _age(problems: Sequence[HealthProblem]) -> str | None:
     return None if oldest.age_ms is None else f"{'> ' * oldest.is_older}{duration_text(oldest.age_ms)}"
 
 
-# ---- The health of the cluster of `penstock dev`, with the addresses and the commands that its user knows.
+# ---- Rewords the report for a local cluster of `penstock dev`, with the addresses and commands that its user knows.
 
 _FENCED, _LOG = "BROKER_FENCED", "dev_log"
 
 
 def as_dev(report: HealthReport, cluster: DevCluster | None) -> HealthReport:
-    """Return the report with the addresses of `penstock dev status` for those fenced nodes that are the cluster's."""
+    """Return the report, with the dev cluster's fenced nodes at the addresses that `penstock dev status` shows."""
     if cluster is None:
         return report
     return replace(report, problems=tuple(_as_dev(problem, cluster) for problem in report.problems))
@@ -61,7 +61,7 @@ def dev_advice(problem: HealthProblem) -> Advice | None:
     return ADVICE[_FENCED]._replace(remedy=remedy)
 
 
-# ---- What only a client can see.
+# ---- Problems that only a client can see: nodes that it cannot reach.
 
 
 def as_seen_here(
@@ -74,7 +74,7 @@ def as_seen_here(
     """Add the problems in `more`, and one for each serving node that does not answer from this machine.
 
     A fenced node that answers is reported as cut off, not as down. With `behind_proxy`, a node need not answer at its
-    own address; nothing else tells a proxy from wrong addresses.
+    own address; without that flag, a proxy cannot be told from wrongly advertised addresses.
     """
     errors = {str(one.node_id): one.error if behind_proxy else one.address_error or one.error for one in usage}
     problems = []

@@ -1,4 +1,4 @@
-"""Checks whether this machine can reach the nodes' addresses for Kafka's clients."""
+"""For `penstock cluster health`: checks whether this machine can connect to each node's Kafka listener."""
 
 import asyncio
 from collections.abc import Iterable
@@ -10,7 +10,10 @@ CONNECT_S = 3.0
 
 
 async def unreachable_kafka_ports(brokers: Iterable[BrokerDescription]) -> list[HealthProblem]:
-    """Return a problem for each serving node that refuses connections. If all do, the ports are for another network."""
+    """Return a problem for each serving node that cannot be reached.
+
+    If no node can, report nothing: the addresses are then assumed to be for another network.
+    """
     serving = [broker for broker in brokers if broker.kafka_address and not broker.fenced]
     connected = await asyncio.gather(*(_connects(broker.kafka_address) for broker in serving))
     return [

@@ -1,4 +1,7 @@
-"""Reports nodes that advertise the same address. That is intended behind a load balancer, so it is no warning. Pure."""
+"""For `penstock cluster health`: reports nodes that advertise the same address. Pure.
+
+That is intended behind a load balancer, so it gives a note and not a warning.
+"""
 
 from collections.abc import Iterable, Iterator
 

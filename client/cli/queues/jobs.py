@@ -1,6 +1,7 @@
 """`penstock queue retry`, `job`, `purge` and `reset`: the commands for a queue's jobs and its position.
 
-A purge and a reset look up their offsets before they ask for confirmation, and then use exactly those offsets.
+A job is a record that a queue hands out to a worker. A purge and a reset look up their offsets before they ask for
+confirmation, and then use exactly those offsets.
 """
 
 import re

@@ -1,4 +1,7 @@
-"""`penstock queue`: shows queues with their jobs and workers; creates, alters and deletes them."""
+"""`penstock queue`: shows queues with their jobs and workers; creates, alters and deletes them.
+
+A queue leases single records of topics, its jobs, to workers, much like a Kafka share group.
+"""
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import asdict
@@ -49,7 +52,7 @@ Names = Annotated[list[str] | None, typer.Argument(metavar="QUEUE", help="Names 
 
 
 def advised(error: PenstockError) -> PenstockError:
-    """Add the next step on the command line to an error whose message names none."""
+    """Return the error, with a hint at the command to run next if its reason has one."""
     topic = error.metadata.get("topic", "")
     advice = {
         Reason.UNKNOWN_QUEUE: "`penstock queue list` shows the queues",
@@ -71,7 +74,7 @@ def ask_about_queues(settings: Settings, once: Callable[[Admin], Awaitable[int]]
     return ask(settings, advising)
 
 
-# ---- Looking.
+# ---- The commands that only read: `list`, `describe` and `leases`.
 
 
 @command(app, "list", "bootstrap", "timeout", "watch")
@@ -179,7 +182,7 @@ def leases(
     return ask_about_queues(settings, once)
 
 
-# ---- Settings.
+# ---- `create`, `alter` and `delete`, and the options for a queue's settings.
 
 Lease = Annotated[
     str | None, typer.Option(metavar="DURATION", help="How long a worker holds a job, 1s to 12h. At first 30s.")

@@ -1,4 +1,7 @@
-"""Formats queues as table rows, lines and JSON documents, and says what to do about their problems. Pure."""
+"""Formats queues as table rows, lines and JSON documents, and says what to do about their problems. Pure.
+
+This is the output of `penstock queue`. A queue leases single records of topics, its jobs, to workers.
+"""
 
 from collections.abc import Sequence
 from dataclasses import asdict, fields
@@ -47,7 +50,7 @@ def _count_cells(counts: QueueCounts | None, *, exact: bool) -> Sequence[Cell]:
     return (*numbers, _duration(counts.oldest_age_ms, exact=exact))
 
 
-# ---- Tables. `exact`: all names, and times in ms, for programs.
+# ---- Tables. With `exact` they are for programs: lists of names are complete, and times are in ms.
 
 
 def queues_table(queues: Sequence[QueueSummary], *, exact: bool) -> OutputTable:
@@ -111,7 +114,7 @@ def settings_table(settings: QueueSettings) -> OutputTable:
 
 
 def settings_line(settings: QueueSettings) -> str:
-    """Return all settings."""
+    """Return a queue's settings as one line."""
     ago_ms, letters = settings.start_duration_ms, settings.dead_letter_topic
     facts = [
         f"lease {exact_duration(settings.lease_ms)}",
@@ -152,7 +155,7 @@ def problem_lines(queue: QueueSummary) -> list[str]:
     if queue.dead_letter_error is not None and queue.counts is not None:
         stuck = counted(queue.counts.dying, "dead letter")
         lines.append(f"{stuck} cannot be written: {printable(queue.dead_letter_error.message)}")
-        lines += (f"  {line}" for line in _for_letters(queue, queue.dead_letter_error))
+        lines += (f"  {line}" for line in _dead_letter_advice(queue, queue.dead_letter_error))
     return lines
 
 
@@ -171,7 +174,7 @@ def _why_full(queue: QueueSummary, counts: QueueCounts) -> list[str]:
     ]
 
 
-def _for_letters(queue: QueueSummary, error: PenstockError) -> list[str]:
+def _dead_letter_advice(queue: QueueSummary, error: PenstockError) -> list[str]:
     topic = queue.settings.dead_letter_topic or ""
     if error.reason is Reason.UNKNOWN_TOPIC:
         return [f"to create the topic: {command_line('penstock topic create', topic)}"]

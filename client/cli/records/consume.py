@@ -90,7 +90,7 @@ async def read_in_group(job: GroupConsumeJob, write: Callable[[Sequence[Record]]
             await _commit(job, consumer)
             raise
         except OffsetOutOfRangeError as error:
-            raise _with_a_way_out(job, error) from error
+            raise _with_remedy(job, error) from error
         await _commit(job, consumer)
 
 
@@ -125,7 +125,7 @@ async def _commit(job: GroupConsumeJob, consumer: Consumer) -> None:
         await consumer.commit()
 
 
-def _with_a_way_out(job: GroupConsumeJob, error: OffsetOutOfRangeError) -> OffsetOutOfRangeError:
+def _with_remedy(job: GroupConsumeJob, error: OffsetOutOfRangeError) -> OffsetOutOfRangeError:
     """Add a remedy to the message: every member that gets the partition would fail with the same error."""
     to = "earliest" if error.reason is Reason.OFFSET_BELOW_START else "latest"
     seek = command_line("penstock group seek", job.group, options=f"--topic TOPIC:PARTITION --to {to}")
@@ -245,11 +245,11 @@ _FORMATTERS: Mapping[Format | None, Callable[[BytesEncoding], Formatter]] = {
     Format.TSV: tsv_formatter,
     Format.CSV: csv_formatter,
 }
-_HEADS: Mapping[Format | None, bytes] = {
+_HEADER_LINES: Mapping[Format | None, bytes] = {
     Format.TSV: "\t".join(TSV_COLUMNS).encode() + b"\n",
     Format.CSV: ",".join(CSV_COLUMNS).encode() + b"\n",
 }
-"""First lines of the output."""
+"""The header line of each format that has one."""
 
 
 class OffsetCommitMode(StrEnum):
@@ -396,8 +396,8 @@ def consume(  # noqa: PLR0913  the options of the command
             servers, topics, tuple(partition or ()), start, stop, exit_at_end, max_records, options
         )
     output = _RecordPrinter(formatter)
-    if settings.format in _HEADS:
-        output.write(_HEADS[settings.format])
+    if settings.format in _HEADER_LINES:
+        output.write(_HEADER_LINES[settings.format])
     return _run_until_stopped(_read_checked(settings, job, output))
 
 

@@ -1,7 +1,8 @@
-"""`penstock consume --queue`: takes jobs as a worker of a queue, and settles each as done after it is printed.
+"""`penstock consume --queue`: takes records as jobs of a queue, and acknowledges each as done after it is printed.
 
-Printing is the handler of process(). So it runs in a thread while leases are extended, and a job that is not printed
-goes back untouched.
+A queue leases each job to one worker, much like a Kafka share group. Printing is the handler of `Consumer.process`, so
+it runs in a thread while the leases are extended. A job that is not printed is put back, and that delivery does not
+count.
 """
 
 import asyncio

@@ -107,8 +107,8 @@ _NUMBER = re.compile(r"[+-]?[0-9]+([.,][0-9]+)?([eE][+-]?[0-9]+)?")
 _INNER = re.compile(
     rf'([;\r\n][\s";]*+)((?=[=+\-@＝＋－＠](?![;\r\n]))(?!{_NUMBER.pattern}[ \t]*([;\r\n]|$)))?'  # noqa: RUF001
 )
-"""Where semicolons separate cells, a spreadsheet overlooks quotes that do not begin a cell, and splits the text here.
-Then the second group says whether a formula follows."""
+"""Matches where a spreadsheet that separates cells by semicolons would split a text, because it ignores quotes that do
+not begin a cell. The second group matches if a formula follows there."""
 _NEEDS_QUOTES = re.compile(r'[",;\t\r\n]')
 
 

@@ -1,4 +1,4 @@
-"""Records as lines: the lines of Kafka's console producer, and JSON lines that hold a whole record. Pure."""
+"""The line formats of `penstock produce` and `consume`: Kafka's console producer's, and a record as JSON. Pure."""
 
 import base64
 import difflib
@@ -87,7 +87,7 @@ class LineParser:
     key: bytes | None = None
     """Key of all records, if lines contain no keys."""
     binary_keys: bool = False
-    """Whether keys in lines may be something else than text."""
+    """Whether keys in lines may be binary."""
     ignores_errors: bool = False
     """If True, a missing separator is no error: the line then has no headers, no key, or a header without a value."""
 

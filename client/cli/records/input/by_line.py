@@ -1,6 +1,6 @@
-r"""Splits the input at line ends, or at another delimiter, and makes an entry of each piece. Pure.
+r"""Splits the input of `penstock produce` at line ends or another delimiter, and makes a record of each piece. Pure.
 
-A line ends with \n, \r\n or \r.
+A line ends with \n, \r\n or \r. An "entry" is a record to publish, with its line number.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -28,7 +28,10 @@ class JsonLineParser:
 def entries(
     groups: Iterable[list[bytes]], parser: LineParser | JsonLineParser, progress: InputProgress, from_line: int = 1
 ) -> Iterator[InputRecord | None]:
-    """Parse each line from `from_line` on. Where lines have parts, blank ones are skipped and counted."""
+    """Parse each line from `from_line` on. If lines hold more than a value, blank ones are skipped and counted.
+
+    `groups` are the lines as they arrived together. A None after each group says that all input so far was read.
+    """
     number, has_parts = 0, parser.has_parts
     last = b"none"
     for group in groups:
@@ -91,7 +94,7 @@ def _ended(chunks: Iterable[bytes]) -> Iterator[bytes]:
 def _pieces(
     chunks: Iterable[bytes], cut: Callable[[bytes], list[bytes]], ends: tuple[bytes, ...]
 ) -> Iterator[list[bytes]]:
-    """Cut the input where `cut` does. Its last piece is not complete yet. A long piece is searched only once."""
+    """Split the input with `cut`, whose last result is the incomplete rest. A long piece is searched only once."""
     rest = bytearray()
     done = 0
     overlap = max(map(len, ends)) - 1 or 1

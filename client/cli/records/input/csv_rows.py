@@ -1,6 +1,7 @@
-"""Reads CSV: each row is an entry, whose value is a JSON object with a text for each column. Pure.
+"""Reads CSV for `penstock produce`: each row becomes a record (an "entry"), with its cells as a JSON object. Pure.
 
-A row at the top has the names of the columns. Cells may contain line breaks in quotes.
+The header row (`head`) has the names of the columns, and rows above it are "titles". All cells become JSON strings, and
+may contain line breaks in quotes.
 """
 
 import csv
@@ -43,7 +44,7 @@ def find_head(
     lines: Iterator[str], wanted: Sequence[str], separator: str | None, progress: InputProgress, skip_lines: int = 0
 ) -> CsvHeader | None:
     """Read up to the first row that has the wanted columns. Returns None if there is no row. Raises InputError."""
-    lines, read, separator = _after_mark(lines, separator)
+    lines, read, separator = _after_sep_line(lines, separator)
     titles = 0
     problem: InputError | None = None
     while titles < MAX_TITLES and (line := next(lines, "")):
@@ -73,7 +74,7 @@ def find_head(
     return None
 
 
-def _after_mark(lines: Iterator[str], separator: str | None) -> tuple[Iterator[str], int, str | None]:
+def _after_sep_line(lines: Iterator[str], separator: str | None) -> tuple[Iterator[str], int, str | None]:
     """Read Excel's first line `sep=;`, if it is there. Returns the other lines, how many were read, the separator."""
     first = next(lines, "")
     if mark := re.fullmatch("sep=(.)", first.rstrip("\r\n")):
@@ -144,7 +145,7 @@ def _cells(text: str, separator: str, *, strict: bool = False) -> list[str]:
     return next(csv.reader(lines, delimiter=separator, strict=strict))
 
 
-# ---- A table of one column whose rows hold a separator: probably a title was taken for its name.
+# ---- Detects a file that seems to have one column, but whose rows hold a separator: its header is probably a title.
 #
 # The file may really have one column, so it is never read in another way. It is refused if the first rows show a
 # separator; otherwise the summary mentions the doubt.
@@ -294,8 +295,8 @@ def entries(
 def _given_head(
     lines: "_CsvLineIterator", columns: ColumnMapping, separator: str | None, progress: InputProgress, skip_lines: int
 ) -> CsvHeader | None:
-    """Find the separator of a file without names in its first row, which is then read once more."""
-    rest, marks, separator = _after_mark(iter(lines), separator)
+    """Build the header for a file without one. The first row shows the separator, and is then read again as data."""
+    rest, marks, separator = _after_sep_line(iter(lines), separator)
     for read, line in enumerate(rest, marks):
         if read >= skip_lines and line.strip():
             lines.ahead, text = [line], line if columns.has_quoting else line.replace('"', "'")
@@ -306,7 +307,10 @@ def _given_head(
 
 
 def _like_data(names: Sequence[str]) -> str:
-    """Return a name that looks like a value. Years, dates and 0, 1, 2 are usual after a label or in the whole row."""
+    """Return a column name that looks like data, or "".
+
+    A series of years, dates or 0, 1, 2 is a usual header, if it follows a label or fills the whole row.
+    """
     found = [name for name in names if _VALUE.fullmatch(name)]
     is_numbered = found == [str(number) for number in range(max(2, len(found)))]
     if not found or (is_numbered and len(found) > 2):
@@ -332,7 +336,7 @@ def _rows(
                 repeated += 1
                 progress.notes["repeated"] = _repeated_names_note(repeated)
             elif any(map(str.strip, row)):
-                if before + rows.line_num > begins:  # if most such rows get no note, the others get it by chance
+                if before + rows.line_num > begins:  # a multi-line row: warn only if at least half of them look joined
                     note = _joined_rows_note(row, head.separator, begins)
                     first_note, lead = first_note or note, lead + (1 if note else -1)
                     progress.notes["joined"] = first_note if lead >= 0 else ""

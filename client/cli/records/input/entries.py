@@ -1,4 +1,7 @@
-"""An entry of the input, and what can be wrong with one. Pure."""
+"""What the input formats of `penstock produce` share: the "entry", errors, progress and column mapping. Pure.
+
+An entry is a record to publish, with its line number: an `InputRecord`.
+"""
 
 import json
 import re
@@ -39,7 +42,7 @@ class InputError(ValueError):
 
 @dataclass(slots=True)
 class InputProgress:
-    """The bytes and files read so far, and what was skipped. One thread writes it, others only look."""
+    """The bytes and files read so far, and what was skipped. One thread writes it, others only read it."""
 
     bytes_read: int = 0
     skipped: int = 0
@@ -63,7 +66,7 @@ class InputProgress:
 def later(
     entries: Iterable[InputRecord | None], from_record: int, progress: InputProgress
 ) -> Iterator[InputRecord | None]:
-    """Leave out what comes before the record with this number, from 1."""
+    """Skip the records before number `from_record`, counted from 1."""
     for entry in entries:
         if entry is not None and progress.passed_by < from_record - 1:
             progress.passed_by += 1

@@ -1,7 +1,8 @@
-"""Reads JSON: each object is an entry. They are the elements of one array, or stand one after another. Pure.
+"""Reads JSON for `penstock produce`: each object becomes a record to publish (an "entry"). Pure.
 
-An object keeps its original text, so numbers keep all their digits. The only change is that several lines are joined
-into one. Memory is needed for the longest object, not for the whole array.
+The objects are the elements of one array, or follow one another. An object keeps its original text, so numbers keep all
+their digits. The only change is that several lines are joined into one. Memory is needed for the longest object, not
+for the whole array.
 """
 
 import codecs

@@ -1,4 +1,7 @@
-"""Reads files and standard input as the options of `penstock produce` say. The shell around the other modules."""
+"""Reads files and standard input as the options of `penstock produce` say, and picks the parser for their format.
+
+It does the I/O for the other modules of this package. An "entry" is a record to publish, with its line number.
+"""
 
 import asyncio
 import os
@@ -70,7 +73,7 @@ def size_of(paths: Iterable[Path | None]) -> int | None:
 
 
 async def ahead(items: Iterator[T]) -> AsyncIterator[T]:
-    """Iterate in a daemon thread: the program does not wait at exit for more input of a terminal."""
+    """Read ahead in a daemon thread, so that the program does not wait at exit for more input from a terminal."""
     loop = asyncio.get_running_loop()
     ready: asyncio.Queue[tuple[T | None, Exception | None]] = asyncio.Queue()
     credit = threading.Semaphore(CHUNKS_AHEAD)

@@ -1,4 +1,4 @@
-"""Turns the bytes of the input into text: decompresses them, and converts their encoding to UTF-8. Pure."""
+"""Turns the input of `penstock produce` into text: decompresses it, and converts its encoding to UTF-8. Pure."""
 
 import codecs
 import re
@@ -11,7 +11,7 @@ from penstock.client.cli.records.input.entries import InputError
 from penstock.protocol.file_kinds import BZIP2, GZIP, XZ, Kind, kind_of, may_become_known
 from penstock.protocol.text_files import MARKS, encoding_of
 
-# ---- Decompresses input as it arrives, and refuses what is no text by its name.
+# ---- Decompresses input as it arrives, and refuses other binary formats with an error that names the format.
 #
 # The first bytes decide, never the name of a file, so standard input is treated like a file.
 
@@ -45,7 +45,7 @@ def _recognized(chunks: Iterator[bytes]) -> tuple[Kind | None, Iterator[bytes]]:
 
 
 def _decompressed(chunks: Iterator[bytes], kind: Kind) -> Iterator[bytes]:
-    """Decompress all members: files that were joined are one. Zero bytes between them are padding."""
+    """Decompress all members, so that concatenated files read as one. Zero bytes between members are padding."""
     decompressor, failure = _decompressor(kind)
     for chunk in chunks:
         data = chunk
