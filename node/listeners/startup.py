@@ -1,6 +1,6 @@
 """Opens the listeners of a node: those of gRPC, and those that its configuration names for other protocols.
 
-Contains no other logic. A listener is closed by the stack that it was opened with, after the ones that came later.
+It contains no other logic. Each listener is registered with an exit stack, which closes them in reverse order.
 """
 
 import contextlib
@@ -30,7 +30,7 @@ class ClientListener(Protocol):
         ...
 
     async def stop(self, grace_s: float) -> None:
-        """Close the port, after requests are answered or this time is over."""
+        """Close the port once its requests are answered, at the latest after `grace_s`."""
         ...
 
 

@@ -117,7 +117,7 @@ class RequestPermissions:
 
     @property
     def asker(self) -> CallerIdentity | None:
-        """The caller, if responses depend on who it is."""
+        """The caller's identity if access control is enforced, so that responses depend on it. Otherwise None."""
         return self.caller.identity if self.caller.is_enforced else None
 
     def check(self, resource_type: int, name: str) -> None:
@@ -144,7 +144,7 @@ class RequestPermissions:
 
     @property
     def has_cluster(self) -> bool:
-        """Whether the caller may use the cluster, where that is enough for all of its topics or groups."""
+        """Whether the caller has the API's permission on the cluster, which covers all topics or groups."""
         return self.caller.has(self._rule[CLUSTER], CLUSTER, CLUSTER_NAME)
 
     def to(self, api: str) -> "RequestPermissions":

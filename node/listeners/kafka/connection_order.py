@@ -2,7 +2,7 @@
 
 
 class StaleConnectionFence:
-    """A fence against requests from a member's older connections. Connections have rising numbers."""
+    """A check that rejects requests from a group member's older connections. Later connections have higher ids."""
 
     def __init__(self) -> None:
         self._present = 0

@@ -114,10 +114,10 @@ CODES: dict[Reason, ErrorCode] = {
     Reason.UNKNOWN_TOPIC: _C.UNKNOWN_TOPIC_OR_PARTITION,
     Reason.UNKNOWN_PARTITION: _C.UNKNOWN_TOPIC_OR_PARTITION,
     Reason.TOPIC_EXISTS: _C.TOPIC_ALREADY_EXISTS,
-    Reason.EXPECTED_OFFSET_MISMATCH: _C.INVALID_REQUEST,  # Kafka's clients cannot ask for it
+    Reason.EXPECTED_OFFSET_MISMATCH: _C.INVALID_REQUEST,  # Kafka's clients cannot set an expected offset
     Reason.OFFSET_BELOW_START: _C.OFFSET_OUT_OF_RANGE,
     Reason.OFFSET_ABOVE_END: _C.OFFSET_OUT_OF_RANGE,
-    Reason.DIVERGED: _C.OFFSET_OUT_OF_RANGE,  # Fetch 12 and later says where to go on
+    Reason.DIVERGED: _C.OFFSET_OUT_OF_RANGE,  # from version 12 on, Fetch reports the diverging epoch instead
     Reason.RECORDS_LOST: _C.UNKNOWN_SERVER_ERROR,
     Reason.OUT_OF_ORDER_SEQUENCE: _C.OUT_OF_ORDER_SEQUENCE_NUMBER,
     Reason.UNKNOWN_PRODUCER: _C.UNKNOWN_PRODUCER_ID,
@@ -155,7 +155,7 @@ CODES: dict[Reason, ErrorCode] = {
     Reason.SCHEMA_LIMIT: _C.INVALID_REQUEST,
     Reason.SCHEMA_MISMATCH: _C.INVALID_RECORD,
     Reason.UNAUTHENTICATED: _C.SASL_AUTHENTICATION_FAILED,
-    Reason.ACCESS_DENIED: _C.TOPIC_AUTHORIZATION_FAILED,  # others: see code_of
+    Reason.ACCESS_DENIED: _C.TOPIC_AUTHORIZATION_FAILED,  # for other resource types, see code_of
     Reason.UNKNOWN_USER: _C.RESOURCE_NOT_FOUND,
     Reason.ACCESS_LIMIT: _C.INVALID_REQUEST,
     Reason.REQUEST_TOO_LARGE: _C.INVALID_REQUEST,
@@ -225,7 +225,7 @@ _OF_MEMBERS = {
     Reason.GROUP_NOT_EMPTY: ErrorCode.UNKNOWN_MEMBER_ID,
 }
 _OF_CLASSIC_MEMBERS = _OF_MEMBERS | {
-    Reason.INSTANCE_IN_USE: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,  # it waits for its predecessor
+    Reason.INSTANCE_IN_USE: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,  # a static member waits for its predecessor
 }
 _OF_CONSUMER_MEMBERS = _OF_MEMBERS | {
     Reason.STALE_GENERATION: ErrorCode.STALE_MEMBER_EPOCH,
@@ -425,7 +425,7 @@ EXPECTED_CODES: dict[str, ExpectedErrorCodes] = {
         (_C.TOPIC_AUTHORIZATION_FAILED,),
     ),
     "ShareAcknowledge": ExpectedErrorCodes(  # for a partition's acknowledgements, also in ShareFetch
-        (_C.NOT_LEADER_OR_FOLLOWER,),  # they are not sent again, as they would be after most other retriable codes
+        (_C.NOT_LEADER_OR_FOLLOWER,),  # after most other retriable codes, clients would send the acknowledgements again
         (
             _C.INVALID_REQUEST,
             _C.INVALID_RECORD_STATE,
@@ -510,7 +510,7 @@ LIMITS = frozenset({Reason.GROUP_FULL})
 
 
 def expected(api: str, error: PenstockError, code: ErrorCode) -> ErrorCode:
-    """Return `code` if the API's clients handle it as intended, or else a substitute that they do."""
+    """Return `code` if the API's clients handle it as intended, or else a substitute that they do handle."""
     answers = EXPECTED_CODES[api]
     may_end = error.reason.outcome is Outcome.DEFINITE or error.reason in LIMITS
     if code in answers.goes_on or (may_end and code in answers.ends):

@@ -44,7 +44,7 @@ def may_be_late() -> PenstockError:
 
 
 class LateRequestFence:
-    """A fence against late requests. It remembers the last connection that each producer and member has used."""
+    """A check that refuses late requests. It remembers the last connection that each producer and member has used."""
 
     def __init__(self) -> None:
         self._heard: OrderedDict[Hashable, CoordinatorCall] = OrderedDict()

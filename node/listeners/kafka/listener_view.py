@@ -16,7 +16,7 @@ class ListenerView:
         self._nodes: Mapping[int, NodeInfo] = {}
 
     def of(self, image: MetadataImage) -> MetadataImage:
-        """Return the image for these clients. Its `nodes` stay the same object while the cluster's do, for caches."""
+        """Return the image for these clients. Its `nodes` is the same object until they change: caches rely on it."""
         if not self.name:
             return image
         if image.nodes is not self._source:

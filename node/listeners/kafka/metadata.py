@@ -145,7 +145,7 @@ _REPLICAS = attrgetter("replicas")
 
 
 def _standings(image: MetadataImage) -> set[tuple[int, bool, bool]]:
-    """Return each node with all that `leader_of` and `offline_of` read of it."""
+    """Return each node's id with the properties on which `leader_of` and `offline_of` depend."""
     return {(node_id, node.fenced, node.kafka_address is None) for node_id, node in image.nodes.items()}
 
 

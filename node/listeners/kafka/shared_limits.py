@@ -1,4 +1,4 @@
-"""The limits that all connections of Kafka's clients share, and that handlers ask too (ADR 45). Loop thread only.
+"""The limits on work and memory that all Kafka connections and their handlers share (ADR 45). Loop thread only.
 
 These classes count usage and decide which requests must wait. They never touch a connection.
 """

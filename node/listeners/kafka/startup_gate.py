@@ -1,4 +1,4 @@
-"""Lets Kafka's clients wait while a node or a cluster starts.
+"""Makes Kafka's clients wait while a node or a cluster starts.
 
 Until a node first serves, its metadata is stale: it may name nodes that are not back yet, or none. Kafka's brokers take
 no requests then. When a whole cluster starts, its nodes register one after the other, and a client that connected in
@@ -34,7 +34,7 @@ class StartupGate:
         self.is_over()
 
     def is_over(self) -> bool:
-        """Look again, and return whether clients need not wait."""
+        """Check the cluster again, and return whether the gate is open."""
         self._is_over = self._is_over or _is_whole(self._services)
         return self._is_over
 
@@ -70,7 +70,7 @@ def _is_whole(services: HandlerDependencies) -> bool:
 
 
 def _are_missing(services: HandlerDependencies) -> bool:
-    """Return whether nodes that Kafka's clients can use are not back, or a new cluster has not seen all of its own."""
+    """Return whether a node with a Kafka address is still fenced, or a configured voter has never registered."""
     nodes = services.image.nodes
     is_new = any(node_id not in nodes for node_id in services.config.voters)
     return is_new or any(node.fenced and node.kafka_address is not None for node in nodes.values())

@@ -123,7 +123,7 @@ class QuotaThrottle:
 
     @property
     def is_paying(self) -> bool:
-        """Whether a request has begun before its turn and is not paid yet. Nothing more may be read meanwhile."""
+        """Whether a request began above its quota, and its delay has not passed yet. Nothing may be read meanwhile."""
         return self._paying is not None
 
     def may_hold(self, client_id: str) -> bool:
@@ -136,7 +136,7 @@ class QuotaThrottle:
         return is_unnamed or meter.has_limit(PRODUCED) or meter.has_limit(REQUESTS)
 
     def may_begin(self, request: ThrottledRequest) -> bool:
-        """Return whether the client's quotas let its next request begin. If not, it is in line. May be asked again."""
+        """Return whether the client's quotas let its next request begin. If not, it waits. May be called again."""
         if self._granted or self._waiting is not None:
             return self._granted
         if not (self._quotas.measures or self._quotas.table()):
@@ -168,7 +168,7 @@ class QuotaThrottle:
         self._waiting, self._paying, self._granted = None, None, False
 
     def _pay_afterwards(self, meter: QuotaMeter) -> None:
-        """Let a request begin and pay later. It can neither keep its memory nor be dropped, as it has acks=0."""
+        """Begin an acks=0 request now, and delay the client afterwards: it may neither keep memory nor be dropped."""
         if self._paying is not None:
             self._paying.cancel()
         self._paying = asyncio.create_task(self._pay(meter))
@@ -234,7 +234,7 @@ def _waits_for_quota(api: KafkaApi) -> bool:
 
 
 def _last_beginning_s(request: ThrottledRequest) -> float:
-    """Return until when a Produce may begin. One without acknowledgements is never sent again, so it waits."""
+    """Return the latest time at which a Produce may begin. With acks=0 it is never resent, so there is no limit."""
     if not request.message.acks:
         return inf
     timeout_s: float = min(max(LOOK_S, request.message.timeout_ms / 1000), LONGEST_TIMEOUT_S)
@@ -278,14 +278,14 @@ async def fetch_bytes(context: RequestContext, most: int) -> int | None:
 
 
 async def pause_for_requests(context: RequestContext) -> None:
-    """Throttle a PAUSE_THEMSELVES request that has settled nothing, or empty requests would escape the quota."""
+    """Throttle a share request that has acknowledged nothing. Otherwise empty requests would escape the quota."""
     quotas = context.services.quotas
     if quotas.table() and (pause_s := meter_of(quotas, context.connection, context.client_id).pause_s(REQUESTS)):
         await asyncio.sleep(min(pause_s, LONGEST_WAIT_S))
 
 
 def begin(request: ThrottledRequest, context: RequestContext) -> Awaitable[Any]:
-    """Call the handler of a request, and note how long it works."""
+    """Call the handler of a request, and charge its processing time to the client's quota."""
     meter = meter_of(context.services.quotas, context.connection, request.client_id)
     meter.count_request()
     began_s = perf_counter()

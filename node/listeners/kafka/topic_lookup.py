@@ -38,7 +38,7 @@ def topic_of(context: RequestContext, asked: str | bytes) -> TopicInfo:
     """
     locator = context.services.locator
     if isinstance(asked, str):
-        asked = asked[: MAX_TOPIC_NAME + 1]  # the error of each partition repeats it
+        asked = asked[: MAX_TOPIC_NAME + 1]  # each partition's error repeats the name
         context.permissions.check(TOPIC, asked)
         return locator.topic_named(asked)
     topic = locator.topic_of(asked)
@@ -56,7 +56,7 @@ def valid_topic_of(context: RequestContext, name: str) -> TopicInfo:
 
 
 def code_for(error: PenstockError, *, by_id: bool) -> ErrorCode:
-    """Return the code of an error about a partition. A client that named an id asks for the topic's new one."""
+    """Return the code of an error about a partition. After UNKNOWN_TOPIC_ID, a client looks up the topic's new id."""
     return ErrorCode.UNKNOWN_TOPIC_ID if by_id and error.reason is Reason.UNKNOWN_TOPIC else code_of(error)
 
 

@@ -1,4 +1,4 @@
-"""Producer ids and transactions of Kafka's producers, by the coordinators that gRPC clients use.
+"""Handles Kafka's APIs for producer ids and transactions, with the same coordinators that gRPC clients use.
 
 Clients with KIP-890 get a new epoch at the end of each transaction, as gRPC clients do. Older ones keep their first
 epoch, and add partitions and groups to the transaction before they write to them. In Penstock the leaders register
@@ -69,7 +69,7 @@ from penstock.v1 import group_service_pb2 as pb
 
 _log = logging.getLogger("penstock.node.listeners.kafka.transactional")
 REPEATS_SINCE = 2
-"""Earlier versions of the requests of transactions may be from KafkaJS. It never repeats EndTxn, and TxnOffsetCommit
+"""A transaction request below this version may be from KafkaJS, which never retries EndTxn, and retries TxnOffsetCommit
 only after UNKNOWN_TOPIC_OR_PARTITION."""
 END_EPOCHS_RISE_SINCE = 5
 """From this version of EndTxn on, a producer has a new epoch for each transaction (KIP-890)."""
@@ -223,13 +223,17 @@ async def _check(api: str, transactional_id: str, producer: TransactionKey, cont
         await coordinator.find_present(transactional_id, producer)
     except PenstockError as error:
         return transaction_code(api, error, epochs_rise=False)
-    _hear_addition(call_at(coordinator, producer, context.connection), context)
+    _note_add_request(call_at(coordinator, producer, context.connection), context)
     context.connection.transactional_id = transactional_id
     return ErrorCode.NONE
 
 
-def _hear_addition(call: CoordinatorCall, context: RequestContext) -> None:
-    """Note the connection of an Add request. One from before this term may be late, so it makes no producer known."""
+def _note_add_request(call: CoordinatorCall, context: RequestContext) -> None:
+    """Record the connection of an AddPartitionsToTxn or AddOffsetsToTxn, for the detection of late requests.
+
+    A request on a connection that is older than the coordinator's leadership may itself be late. So it does not make an
+    unknown producer known, unless the client may be one that does not retry.
+    """
     known = late_request_fence(context.services)
     if call.is_new or known.knows(call) or context.version < REPEATS_SINCE:
         known.hear(call)
@@ -284,10 +288,10 @@ _OF_TRANSACTIONS = frozenset(
         Reason.UNKNOWN_TRANSACTIONAL_ID,
     }
 )
-_THAT_END_PRODUCERS = {
+_CODES_WITHOUT_KIP_890 = {
     Reason.TRANSACTION_ENDING: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
-    Reason.TRANSACTION_OVER: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,  # a replaced coordinator has named it; ask again
-    Reason.TRANSACTION_ABORTED: ErrorCode.ILLEGAL_GENERATION,  # they abort and go on
+    Reason.TRANSACTION_OVER: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,  # a replaced coordinator gave the epoch; retry
+    Reason.TRANSACTION_ABORTED: ErrorCode.ILLEGAL_GENERATION,  # the producer aborts and continues
 }
 """Replacement codes for producers that keep their epoch, which would give up after the most accurate ones."""
 
@@ -377,8 +381,9 @@ def _check_in_turn(
 ) -> None:
     """Raise COORDINATOR_LOADING if the offsets may be older than others, or those of an aborted transaction (rule 45).
 
-    A producer commits only when its offsets are answered, so this node has seen it on a newer connection than any with
-    a stuck request. That does not hold after an abort, or if another node has coordinated the group meanwhile.
+    A producer commits only after its TxnOffsetCommit is answered. So if an earlier request is stuck in a connection,
+    this node has already seen the producer on a newer one. That does not hold after an abort, or if another node has
+    coordinated the group meanwhile.
     """
     named, coordinator = (
         TransactionKey(request.producer_id, request.producer_epoch),
@@ -397,8 +402,9 @@ def _check_in_turn(
 def _owner(partitions: Set[GroupPartition], core: ConsumerGroupCore) -> tuple[str, int]:
     """Return the member that may commit for all these partitions, and the generation, or nobody.
 
-    Clients from before KIP-447 do not name it, and are accepted as by Kafka: their transactional id must keep them from
-    committing what another member reads now. If the member is known, its end also ends the transaction (rule 42).
+    Clients from before KIP-447 send no member id, and are accepted as in Kafka: their transactional id must keep them
+    from committing what another member reads now. If the member is known, the end of its membership also ends the
+    transaction (rule 42).
     """
     generation = core.group.generation
     for member_id, member in core.group.members.items():
@@ -415,8 +421,8 @@ def _offsets_code(error: PenstockError, context: RequestContext) -> int:
 
 def _best_offsets_code(error: PenstockError, *, epochs_rise: bool) -> int:
     """Return the most accurate code. Producers only know the codes of classic members, whatever the member uses."""
-    if not epochs_rise and error.reason in _THAT_END_PRODUCERS:
-        return _THAT_END_PRODUCERS[error.reason]
+    if not epochs_rise and error.reason in _CODES_WITHOUT_KIP_890:
+        return _CODES_WITHOUT_KIP_890[error.reason]
     if error.reason in _OF_TRANSACTIONS:
         return transaction_code("TxnOffsetCommit", error, epochs_rise=epochs_rise)
     return expected("TxnOffsetCommit", error, member_code(error, is_classic=True))

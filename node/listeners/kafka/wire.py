@@ -2,7 +2,7 @@
 
 A reader takes the frame and a position, and returns the value and the next position. Nothing is allocated for a size
 or count that is larger than what is left of the frame; whatever does not fit raises KafkaDecodeError,
-struct.error or IndexError, which `MessageCodec.read` turns into the first. A writer appends to a `WriteBuffer`.
+struct.error or IndexError, which `MessageCodec.read` turns into KafkaDecodeError. A writer appends to a `WriteBuffer`.
 
 Objects cost more than their bytes, so a message may have only so many *items*: elements of arrays, tagged fields, and
 each ITEM_TEXT_BYTES of a long string. They are counted before they are made.
@@ -65,7 +65,7 @@ class MessageCodec(NamedTuple, Generic[Message]):
     writers: Mapping[int, Callable[[WriteBuffer, Message], None]]
 
     def read(self, version: int, frame: memoryview, position: int = 0) -> Message:
-        """Return the message at `position`. Bytes behind it are ignored, as Kafka does.
+        """Return the message at `position`. Trailing bytes are ignored, as Kafka does.
 
         Raises KafkaDecodeError.
         """

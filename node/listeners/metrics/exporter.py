@@ -1,4 +1,4 @@
-"""The port for metrics and health probes."""
+"""The node's HTTP port for Prometheus metrics and for the liveness and readiness probes."""
 
 import asyncio
 import logging
@@ -59,7 +59,7 @@ Source = Callable[[], Iterable[Metric]]
 
 
 class _MetricsSnapshot(Collector):
-    """Values that were taken already."""
+    """A collector that returns metrics which were collected earlier."""
 
     def __init__(self, metrics: Sequence[Metric]) -> None:
         self._metrics = metrics
@@ -71,7 +71,7 @@ class _MetricsSnapshot(Collector):
 class PrometheusExporter:
     """The page of metrics in Prometheus's format.
 
-    `sources` are called on the event loop, `slow` ones in a thread. `refresh` comes before both.
+    `sources` are called on the event loop, `slow` ones in a thread. `refresh` is awaited before both.
     """
 
     def __init__(
@@ -132,7 +132,7 @@ class HealthProbes:
         return HttpPage(200, b"live\n")
 
     async def ready(self, _: str) -> HttpPage:
-        """Say whether to send clients here."""
+        """Answer the readiness probe: 200 if clients can use the node now, and otherwise 503."""
         if self._is_serving():
             return HttpPage(200, b"ready\n")
         return HttpPage(503, b"not ready: the node starts, stops, is stalled, or has no contact with the controller\n")
@@ -225,7 +225,7 @@ class MetricsListener:
         self._measuring = asyncio.get_running_loop().create_task(self._lag.run())
 
     async def stop(self, grace_s: float) -> None:
-        """Close the port, after requests are answered or this time is over."""
+        """Close the port once its requests are answered, at the latest after `grace_s`."""
         await self._listener.stop(grace_s)
         self._exporter.close()
         if self._measuring is not None:

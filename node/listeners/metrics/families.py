@@ -322,7 +322,7 @@ def queue_metrics(figures: QueueFigures, cache_limit: int) -> Iterator[Metric]:
 
 
 def tier_metrics(monitor: TierHealthMonitor, cache: TierCache) -> Iterator[Metric]:
-    """Return what waits for a backup, and this node's requests to the backup location."""
+    """Return the metrics of tiered storage: the data that waits for a backup, and requests to the backup location."""
     text = "An estimate of what this node's replicas of tiered topics have, and their tiers lack"
     yield GaugeMetricFamily("penstock_tier_unsaved_bytes", text, sum(monitor.unsaved_bytes.values()))
     text = "The longest that new records of a tiered partition have waited for a backup"
@@ -457,8 +457,8 @@ def connection_metrics(ports: Mapping[str, int]) -> Iterator[Metric]:
 #
 # These metrics have the standard names of Prometheus's client libraries. Only on Linux.
 #
-# Reads nothing but the files of the process itself. A service of systemd may see no others, not even /proc/stat,
-# which `prometheus_client.ProcessCollector` cannot do without.
+# Only the process's own files in /proc are read. A systemd service may see no others, not even /proc/stat, which
+# `prometheus_client.ProcessCollector` needs.
 
 
 def process_metrics() -> Iterator[Metric]:

@@ -1,7 +1,7 @@
 """Counts partitions with problems, and their changes, from the metadata.
 
-Each partition is counted by one node, so that the sum over all nodes is the cluster's: by its leader, or by the
-controller if it has no leader.
+Each partition is counted by one node: its leader, or the controller if it has no leader. So the sum of a metric over
+all nodes is the cluster's total.
 """
 
 from collections import Counter
@@ -13,7 +13,7 @@ OFFLINE, UNDER_MIN_ISR = "OFFLINE_PARTITION", "UNDER_MIN_ISR"
 
 
 def problem_counts(image: MetadataImage, node_id: int, *, is_controller: bool) -> Counter[str]:
-    """Return how many partitions that this node counts have each problem, by the reasons of the cluster's health."""
+    """Return how many of the partitions that this node counts have each problem, such as UNDER_MIN_ISR."""
     found: Counter[str] = Counter()
     for topic in image.topics.values():
         for info in topic.partitions:

@@ -1,7 +1,7 @@
 """Counts the jobs of the queues that this node coordinates, while somebody reads the metrics.
 
-A round is spread over turns of the event loop, and covers a limited number of partitions. The queues with the oldest
-counts come first.
+A queue is Penstock's share group, and a job is one of its records. A round of counting is spread over turns of the
+event loop, and covers a limited number of partitions. The queues with the oldest counts come first.
 """
 
 import heapq

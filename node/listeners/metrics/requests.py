@@ -18,7 +18,8 @@ _SERVICES = "/penstock.v1."
 class GrpcRequestCounter(grpc.aio.ServerInterceptor):
     """The gRPC interceptor that counts calls and their errors.
 
-    It must stand behind the interceptor that maps errors, and before all others, so that it sees their errors.
+    It must come after the interceptor that maps errors to statuses, and before all others, so that it sees their
+    errors.
     """
 
     def __init__(self, counters: NodeCounters) -> None:

@@ -97,7 +97,7 @@ async def list_groups(request: ListGroupsRequest, context: RequestContext) -> Li
 
 
 def _listed(group: ConsumerGroupMetadata, context: RequestContext) -> tuple[ListedGroup, set[str]]:
-    """Return a group's entry, and the names that its state has in filters."""
+    """Return a group's entry, and the names by which a request's state filter matches the group's state."""
     core = _client_assigned_core(group.group_id, context)
     if core is not None and not group.members:
         return ListedGroup(group.group_id, core.protocol_type, core.phase.value, "classic"), {core.phase.value.lower()}

@@ -1,6 +1,7 @@
 """The classic protocol of consumer groups: JoinGroup, SyncGroup, Heartbeat, LeaveGroup.
 
-The server assigns the partitions: no member leads, and none waits for the others (see reconciliation.py).
+For consumers with a known assignor, the server assigns the partitions: no member is the group leader, and none waits
+for the others (see reconciliation.py). Other groups assign by themselves (see client_assigned.py).
 """
 
 import uuid
@@ -138,14 +139,14 @@ def _before_admission(
 ) -> JoinGroupResponse | None:
     """Return the answer to a process that may not join yet, or None.
 
-    A new member is told its id first, so that a lost answer leaves no member behind (KIP-394). A static one needs that
-    only if it has dropped its id and still names partitions.
+    A new member is told its id first, so that a lost answer leaves no member behind (KIP-394). A static member needs
+    that step only if it has dropped its id and still claims partitions.
 
     No process is admitted while it claims partitions: other members may have consumed further, or own them now. If it
-    got UNKNOWN_MEMBER_ID, it would repeat the claim for ever. Java's client and librdkafka drop them when they are told
-    a new id. A client that still claims them (franz-go, kafka-python) gets a rebalance of its own, outside the group,
-    that assigns it nothing (KIP-429). It joins again when it has revoked them, or after its next heartbeat. Its commits
-    are refused meanwhile.
+    got UNKNOWN_MEMBER_ID, it would repeat the claim for ever. Java's client and librdkafka drop the partitions when
+    they are told a new id. A client that still claims them (franz-go, kafka-python) gets a rebalance of its own,
+    outside the group, that assigns it nothing (KIP-429). It joins again when it has revoked them, or after its next
+    heartbeat. Its commits are refused meanwhile.
     """
     state, protocol = context.connection.state, _consumer_protocol(request)
     if is_member and state.pop(_GIVEN) != request.member_id:
@@ -229,7 +230,7 @@ async def _generation(members: KafkaGroupMembers, joining: MemberJoinRequest, co
     while hold_ms := member.classic.hold_ms(view := members.view(member), members.now_ms()):
         await member.changed(hold_ms / 1000)
     members.check_present(member.member_id, context.connection)
-    members.heard(member.member_id, context.connection)  # it could send no heartbeat meanwhile
+    members.heard(member.member_id, context.connection)  # the member could not heartbeat while it waited
     return member.classic.on_joined(view, joining.reads, joining.number)
 
 
@@ -282,7 +283,7 @@ def _synced(request: SyncGroupRequest, told: Partitions) -> SyncGroupResponse:
 
 
 async def heartbeat(request: HeartbeatRequest, context: RequestContext) -> HeartbeatResponse:
-    """Keep a member's session alive. Only its partitions decide whether it must rejoin.
+    """Keep a member's session alive. It must rejoin only if its own partitions have changed.
 
     While the group is loading, the response is a success, as from a Kafka broker: some clients stop on that error.
     """

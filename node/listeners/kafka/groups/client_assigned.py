@@ -66,7 +66,7 @@ async def join(request: JoinGroupRequest, context: RequestContext, *, is_member:
 
 
 async def _join(request: ClassicJoinRequest, group_id: str, context: RequestContext) -> Answer:
-    """Let a member join. A process waits for a connected one that has its instance_id, as in other groups."""
+    """Let a member join. As in other groups, it waits while a connected member has the same instance_id."""
     deadline = loop_s() + INSTANCE_WAIT_S
     while True:
         coordinator = coordinator_at(context, group_id)
@@ -159,7 +159,7 @@ def leave(group_id: str, member_id: str, instance_id: str, context: RequestConte
 
 
 def read_topics(group_id: str, context: RequestContext) -> set[str] | None:
-    """Return the topics to which a client-assigned group's members subscribe, or None unless all of them say."""
+    """Return the topics to which a client-assigned group's members subscribe, or None if that is not known."""
     core = coordinator_at(context, group_id).client_assigned.find(group_id)
     if core is None or core.protocol_type != CONSUMER:
         return None

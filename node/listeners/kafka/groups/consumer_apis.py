@@ -1,4 +1,7 @@
-"""The newer protocol of consumer groups (KIP-848): ConsumerGroupHeartbeat."""
+"""Handles ConsumerGroupHeartbeat, the one request of the newer consumer group protocol (KIP-848).
+
+This module translates the messages. reconciliation.py decides which partitions a member is told.
+"""
 
 import uuid
 from dataclasses import replace

@@ -130,7 +130,7 @@ def new_member_id(client_id: str, unique: str) -> str:
 
 
 def is_given(member_id: str) -> bool:
-    """Return whether this is an id that JoinGroup gives. Members of the newer protocol have a bare UUID."""
+    """Return whether JoinGroup generated this member id. Members of the newer protocol have a bare UUID."""
     return _GIVEN_END.search(member_id) is not None
 
 
@@ -174,7 +174,7 @@ def kafka_subscription(
     if len(wanted) > MAX_SUBSCRIBED_TOPICS:
         text = f"the subscription names {len(wanted)} topics, the limit is {MAX_SUBSCRIBED_TOPICS}: use a pattern"
         raise PenstockError(Reason.INVALID_SUBSCRIPTION, text)
-    if present is not None and _says(present, wanted, regex):
+    if present is not None and _is_equivalent(present, wanted, regex):
         return present
     known = {name for name in wanted if name in catalog.ids}
     pattern = _pattern(regex, wanted - known)
@@ -186,7 +186,7 @@ def kafka_subscription(
     return MemberSubscription(tuple(sorted(known)), pattern)
 
 
-def _says(present: MemberSubscription, wanted: set[str], regex: str) -> bool:
+def _is_equivalent(present: MemberSubscription, wanted: set[str], regex: str) -> bool:
     missing = wanted.difference(present.topics)
     return wanted.issuperset(present.topics) and present.pattern == _pattern(regex, missing)
 
@@ -198,7 +198,7 @@ def _pattern(regex: str, missing: Iterable[str]) -> str:
     return "|".join([f"(?:{regex})", *names] if regex else names)
 
 
-# ---- partitions: older messages have them by topic name, groups by topic id
+# ---- partitions: older messages name the topic, while the coordinator uses its id
 
 
 def partitions_of(indexes: Mapping[str, Iterable[int]], image: MetadataImage) -> frozenset[GroupPartition]:
@@ -208,7 +208,7 @@ def partitions_of(indexes: Mapping[str, Iterable[int]], image: MetadataImage) ->
 
 
 def indexes_by_topic(partitions: Iterable[GroupPartition]) -> dict[bytes, list[int]]:
-    """Return the indexes of each topic, both in order."""
+    """Return the partition indexes by topic id. Topics and indexes are sorted."""
     found: dict[bytes, list[int]] = {}
     for topic_id, index in sorted(partitions):
         found.setdefault(topic_id, []).append(index)

@@ -1,4 +1,4 @@
-"""FindCoordinator: where groups and transactional ids are coordinated."""
+"""Handles FindCoordinator: tells a client which node coordinates a group or a transactional id."""
 
 from penstock.node.guard.access.call_rules import GROUP as RESOURCE_GROUP
 from penstock.node.guard.access.call_rules import TRANSACTIONAL_ID

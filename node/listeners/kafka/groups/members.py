@@ -1,8 +1,11 @@
-"""Tracks Kafka's group members between their requests. To the group's coordinator, each looks like one more stream.
+"""Tracks the members of consumer groups that use Kafka's protocols, between their requests.
+
+The group coordinator knows each member by a stream, which a gRPC member keeps open. Kafka's members send separate
+requests instead, so a `KafkaGroupMember` stands in for that stream.
 
 Loop thread only. A static member is replaced by its successor at once if its connection is closed, or if the successor
 uses the same one: then it is the same client, which has subscribed anew. Otherwise it stays a member until it leaves or
-is silent.
+its session times out.
 """
 
 import asyncio
@@ -38,7 +41,7 @@ from penstock.protocol.reasons import Reason
 from penstock.raft.metadata.image import ConsumerGroupMetadata, GroupMemberInfo, GroupPartition
 
 ADMISSION_S = 10.0
-"""How long a member waits until the group shows it."""
+"""How long a join or a change of subscription waits until it appears in the group's metadata."""
 INSTANCE_WAIT_S = 20.0
 """How long a static member waits for its connected predecessor, before its client has to ask again. Clients wait 30 s
 for an answer."""
@@ -113,7 +116,7 @@ _MEMBERS = StateKey[set[KafkaGroupMember]]()
 
 
 def _members_of(connection: ConnectionState) -> set[KafkaGroupMember]:
-    """Return the members that use a connection. When it is closed, they learn that."""
+    """Return the members that use a connection. Their `connection_id` becomes 0 when it closes."""
     members = connection.state.get(_MEMBERS)
     if members is None:
         members = connection.state[_MEMBERS] = set()
@@ -129,7 +132,7 @@ def _disconnect(members: set[KafkaGroupMember]) -> None:
 class KafkaGroupMembers:
     """The members of one group that speak Kafka's protocols.
 
-    `shell`: the members' shell at the group's coordinator.
+    `shell` is the coordinator's membership manager, which does the IO for the group's state machine (`core`).
     """
 
     def __init__(self, shell: GroupMembershipManager, group_id: str) -> None:
@@ -151,7 +154,7 @@ class KafkaGroupMembers:
         return self._shell.now_ms()
 
     async def join(self, joining: MemberJoinRequest, connection: ConnectionState) -> KafkaGroupMember:
-        """Let a member join, or join again. Returns when the group has it with its subscription.
+        """Let a member join, or join again. Returns once the group's metadata has the member and its subscription.
 
         Raises UNKNOWN_MEMBER, INSTANCE_FENCED, INSTANCE_IN_USE, GROUP_FULL, and the errors that end a stream.
         """
@@ -181,7 +184,7 @@ class KafkaGroupMembers:
         return frozenset(self.core.group.members[member_id].owned)
 
     async def subscribe(self, member: KafkaGroupMember, wanted: GroupMemberInfo) -> None:
-        """Change a member's subscription. Returns when the group shows it."""
+        """Change a member's subscription. Returns once the group's metadata has it."""
         request = MembershipRequest(wanted, generation=0)
 
         def change(core: ConsumerGroupCore, now_ms: int) -> Outputs:
@@ -203,7 +206,7 @@ class KafkaGroupMembers:
 
     async def _begin(self, joining: MemberJoinRequest, connection: ConnectionState) -> KafkaGroupMember:
         deadline = loop_s() + INSTANCE_WAIT_S
-        self._end_former_selves(joining, connection)
+        self._finish_pending_removals(joining, connection)
         while True:
             try:
                 return self._try_to_join(joining, connection)
@@ -214,7 +217,7 @@ class KafkaGroupMembers:
                     continue
             await self._shell.wait_for_change(RETRY_S)
 
-    def _end_former_selves(self, joining: MemberJoinRequest, connection: ConnectionState) -> None:
+    def _finish_pending_removals(self, joining: MemberJoinRequest, connection: ConnectionState) -> None:
         """Finish the removal of a process's former members when it joins anew, without waiting for their sessions."""
         wanted = joining.member
         holder = self.holder(wanted.instance_id) if wanted.instance_id else ""
@@ -234,7 +237,7 @@ class KafkaGroupMembers:
         return member
 
     def _make_room(self, member_id: str, connection: ConnectionState) -> bool:
-        """Return whether the present holder of an instance_id has left: its connection is closed, or used anew."""
+        """Make the holder of an instance_id leave if its connection is closed or is this one. Return whether it did."""
         holder = self._known(member_id)
         if holder is None or holder.connection_id not in {0, connection.id}:
             return False
@@ -266,7 +269,7 @@ class KafkaGroupMembers:
         return member
 
     def view(self, member: KafkaGroupMember) -> MemberAssignmentView:
-        """Return what a member has now. Raises the error with which its membership ended."""
+        """Return the member's current assignment. Raises the error with which its membership ended."""
         member.check_open()
         view = view_of(self.core, member.member_id, self._shell.now_ms())
         if view is None:
@@ -290,7 +293,7 @@ class KafkaGroupMembers:
         self._leave(member_id, reason, returning=returning)
 
     async def until_gone(self, member_ids: Collection[str]) -> None:
-        """Return when the group is without these members, or after a moment: they have left in any case.
+        """Wait until these members, which have left, are removed from the group's metadata, but at most GONE_S.
 
         So a client that is told that they have left can delete the group, or change its offsets.
         """
@@ -315,7 +318,7 @@ class KafkaGroupMembers:
         return member is None or member.speaks_classic
 
     def held_back(self, member_id: str) -> frozenset[GroupPartition]:
-        """Return the partitions whose commits by this member would mean a deleted topic of the same name.
+        """Return the partitions for which this member's commits would really refer to a deleted topic of that name.
 
         The partitions of other members count too: Java's consumer repeats a commit that is refused as stale until its
         rebalance timeout, and gives nothing up meanwhile.
@@ -343,7 +346,7 @@ class KafkaGroupMembers:
     def _act(
         self, member_id: str, connection: ConnectionState, action: Callable[[ConsumerGroupCore, int, int], Outputs]
     ) -> KafkaGroupMember:
-        """Let a member act on its stream, which is a new one unless the group knows one."""
+        """Run `action` on the group with the member's stream number. A stream is opened if the member has none."""
         known = self._known(member_id)
         member = known or self._shell.streams.open(
             lambda number: KafkaGroupMember(number, self._group_id, member_id, self._close)
@@ -361,7 +364,10 @@ class KafkaGroupMembers:
         asyncio.get_running_loop().call_soon(self._forget, member)  # not while the core's outputs are performed
 
     def _forget(self, member: KafkaGroupMember) -> None:
-        """Keep a member until its removal is done, which ends its stream again: a successor asks for its connection."""
+        """Drop a member whose stream has ended, unless its removal from the group is still in progress.
+
+        Until then, a successor needs to know the member's connection. The finished removal ends the stream again.
+        """
         with contextlib.suppress(PenstockError):  # this node does not serve the group
             if self._known(member.member_id) is member and self._is_being_removed(member.member_id):
                 return
@@ -369,7 +375,7 @@ class KafkaGroupMembers:
         self._shell.close_stream(member)
 
 
-# ---- the group of a request that only its coordinator answers
+# ---- lookups for requests that only the group's coordinator may answer
 
 FIND_TIMEOUT_S = 10.0
 """How long a call waits for the creation of __offsets."""
@@ -404,9 +410,10 @@ def check_instance(
 ) -> None:
     """Raise INSTANCE_FENCED if another process has replaced a static member, and the errors of `coordinator_at`.
 
-    `generation` is the one that the member sent. Without one it may have joined a moment ago, while the coordinator
-    moved. Then the group does not know it yet. Without a member id, it has given up its membership and is about to join
-    again: librdkafka does so when it has not reached the coordinator for its session timeout, and heartbeats meanwhile.
+    `generation` is the one that the member sent. A member without a generation is not checked: it may have just joined
+    while the coordinator moved, so that the group does not know it yet. Nor is one without a member id, which has given
+    up its membership and is about to join again: librdkafka does so when it has not reached the coordinator for its
+    session timeout, and heartbeats meanwhile.
     """
     if not instance_id or not member_id or generation <= 0:
         return
@@ -416,7 +423,7 @@ def check_instance(
 
 
 def generation_at(context: RequestContext, group_id: str, member_id: str, number: int) -> int:
-    """Return the generation that a member of any protocol names with its commits.
+    """Convert the generation id or member epoch of a commit, `number`, to the coordinator's generation.
 
     Raises UNKNOWN_MEMBER for a generation without a member id: librdkafka commits so after it was refused (rule 20).
     """

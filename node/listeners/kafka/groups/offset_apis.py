@@ -1,4 +1,4 @@
-"""The committed offsets of groups: OffsetCommit, OffsetDelete and OffsetFetch. gRPC clients use the same ones."""
+"""The committed offsets of groups: OffsetCommit, OffsetDelete and OffsetFetch. gRPC clients share these offsets."""
 
 from collections.abc import Iterable, Mapping, Sequence, Set
 
@@ -82,7 +82,7 @@ async def offset_commit(request: OffsetCommitRequest, context: RequestContext) -
         for partition in topic.partitions:
             codes.append(denied or _refusal(info, partition, by_id=by_id))
             if info is not None and GroupPartition(info.topic_id, partition.partition_index) in held_back:
-                codes[-1] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION  # it means the deleted topic of this name
+                codes[-1] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION  # the commit is for a deleted topic of this name
             if info is not None and codes[-1] == ErrorCode.NONE:
                 commits.append(_commit_of(info, partition))
     answers = iter(await _commit(request, commits, context) if commits else ())
@@ -95,7 +95,7 @@ async def offset_commit(request: OffsetCommitRequest, context: RequestContext) -
 
 
 def _held_back(request: OffsetCommitRequest, context: RequestContext) -> frozenset[GroupPartition]:
-    """Return the partitions that the member owns but has not been told about yet."""
+    """Return the partitions for which the member's commit would really refer to a deleted topic of that name."""
     try:
         return members_at(context, request.group_id).held_back(request.member_id)
     except PenstockError:  # the commit will report it
@@ -142,7 +142,8 @@ async def _commit(
             offsets=commits,
         )
         coordinator = coordinator_at(context, request.group_id)
-        # Without a member id, an administrator sets the offsets. From a member, such an offset is for a deleted topic.
+        # Without a member id, an administrator sets the offsets. They may be beyond the log end. If a member commits an
+        # offset beyond the end, it is for a deleted topic.
         is_by_hand = not request.member_id
         answer = await coordinator.commit_outside_stream(commit, may_be_beyond_end=is_by_hand, may_delete=True)
     except PenstockError as error:
@@ -169,7 +170,7 @@ def _check_in_turn(request: OffsetCommitRequest, commits: Sequence[pb.OffsetComm
             for partition, stored in coordinator.offsets(request.group_id, offsets.keys()).items()
         )
         if is_overtaken and (goes_back or members_at(context, request.group_id).core.is_in_flight(offsets)):
-            raise may_be_late()  # also the second time: a client has several commits in flight, even equal ones
+            raise may_be_late()  # even if refused before: a client can have several equal commits in flight
         if goes_back:
             known.check(call)
     known.hear(call)
@@ -281,7 +282,7 @@ def _groups_once(groups: Iterable[OffsetFetchRequestGroup]) -> list[OffsetFetchR
 
 
 def _topics_once(topics: Iterable[OffsetFetchRequestTopics]) -> list[OffsetFetchRequestTopics]:
-    """Name each topic and partition once, because the answer for a partition can be a thousand times as large."""
+    """Remove repeated topics and partitions: a partition's answer can be a thousand times as large as its index."""
     indexes: dict[tuple[str, bytes], dict[int, None]] = {}
     for topic in topics:
         indexes.setdefault((topic.name, topic.topic_id), {}).update(dict.fromkeys(topic.partition_indexes))
@@ -351,7 +352,8 @@ async def _settled(
     """Wait until no commit in flight can change the offsets.
 
     If the log is slow, the coordinator cannot show in time that it still leads. As long as no other one is known, the
-    client must ask it again: after NOT_COORDINATOR, librdkafka hands its program an error, and many end.
+    client must ask it again: after NOT_COORDINATOR, librdkafka reports an error to the application, and many
+    applications then exit.
     """
     try:
         await coordinator.settled(group_id, partitions, SETTLED_S)

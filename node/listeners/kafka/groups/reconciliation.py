@@ -1,7 +1,8 @@
-"""Reconciles a member of either of Kafka's protocols with the partitions that its group has for it. Pure.
+"""Brings a Kafka consumer to its assigned partitions, in the classic group protocol and in that of KIP-848. Pure.
 
-The group's core assigns. This module knows what a member has been told and what it may still read, and decides when a
-revoked partition is released (rule 46). None of it is stored. Its shell is members.py.
+The coordinator's state machine, ConsumerGroupCore, computes each member's target assignment, and *grants* it the
+partitions. This module knows what a member has been told and what it may still read, and decides when a revoked
+partition is released (rule 46). None of it is stored. members.py does the IO.
 """
 
 from collections.abc import Collection, Container, Mapping, Sequence
@@ -51,7 +52,7 @@ class MemberAssignmentView(NamedTuple):
 
 
 def view_of(core: ConsumerGroupCore, member_id: str, now_ms: int) -> MemberAssignmentView | None:
-    """Return what a member has, or None if it is not in the group or is being removed."""
+    """Return a member's current assignment, or None if it is not in the group or is being removed."""
     assigned = core.assignment(member_id, now_ms)
     if assigned is None:
         return None
@@ -64,12 +65,12 @@ def view_of(core: ConsumerGroupCore, member_id: str, now_ms: int) -> MemberAssig
 
 
 def generation_of(number: int) -> int:
-    """Return the generation that a Kafka member names; 0: none."""
+    """Convert a Kafka member's generation id or member epoch to the group's generation. 0 means that it has none."""
     return max(0, number) // 2
 
 
 def was_told(number: int, view: MemberAssignmentView) -> bool:
-    """Return whether a member that names this number certainly knows what it has now."""
+    """Return whether a member that sends this generation id or epoch certainly knows its current assignment."""
     told_whole = number > 0 and number % 2 == 1
     latest = max(view.partitions.values(), default=0)
     return told_whole and view.is_whole and latest <= generation_of(number)
@@ -93,10 +94,11 @@ def was_told(number: int, view: MemberAssignmentView) -> bool:
 #   be a partition of which it never heard: granted and revoked between two heartbeats.
 # - A revoked partition is released only by a JoinGroup that does not name it any more.
 # - What SyncGroup tells is what JoinGroup has promised, if that was the member's whole target.
-# - A member that reads a partition of a deleted topic is told the one with the same name only when it has given that
-#   up. It cannot tell them apart, and would go on at its old offset. A coordinator that has told it nothing yet goes
-#   by the number that the member came with: it cannot be reading what was granted later. Until then the member gets a
-#   number from before that grant (see above), and nothing else that was granted since.
+# - A member that reads a partition of a deleted topic gets the new topic's partition of the same name only after it has
+#   given up the old one. It cannot tell them apart, and would go on at its old offset. A coordinator that has told it
+#   nothing yet relies on the first number that the member sent: the member cannot be reading a partition that was
+#   granted later. While it reads the old partition, the member gets a number from before the new one's grant (see
+#   above), and nothing else that was granted since.
 #
 # States: JoinGroup is answered (promised) -> SyncGroup is answered (told) -> Heartbeat until the partitions differ.
 
@@ -121,9 +123,9 @@ class ClassicMember:
         """The number in the latest answer to a JoinGroup."""
         self._promised: MemberAssignmentView | None = None
         self._told: Mapping[GroupPartition, int] | None = None
-        self._heard_of: frozenset[GroupPartition] | None = None
-        """The member's partitions that this coordinator has ever told it. None if it has told it nothing yet."""
-        self._came_with = 0
+        self._ever_told: frozenset[GroupPartition] | None = None
+        """The member's partitions that this coordinator has ever sent to it, or None before its first SyncGroup."""
+        self._former_number = 0
         """The number that the member got from a former coordinator. Not positive if unknown."""
         self.held_back: frozenset[GroupPartition] = frozenset()
         """The member's partitions that it mistakes for those of a deleted topic, and all that were granted later."""
@@ -154,16 +156,16 @@ class ClassicMember:
         return self._number
 
     def _note(self, number: int) -> None:
-        if self._promised is None and self._came_with <= 0:
-            self._came_with = number
+        if self._promised is None and self._former_number <= 0:
+            self._former_number = number
 
     def _untold(self, view: MemberAssignmentView) -> dict[GroupPartition, int]:
         """Return the member's partitions that it was never told about, revoked ones too, with their grants."""
-        if self._heard_of is None and self._came_with <= 0:
+        if self._ever_told is None and self._former_number <= 0:
             return {}
-        heard_of, latest = self._heard_of or frozenset(), generation_of(self._came_with)
+        ever_told, latest = self._ever_told or frozenset(), generation_of(self._former_number)
         owned = {**view.partitions, **view.revoked_grants}
-        return {one: granted for one, granted in owned.items() if granted > latest and one not in heard_of}
+        return {one: granted for one, granted in owned.items() if granted > latest and one not in ever_told}
 
     def on_sync(self, number: int, view: MemberAssignmentView) -> Mapping[GroupPartition, int] | None:
         """Return the partitions to send to the member, or None if it must join again."""
@@ -174,7 +176,7 @@ class ClassicMember:
             return None
         told = {one: granted for one, granted in view.partitions.items() if one not in self.held_back}
         self._told = told
-        self._heard_of = frozenset(told) | ((self._heard_of or frozenset()) & (view.revoked | view.partitions.keys()))
+        self._ever_told = frozenset(told) | ((self._ever_told or frozenset()) & (view.revoked | view.partitions.keys()))
         return told
 
     def is_settled(self, number: int, view: MemberAssignmentView) -> bool:
@@ -188,8 +190,8 @@ class ClassicMember:
 # ---- the consumer protocol (KIP-848): ConsumerGroupHeartbeat
 #
 # A member works on one assignment at a time, for as long as its application's callbacks take, and then *names* its
-# partitions in one heartbeat. The others name nothing. After an error it sends a *full* request, which names what it
-# finished last. It is silent about an assignment that equals what it has.
+# partitions in one heartbeat. Its other heartbeats name no partitions. After an error it sends a *full* request, which
+# names what it finished last. It does not acknowledge an assignment that equals its current one.
 #
 # The coordinator keeps three sets: what the member has `named`, what it was `told`, and all that it `may_read` now or
 # soon. `pending` is `may_read - named`; `wanted` is what the group has for it. The first row that applies counts:
@@ -283,7 +285,7 @@ class ConsumerMember:
     """Partitions granted after the epoch that the member keeps. A commit may mean a deleted topic of that name."""
 
     def is_unknown(self, beat: MemberHeartbeat) -> bool:
-        """Return whether requests or answers may have been lost since the member last said everything.
+        """Return whether requests or answers may have been lost since the member's last full request.
 
         A member that has acknowledged all that it was told has missed nothing. So it is not asked for a full request,
         at which franz-go 1.20 would start over.
@@ -343,7 +345,7 @@ class ConsumerMember:
             self.waited = 0
         if has_got_answer and (named != former or not beat.is_full):
             return named | self.told
-        deleted = may_read - owned if named & self.held_back else former - owned  # those that it is done with
+        deleted = may_read - owned if named & self.held_back else former - owned  # those that it no longer reads
         return named | self.told | (may_read - deleted)
 
     def _assignment(self, pending: Partitions, wanted: Partitions, owned: Partitions) -> Partitions:
@@ -363,7 +365,7 @@ class ConsumerMember:
 
 # ---- joining, and joining again
 #
-# `begin_join` passes a request to the group's core. Until `is_admitted`, the group does not show it yet.
+# `begin_join` passes a request to the group's core. The join has taken effect once `is_admitted` is true.
 
 
 class MemberJoinRequest(NamedTuple):
@@ -400,7 +402,7 @@ def begin_join(core: ConsumerGroupCore, stream: int, joining: MemberJoinRequest,
 
 
 def _check_not_removed(core: ConsumerGroupCore, joining: MemberJoinRequest, now_ms: int) -> None:
-    """A member that still reads partitions must learn that it has lost them, and a replaced one must not come back."""
+    """Raise if a removed member still reads partitions, so that it learns of their loss, or if it was replaced."""
     try:
         core.on_heartbeat(joining.member.member_id, 0, now_ms)
     except PenstockError as error:
@@ -409,7 +411,7 @@ def _check_not_removed(core: ConsumerGroupCore, joining: MemberJoinRequest, now_
 
 
 def attach(core: ConsumerGroupCore, stream: int, member_id: str, now_ms: int) -> Outputs:
-    """Make this the stream of a member, which a new coordinator does not know yet.
+    """Register `stream` for an existing member. A new coordinator does not know the members' streams yet.
 
     Raises UNKNOWN_MEMBER or INSTANCE_FENCED if there is no such member, or if it is connected in another way.
     """

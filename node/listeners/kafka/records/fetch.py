@@ -1,4 +1,4 @@
-"""Fetch: committed batches for Kafka's consumers, as they are stored.
+"""Handles Fetch: sends committed batches to Kafka's consumers, in the form in which they are stored.
 
 A request waits until there is enough data, its wait time is over, or another request comes behind it on the connection.
 Batches that gRPC producers wrote are converted once (`batch_formats`). Batches of aborted transactions are filtered out
@@ -135,7 +135,7 @@ class _DelayedFetch:
                 end()
 
     def count(self) -> None:
-        """Count what was found as sent."""
+        """Add the records that were found to the traffic metrics and the client's quota."""
         for traffic, records, size in self._sent.values():
             traffic.sent_records += records
             traffic.sent_bytes += size
@@ -148,7 +148,7 @@ class _DelayedFetch:
         return bool(self._bytes) and self._responses.used > SHORT_RESPONSE_BYTES
 
     def release(self) -> None:
-        """Stop counting what was found, once the connection has sent the response or counts it."""
+        """Release the records' memory reservation after this task. By then the connection has sent or counts them."""
         task = asyncio.current_task()
         if task is not None and self in self._responses.held:
             task.add_done_callback(lambda _: self._responses.hold(self, 0))
@@ -172,7 +172,7 @@ class _DelayedFetch:
         return find(topic.topic_id, key.partition)
 
     def _nearer(self, leading: Partition, request: PartitionReadRequest) -> int | None:
-        """Return the follower in the consumer's rack to which this leader sends it, if any (rules 90, 91)."""
+        """Return the follower in the consumer's rack to which this leader redirects it, if any (rules 90, 91)."""
         if self._locality != OTHER_RACK or not self._services.config.kafka_read_from_followers:
             return None
         followers = followers_in(self._request.rack_id, self._context.advertised, leading, request.offset)
@@ -303,7 +303,7 @@ def _first_size(batches: list[LogBatch]) -> int:
 
 
 async def handle(request: FetchRequest, context: RequestContext) -> FetchResponse:
-    """Read for a client, in its session if it has one."""
+    """Answer a Fetch request, and open, update or close its fetch session."""
     by_id, state = context.version >= IDS_SINCE, context.connection.state
     changed = asked(request, by_id=by_id)
     session, limits = state.get(_SESSION), context.connection.limits

@@ -12,7 +12,7 @@ SHORTEST_PAUSE_S, LONGEST_PAUSE_S = 2.0, 60.0
 PAUSE_PER_LOST_S = 10
 """Within those bounds, the consumer stays at least this many times as long as it was away."""
 LONGEST_PAUSE_AFTER_STALL_S = 3600.0
-"""The upper bound on that stay if records were waiting. Some clients try an unreachable follower for five minutes."""
+"""The upper bound on that time if records were waiting. Some clients try an unreachable follower for five minutes."""
 MAX_REDIRECTS = 50_000
 """How many redirects a node remembers. It forgets the oldest first."""
 

@@ -49,8 +49,8 @@ class FetchSession:
     def problem(self, request: FetchRequest, *, by_id: bool = False) -> ErrorCode | None:
         """Return why a request does not continue this session.
 
-        Java's client changes between ids and names within a session while it knows no id of a topic. It begins a new
-        one after any refusal. Kafka has a code of its own for this, which older clients do not know.
+        Java's client switches from topic ids to names within a session while it lacks a topic's id. It begins a new
+        session after any refusal. Kafka has a code of its own for this, which older clients do not know.
         """
         if request.session_id != self.session_id or by_id != self._by_id:
             return ErrorCode.FETCH_SESSION_ID_NOT_FOUND

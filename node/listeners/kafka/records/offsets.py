@@ -1,4 +1,4 @@
-"""Lookups of offsets: ListOffsets, and the end of a leader epoch (KIP-320)."""
+"""Handles Kafka's offset lookups: ListOffsets, and OffsetForLeaderEpoch (KIP-320)."""
 
 import itertools
 
@@ -68,7 +68,7 @@ async def _find(
             return ListOffsetsPartitionResponse(index)
         return _answer(index, services.locator.leader_of(topic.topic_id, index), found)
     if asked.timestamp in TIERED:
-        services.locator.leader_of(topic.topic_id, index).earliest(epoch)  # is it the leader, in this epoch?
+        services.locator.leader_of(topic.topic_id, index).earliest(epoch)  # raises unless it leads in this epoch
         return ListOffsetsPartitionResponse(index)
     if asked.timestamp == LATEST:
         query.latest.SetInParent()
@@ -90,7 +90,10 @@ async def _find(
 
 
 def _answer(index: int, partition: Partition, found: TimestampAndOffset) -> ListOffsetsPartitionResponse:
-    """Build one partition's result. Clients may commit its epoch, but the leader's own epoch may have no records."""
+    """Build one partition's result.
+
+    Clients may commit its epoch. So that is taken from a record if possible: the leader's own epoch may have none.
+    """
     time_ms = NOTHING if found.timestamp_ms is None else found.timestamp_ms
     epoch = partition.epoch_for_position(found.offset, found.leader_epoch)
     return ListOffsetsPartitionResponse(index, ErrorCode.NONE, time_ms, found.offset, epoch)
@@ -99,7 +102,7 @@ def _answer(index: int, partition: Partition, found: TimestampAndOffset) -> List
 async def largest_time(partition: Partition, leader_epoch: int | None, isolation: int) -> TimestampAndOffset | None:
     """Return the first record with the largest timestamp of a partition. None: it has no records.
 
-    The headers of batches tell the time. Only if a client has sent a wrong one does it take more than one search.
+    The batch headers give the largest timestamp. More than one search is needed only if a client sent a wrong header.
     """
     found, largest, asked = None, -1, await partition.latest_time(leader_epoch, isolation)
     if asked is None:
@@ -116,7 +119,7 @@ async def largest_time(partition: Partition, leader_epoch: int | None, isolation
 
 
 async def epoch_ends(request: OffsetForLeaderEpochRequest, context: RequestContext) -> OffsetForLeaderEpochResponse:
-    """Return where the leader epochs end that the client has read last, so that it notices a log that was cut."""
+    """Return where the leader epochs end that the client has read last, so that it can detect log truncation."""
     topics = []
     for topic in request.topics:
         results = []
@@ -135,7 +138,7 @@ def _epoch_end(name: str, asked: OffsetForLeaderPartition, context: RequestConte
     partition = locator.leader_of(topic_of(context, name).topic_id, asked.partition)
     if asked.current_leader_epoch > partition.leader_epoch:
         return EpochEndOffset(ErrorCode.UNKNOWN_LEADER_EPOCH, asked.partition)
-    partition.earliest(asked.current_leader_epoch if asked.current_leader_epoch >= 0 else None)  # is it current?
+    partition.earliest(asked.current_leader_epoch if asked.current_leader_epoch >= 0 else None)  # checks the epoch
     found = partition.shell.leading().log.epochs.end_for_consumer(asked.leader_epoch)
     if found is None:
         return EpochEndOffset(ErrorCode.NONE, asked.partition)

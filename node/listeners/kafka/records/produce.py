@@ -84,10 +84,10 @@ class _ProducedPartitionBatch(NamedTuple):
 
 
 def _check_request(acks: int, image: MetadataImage) -> None:
-    """Refuse what no topic would take."""
+    """Raise the errors that apply to the whole request, whatever its topics are."""
     if acks not in ACKS:
         raise PenstockError(Reason.INVALID_ARGUMENT, f"acks is {acks}, not one of 0, 1, -1")
-    if not takes_kafka_batches(image):  # the client reads the metadata anew, which raises the level
+    if not takes_kafka_batches(image):  # the client then sends Metadata, which raises the feature level
         raise PenstockError(Reason.LEADER_NOT_AVAILABLE, "the cluster does not take batches of Kafka's clients yet")
 
 
@@ -129,7 +129,7 @@ class _DelayedProduce:
                         break
                     self._append(batch, leading, header, payload)
                 except PenstockError as error:
-                    self._turn_away(batch, error)
+                    self._refuse_batch(batch, error)
         self._left -= 1
         if not self._left:
             self._finish()
@@ -147,7 +147,7 @@ class _DelayedProduce:
         try:
             return admit_kafka(batch.records, batch.topic, self._now_ms, self._locator.schemas, UNPACKED_IN_LOOP_BYTES)
         except PenstockError as error:
-            if error.reason is Reason.INVALID_BATCH:  # it may only be larger than that
+            if error.reason is Reason.INVALID_BATCH:  # it may merely exceed UNPACKED_IN_LOOP_BYTES
                 return None
             raise
         finally:
@@ -187,13 +187,13 @@ class _DelayedProduce:
             return error.with_traceback(None)  # avoids a reference cycle with the frames that hold the error
 
     async def _append_each(self, batches: list[_ProducedPartitionBatch]) -> None:
-        """Check each batch in a thread."""
+        """Append the batches one by one, waiting for a thread or a coordinator where necessary."""
         try:
             for batch in batches:
                 try:
                     await self._append_slowly(batch)
                 except PenstockError as error:
-                    self._turn_away(batch, error)
+                    self._refuse_batch(batch, error)
         except Exception as error:  # noqa: BLE001  the connection logs it
             self.answer.set_exception(error)
         finally:
@@ -271,7 +271,7 @@ class _DelayedProduce:
         )
         self._settle(slot, new(PartitionProduceResponse, fields))
 
-    def _turn_away(self, batch: _ProducedPartitionBatch, error: PenstockError) -> None:
+    def _refuse_batch(self, batch: _ProducedPartitionBatch, error: PenstockError) -> None:
         """Refuse a batch that was not appended."""
         self._note(batch.arrival)
         self._refuse(batch.slot, error, batch.topic.topic_id)
@@ -289,7 +289,7 @@ class _DelayedProduce:
             )
         if error.reason is Reason.TRANSACTION_OVER:  # newer clients abort and go on
             code = ErrorCode.TRANSACTION_ABORTABLE
-            if self._keeps_epoch:  # a replaced coordinator may have named it; the retry asks again
+            if self._keeps_epoch:  # the epoch may be from a replaced coordinator; the retry asks again
                 code = ErrorCode.NOT_ENOUGH_REPLICAS
         if error.reason is Reason.TRANSACTION_ABORTED:  # as Kafka; after UNKNOWN_PRODUCER_ID clients would resend
             code = ErrorCode.INVALID_TXN_STATE

@@ -54,7 +54,7 @@ class BatchArrival(NamedTuple):
 
 
 def arrival_of(topic: str | bytes, partition: int, batch: "bytes | memoryview", connection: int) -> BatchArrival | None:
-    """Return what identifies a Kafka batch, which need not be valid. None: it has no producer."""
+    """Return what identifies a Kafka batch, which need not be valid, or None if it has no producer id."""
     if len(batch) < _STAMP_AT + _STAMP.size:
         return None
     producer_id, epoch, sequence = _STAMP.unpack_from(batch, _STAMP_AT)
@@ -101,7 +101,7 @@ class RefusedBatchTracker:
             del self._refused[next(iter(self._refused))]
 
     def append(self, arrival: BatchArrival, partition: Partition, request: AppendRequest, done: Done) -> None:
-        """Do the same as `Partition.append_batch`, but take the next batch of a producer that the log has forgotten.
+        """Like `Partition.append_batch`, but also accept the next batch of a producer that the log has forgotten.
 
         A batch that comes too early is refused with UNKNOWN_PRODUCER the first time.
         """

@@ -69,7 +69,7 @@ class ConnectionAuthenticator:
         return False
 
     def identify(self, connection: ConnectionState, api: str) -> None:
-        """Name a client after its certificate if it goes on without a login. `permissions` says whether it may."""
+        """Identify a client by its certificate if it skips the SASL login. `permissions` checks whether it may."""
         if not self._is_idle and self._access.is_on and RULES.get(api) is not FOR_EVERYBODY:
             with suppress(PenstockError):
                 connection.identity = self._without_login(connection)
@@ -126,8 +126,8 @@ class ConnectionAuthenticator:
 # A login that fails is answered late, so that guessing passwords takes long. Afterwards the connection is in its former
 # state: without a login it may make no other request.
 #
-# After version 0 of SaslHandshake, which aiokafka up to 0.12 sends, the mechanism's messages come without a request
-# around them. They have no field for an error, so a login that fails ends the connection.
+# After version 0 of SaslHandshake, which aiokafka up to 0.12 sends, the mechanism's messages come as bare tokens,
+# without a request header. They have no field for an error, so a login that fails ends the connection.
 
 READABLE = frozenset({"PLAIN", "OAUTHBEARER"})
 """Mechanisms that send a secret in the clear. Without TLS they are offered only to clients on the same machine."""
@@ -273,7 +273,7 @@ def _bearer(message: bytes) -> str:
 
 
 def largest_request(connection: ConnectionState) -> int:
-    """Return how many bytes the next request may have, of a client that has yet to log in."""
+    """Return the size limit for the next request of a client that has not logged in yet."""
     login = connection.state.get(_LOGIN)
     if login is None:
         return frames.MAX_STRANGER_BYTES

@@ -68,7 +68,7 @@ class RequestMemoryPool(Generic[R]):
         self._moved_s = now_s()
         """When a connection last got a reservation."""
         self._line: dict[R, None] = {}
-        """The connections that wait for memory, oldest first."""
+        """The queue of connections that wait for memory, oldest first."""
         self._stuck: dict[R, float] = {}
         """The waiting connections that have no pending response which would free memory, and since when they wait."""
         self._is_due = False
@@ -79,7 +79,7 @@ class RequestMemoryPool(Generic[R]):
         return self.used > self.limit
 
     def is_clogged(self) -> bool:
-        """Return whether complete requests exceed limit plus reserve. Only their growth by parsing can cause that."""
+        """Return whether complete requests exceed limit plus reserve. This happens only if they grow when parsed."""
         return self.used - self.arriving > 2 * self._most_whole
 
     def count(self, size: int) -> None:
@@ -89,7 +89,7 @@ class RequestMemoryPool(Generic[R]):
             self._finishing.clear()
             self._reserved = 0
         if self._line:
-            self._look_soon()
+            self._schedule_resume()
 
     def may_read(self, reader: R, *, has_unanswered: bool) -> bool:
         """Return whether a connection that holds memory may take more. If not, its `check_room` is called later."""
@@ -107,13 +107,13 @@ class RequestMemoryPool(Generic[R]):
         if reader in self._line:
             del self._line[reader]
             self._stuck.pop(reader, None)
-            self._look_soon()
+            self._schedule_resume()
 
     def arrived(self, reader: R) -> None:
         """Release the connection's reservation, because it no longer holds a partial request."""
         if reader in self._finishing:
             self._reserved -= self._finishing.pop(reader)
-            self._look_soon()
+            self._schedule_resume()
 
     def leave(self, reader: R) -> None:
         """Forget a connection that has ended."""
@@ -121,7 +121,7 @@ class RequestMemoryPool(Generic[R]):
         self.arrived(reader)
 
     def overdue(self, now_s: float) -> list[R]:
-        """If the queue has stalled for STALLED_S, put a connection that is not slow first. Return those to close.
+        """If the queue has stalled for STALLED_S, move a fast connection to its front. Return those to close.
 
         Those are the fewest slow connections whose reservations make room for it. If closing all of them would not be
         enough, none is returned.
@@ -130,7 +130,7 @@ class RequestMemoryPool(Generic[R]):
         if waiter is None or now_s - max(self._stuck[waiter], self._moved_s) <= STALLED_S:
             return []
         self._stuck = {waiter: self._stuck[waiter]} | self._stuck
-        self._look_soon()
+        self._schedule_resume()
         slow = sorted((reader for reader in self._finishing if reader.is_slow), key=self._finishing.__getitem__)
         ending, reserved = list[R](), self._reserved
         while not self._fits(waiter.needed_bytes, reserved):
@@ -159,12 +159,12 @@ class RequestMemoryPool(Generic[R]):
         self._reserved += size
         return True
 
-    def _look_soon(self) -> None:
+    def _schedule_resume(self) -> None:
         if not self._is_due and (self._stuck if self.is_full else self._line):
             self._is_due = True
-            asyncio.get_running_loop().call_soon(self._tell_next)
+            asyncio.get_running_loop().call_soon(self._resume_next)
 
-    def _tell_next(self) -> None:
+    def _resume_next(self) -> None:
         self._is_due = False
         reader = next(iter(self._stuck if self.is_full else self._line), None)
         if reader is not None and (not self.is_full or self._reserve(reader)):
@@ -282,7 +282,7 @@ class SendTimeEstimator:
 
 # ---- reading in large pieces
 #
-# The operating system gathers a long request, so that the event loop wakes up for large pieces only.
+# The operating system buffers a long request, so that the event loop wakes up for large pieces only.
 #
 # Clients send with TLS in small pieces: without this, a node would be woken six times as often for the same bytes. The
 # node never waits for more than the client is about to send: the rest of a request that has begun.

@@ -1,4 +1,4 @@
-"""One connection of a Kafka client: requests in, responses out.
+"""One connection of a Kafka client: reads its requests, calls their handlers, and writes the responses.
 
 Requests are begun in order and answered in order. Produce and OffsetCommit run side by side, so that a client with
 several of them in flight does not wait for each commit; anything else begins when all before it is answered. Produce
@@ -119,7 +119,7 @@ _OPEN, _ABORTED, _DRAINING, _CLOSED = _Phase.OPEN, _Phase.ABORTED, _Phase.DRAINI
 
 
 class KafkaListenerState:
-    """The state that all connections of a listener share."""
+    """The state that all connections of a listener share, including the receive buffer `room`."""
 
     def __init__(
         self,
@@ -145,7 +145,7 @@ class KafkaListenerState:
         self._complaints = RateLimitedLogger(_log)
 
     def complain(self, text: str) -> None:
-        """Log what is wrong with a client."""
+        """Log a problem with a client, at a limited rate."""
         self._complaints.say(text)
 
 
@@ -201,7 +201,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._send_times = SendTimeEstimator()
         self._unsent: list[Buffer] = []
         self._pieces: deque[list[Buffer]] = deque()  # pieces of responses that wait to be encrypted
-        self._has_probed = False  # the first byte of the next response is sent
+        self._has_probed = False  # `probe` has already sent the first byte of the next response
         self._bytes = 0  # the bytes of unanswered requests, plus `_held`
         self._held = 0  # the bytes held for requests that are not parsed yet
         self._may_write = True
@@ -213,7 +213,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Whether the client must log in before it may do anything else. Then it counts in the budget, not the pool."""
         self._stranger_bytes = self._stranger_requests = 0
         self._account: ConnectionAccount
-        self._pause: asyncio.TimerHandle | None = None  # for its address's connection quota, or `info.rest_s`
+        self._pause: asyncio.TimerHandle | None = None  # a delay for the connection quota or `info.rest_s`
         self._transport: asyncio.Transport
         self._low_watermark: ReceiveLowWatermark
         self.info: ConnectionState
@@ -384,7 +384,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._proceed()
 
     def _take(self, frame: memoryview) -> bool:
-        """Parse a request and queue it. False: the loop has no time for it now, and will call `_on_turn`."""
+        """Parse and queue a request. Return False if the loop has no time for it now; `_on_turn` is called later."""
         if not self._account.may_work():
             self._account.wait(self._on_turn)
             return False
@@ -454,7 +454,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self.info.on_next()
 
     def _may_begin(self, api: KafkaApi, size: int, request: QueuedRequest | None = None) -> bool:
-        """Whether the next request may begin now. If only quotas or the node's room hold it back, it gets in line.
+        """Whether the next request may begin now. If only quotas or admission hold it back, it is queued there.
 
         `request` is None if it is not parsed yet and no quota can hold it back.
         """
@@ -487,7 +487,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.info.queued = len(waiting)
 
     def _as_long_poll(self, request: QueuedRequest) -> QueuedRequest:
-        """Move a request from the pool, where its wait would hold up producers, to the long polls if it fits in."""
+        """Count a request as a long poll if it fits there, since its wait in the request pool would block producers."""
         polls, weight = self.info.limits.polls, request.weight
         self.info.may_wait = polls.used + weight <= (LARGE_POLLS_BYTES if weight > LONG_POLL_BYTES else MAX_POLLS_BYTES)
         if not self.info.may_wait:
@@ -575,7 +575,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._loop.call_soon(self._send)
 
     def _written(self, request: QueuedRequest, message: Any) -> Sequence[Buffer]:
-        """Write a response. It says how long the client must pause, if it is above a quota."""
+        """Encode a response, with a throttle time if the client is above a quota."""
         quotas = self._shared.services.quotas
         if quotas.table() and (pause_s := throttling.pause_after(request, quotas, self.info)):
             message = throttling.with_pause(message, pause_s)
@@ -625,13 +625,13 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return self._transport.get_write_buffer_size() + PIECE_BYTES * len(self._pieces)
 
     def unread_s(self, now_s: float) -> float:
-        """Return for how long the client has taken none of the responses that wait, as far as these calls have seen."""
+        """Return for how long the client has read none of its waiting responses, as sampled by calls of this method."""
         if (unread := self._unread_bytes()) < self._unread:
             self._unread, self._blocked_s = unread, now_s
             self._shared.blocked[self] = self._shared.blocked.pop(self)
         return now_s - self._blocked_s
 
-    # ---- room
+    # ---- memory and flow control
 
     def _count(self, size: int, arriving: int = 0) -> None:
         self._bytes += size
@@ -767,7 +767,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._pause = None
         self._proceed()
 
-    # ---- ends
+    # ---- closing
 
     def refuse(self, problem: str) -> None:
         """End the connection because of what the client sent."""
@@ -813,7 +813,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return self._silent_s(self._loop.time())
 
     def close(self) -> None:
-        """Close the connection after what was answered is sent. A client that does not take it has CLOSE_S."""
+        """Close the connection once the finished responses are sent. Abort it if that takes longer than CLOSE_S."""
         if self._transport.is_closing():
             return
         self._send()

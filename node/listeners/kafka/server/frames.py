@@ -1,4 +1,4 @@
-"""Requests and responses as frames: a size of four bytes, a header, a message. Pure.
+"""The framing of Kafka's protocol: each request and response is a 4-byte size, a header and a message. Pure.
 
 A request's header has the API key, the version, and a correlation id that the response repeats. In an API's flexible
 versions, headers have tagged fields, but the client id stays a non-compact string.
@@ -119,7 +119,7 @@ class FrameReader:
             self.untaken = self._shared[:count]
 
     def following(self) -> memoryview | None:
-        """Return the next request without its size; None: the rest has yet to arrive.
+        """Return the next request without its size prefix, or None if it has not fully arrived.
 
         Raises KafkaDecodeError if no request can have its size, and GrpcPrefaceError.
         """
@@ -233,7 +233,7 @@ def bare(token: bytes) -> list[Buffer]:
 
 
 def begin(correlation: int, *, flexible: bool) -> WriteBuffer:
-    """Begin a response. `end` states its size."""
+    """Begin a response. `end` fills in its size."""
     out = WriteBuffer()
     out += _RESPONSE_HEADER.pack(0, correlation)
     if flexible:

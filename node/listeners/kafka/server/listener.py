@@ -126,7 +126,7 @@ def close_unread(shared: KafkaListenerState, now_s: float) -> None:
 
 
 def close_stuck(shared: KafkaListenerState) -> None:
-    """Make producers that wait for a former coordinator of their group look for the present one."""
+    """Disconnect producers that wait for a former group coordinator, so that they look for the current one."""
     image = shared.services.image
     for connection in list(shared.connections.values()):
         if is_stuck(connection.info, connection.idle_s(), image):
@@ -134,7 +134,7 @@ def close_stuck(shared: KafkaListenerState) -> None:
 
 
 def close_stalled(shared: KafkaListenerState, now_s: float) -> None:
-    """End the connections that keep the memory of a full node from others (ADR 45)."""
+    """While the memory for requests is full, close the stalled connections that block others (ADR 45)."""
     if not shared.memory.is_full:
         return
     stalled = [one for one in shared.connections.values() if one.stalled_s(now_s) > STALLED_S]

@@ -1,4 +1,4 @@
-"""Which of Kafka's APIs this node serves, in which versions, and by which handler; and the API that says so.
+"""The table of the Kafka APIs that this node serves, with their versions and handlers, and ApiVersions itself.
 
 To serve another API: write its handler in a module with a tuple `APIS` (see api.py), and add the module to `_MODULES`.
 Clients are offered what is in this table, and nothing else.

@@ -1,4 +1,7 @@
-"""Converts Kafka's acknowledgements to a queue's settlements, and their results to Kafka's error codes. Pure."""
+"""Converts Kafka's acknowledgements to a queue's settlements, and their results to Kafka's error codes. Pure.
+
+Penstock implements a share group as a *queue*. A *job* is one of its records, and a *settlement* acknowledges a job.
+"""
 
 from collections.abc import Sequence
 from typing import NamedTuple, TypeAlias
@@ -68,7 +71,7 @@ def _invalid(text: str) -> PenstockError:
 def refusals_of(settlements: Sequence[Settlement], response: WorkerResponse) -> dict[TopicPartition, Refusal]:
     """Return the first failure of each partition that has one. Its other settlements still take effect."""
     refusals: dict[TopicPartition, Refusal] = {}
-    for settlement, result in zip(settlements, response.results, strict=False):  # releases of a close may follow
+    for settlement, result in zip(settlements, response.results, strict=False):  # closing a session adds results
         if result != OK and settlement[:2] not in refusals:
             refusal = _refusal(settlement, result, is_repeated=response.is_repeated)
             if refusal is not None:

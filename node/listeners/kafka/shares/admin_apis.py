@@ -1,4 +1,7 @@
-"""The admin APIs that only share groups have: ShareGroupDescribe, and the three requests for their offsets."""
+"""The admin APIs that only share groups have: ShareGroupDescribe, and the three requests for their offsets.
+
+Penstock implements a share group as a *queue*, whose records are called *jobs*.
+"""
 
 from collections.abc import Sequence
 from functools import partial
@@ -99,7 +102,7 @@ def _member(member: ShareMember, image: MetadataImage) -> Member:
 async def describe_offsets(
     request: describing.DescribeShareGroupOffsetsRequest, context: RequestContext
 ) -> describing.DescribeShareGroupOffsetsResponse:
-    """Return the lowest open offset of partitions, and how many jobs are not settled. Any node answers."""
+    """Return each partition's start offset and its lag, the number of unacknowledged jobs. Any node can answer."""
     groups, whole = [], {one.group_id: one for one in request.groups if one.topics is None}  # each of these only once
     for at, (name, asked) in enumerate([*whole.values(), *(one for one in request.groups if one.topics is not None)]):
         try:

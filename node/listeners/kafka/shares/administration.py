@@ -1,6 +1,7 @@
 """The share groups' part of the general group APIs: listing, deleting, and changing settings.
 
-The caller's permissions on the group must be checked beforehand. Loop thread only.
+Penstock implements a share group as a *queue*, whose consumers are *workers* and whose records are *jobs*. The caller's
+permissions on the group must be checked beforehand. Loop thread only.
 """
 
 import asyncio
@@ -25,7 +26,7 @@ RETRY_S = 0.25
 
 
 def listed_here(context: RequestContext) -> Iterator[str]:
-    """Yield the queues that this node lists. Each is listed by one node: clients ask all."""
+    """Yield the queues that this node lists. Only one node lists each queue, since clients ask all nodes."""
     services = context.services
     for name in sorted(services.image.queues):
         partition = services.image.offsets_partition(name)
@@ -48,8 +49,8 @@ async def when_unused(
 ) -> None:
     """Make a change that a queue refuses while it is in use. Raises GROUP_NOT_EMPTY, QUEUE_IN_USE.
 
-    Kafka allows it as soon as the last member has left, but a queue remembers workers for some seconds. So this waits
-    for that, unless one of them holds a job or calls again.
+    Kafka allows it as soon as the last member has left, but a queue remembers workers for some seconds. So this
+    function waits until the queue has forgotten them, unless a worker holds a job or calls again.
     """
     began_s = loop_s()
     while True:

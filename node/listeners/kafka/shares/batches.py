@@ -1,6 +1,7 @@
 """Encodes one partition's jobs for a ShareFetch response: uncompressed batches with gaps, and acquired ranges. Pure.
 
-Both are in ascending order, or clients would see gaps. A member gets only the records that are leased to it.
+A *job* is a record of a share group. Batches and ranges are in ascending order, or clients would see gaps. A member
+gets only the records that are leased to it.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,4 +1,7 @@
-"""One ShareFetch or ShareAcknowledge, from its session to the queue's coordinator and back. Loop thread only.
+"""Serves one ShareFetch or ShareAcknowledge: checks its session and calls the queue's coordinator. Loop thread only.
+
+Penstock implements a share group as a *queue*. A *job* is one of its records, a *lease* is Kafka's acquisition lock,
+and a *settlement* is an acknowledgement.
 
 Invariants:
 
@@ -186,7 +189,7 @@ class ShareExchange:
         except PenstockError as error:
             if not call.max_jobs or error.reason not in {Reason.INVALID_ARGUMENT, Reason.QUEUE_LIMIT}:
                 raise
-        return await self._work(self._call._replace(settlements=call.settlements))  # only taking was refused
+        return await self._work(self._call._replace(settlements=call.settlements))  # retry without taking jobs
 
     # ---- jobs
 

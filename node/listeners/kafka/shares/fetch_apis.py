@@ -1,4 +1,7 @@
-"""ShareFetch and ShareAcknowledge: translates their messages. The logic is in exchange.py."""
+"""Handles ShareFetch and ShareAcknowledge by translating their messages. The logic is in exchange.py.
+
+Penstock implements a share group as a *queue*. A *job* is one of its records, and a *lease* is an acquisition lock.
+"""
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
@@ -32,7 +35,7 @@ _NO_LEADER = LeaderHint(-1, -1)
 
 Data = TypeVar("Data")
 SHORT_WAIT_S = 1.0
-"""The longest wait of a request that has found no room among the long polls."""
+"""The longest wait of a request when the memory for long polls is full."""
 
 
 async def share_fetch(request: fetching.ShareFetchRequest, context: RequestContext) -> fetching.ShareFetchResponse:

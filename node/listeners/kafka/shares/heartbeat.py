@@ -1,4 +1,8 @@
-"""ShareGroupHeartbeat: creates the queue, starts it in a member's topics, and assigns all their partitions."""
+"""Handles ShareGroupHeartbeat, by which a consumer joins a share group, stays in it and leaves it.
+
+Penstock implements a share group as a *queue*. The handler creates the queue, sets its start offsets in the member's
+topics, and assigns the member all partitions of those topics.
+"""
 
 from penstock.node.guard.access.call_rules import GROUP, TOPIC
 from penstock.node.listeners.kafka.api import KafkaApi, RequestContext
@@ -70,7 +74,7 @@ async def _serve(name: str, beat: ShareHeartbeat, context: RequestContext) -> Sh
     for topic in beat.topics or ():
         context.permissions.check(TOPIC, topic)
     term_of(context, name)  # only the coordinator creates the queue
-    if beat.epoch != JOINS and name not in context.services.image.queues:  # rule 58. Kafka answers the same.
+    if beat.epoch != JOINS and name not in context.services.image.queues:  # rule 58; as in Kafka
         text = f"share group {name!r} was deleted since this member joined"
         return ShareGroupHeartbeatResponse(0, ErrorCode.GROUP_ID_NOT_FOUND, text, None, beat.epoch)
     queue = await context.services.queues.changes.ensure(name, SHARE_DEFAULTS, CHANGE_TIMEOUT_S)

@@ -1,7 +1,8 @@
 """The members of the share groups that a node coordinates. Pure.
 
 Members are kept in memory only. Each gets all partitions of its topics, so nothing is ever revoked for another member,
-and a new coordinator adopts any member that names its topics. Leases do not depend on membership.
+and a new coordinator adopts any member that names its topics. Leases (Kafka's acquisition locks) do not depend on
+membership.
 """
 
 from collections.abc import Sequence
@@ -54,7 +55,7 @@ class ShareMember:
     assignment: ShareAssignment | None = None
     """The last assignment that this coordinator has sent to the member, or None."""
     queue_id: int = 0
-    """The id of the queue that was started in the topics of `assignment`."""
+    """The id of the queue, which implements the share group, that was started in the topics of `assignment`."""
     heard_ms: int = 0
     order: StaleConnectionFence = field(default_factory=StaleConnectionFence)
 

@@ -1,9 +1,10 @@
 """Share sessions: from which partitions a member fetches at this node, and what it was sent. Pure.
 
-A session belongs to a queue, a member and a user, not to a connection: a client may fetch on one and acknowledge on
-another. Invariants:
+Penstock implements a share group as a *queue*. A *job* is one of its records, a *lease* is Kafka's acquisition lock,
+and a *settlement* is an acknowledgement. A session belongs to a queue, a member and a user, not to a connection: a
+client may fetch on one and acknowledge on another. Invariants:
 
-- Only a session that is closed releases jobs. After a broken connection the program may still work on them.
+- Only a session that is closed releases jobs. After a broken connection the application may still work on them.
 - A release names the number of the lease that this session has sent, or none (rule 56). So forgetting a lease is safe:
   the job then comes again when its lease has run out.
 """
@@ -201,8 +202,8 @@ class ShareSessions:
         """End a session, and return the releases of what it has not acknowledged.
 
         Only jobs in partitions that the session still has are released: Java's client closes a session whose partitions
-        have all moved, and does not ask whether its program still works. The deliveries count, since the program may
-        have failed at one.
+        have all moved, and does not ask whether its application is still processing their records. The released
+        deliveries count as attempts, since the application may have failed on one of them.
         """
         session = self._drop(key)
         return [

@@ -1,4 +1,4 @@
-"""Converts a queue's settings to and from Kafka's names for share group settings. Pure."""
+"""Converts between Kafka's share group configs and the settings of the queue that implements the group. Pure."""
 
 import re
 from collections.abc import Iterable
