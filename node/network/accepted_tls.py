@@ -1,8 +1,8 @@
-"""The TLS of an accepted connection, which reads in small pieces unless a known client sends much. Loop thread only.
+"""Sets up TLS on an accepted connection, with small reads to save memory. Loop thread only.
 
 The event loop's TLS reads 256 KiB at once, into two buffers that never shrink. That is most of what a connection could
-cost. So this module puts its own asyncio protocol between TLS and the socket, and only some connections get large
-reads.
+cost. So this module puts its own asyncio protocol between TLS and the socket, and only a limited number of
+authenticated connections that send much data get large reads.
 """
 
 import asyncio
@@ -103,9 +103,9 @@ async def shake_hands(
 
 
 def limit_reads(transport: Any, *, is_limited: bool) -> None:
-    """Have a transport of `shake_hands` read in small pieces, and no more than one while it is paused.
+    """Make a transport from `shake_hands` read in small pieces, and at most one piece while it is paused.
 
-    If it is not limited, it changes to large reads when it needs them and some are left.
+    Unless `is_limited`, it switches to large reads when it needs them and fewer than MAX_LARGE_READERS use them.
     """
     connection = transport.get_extra_info("socket")
     reads = None if connection is None else _open.get(connection.fileno())

@@ -1,4 +1,4 @@
-"""The addresses of clients: where a connection really comes from, and how ACLs and quotas name that."""
+"""Normalizes client IP addresses for ACLs and quotas, and finds the real origin of proxied connections."""
 
 import ipaddress
 from functools import lru_cache
@@ -38,7 +38,7 @@ def is_same_host(one: str, other: str) -> bool:
 # to every proxied client, and an ACL that denies another address would apply to none of them.
 
 _passed_on: dict[Address, tuple[str, int]] = {}
-"""The client's host and the port at which it came in, by the address from which its connection is passed on. Loop
+"""Maps the source address of a proxied connection to the client's host and the node's port that it connected to. Loop
 thread only."""
 
 
@@ -55,7 +55,7 @@ def host_of(peer: str) -> str:
 
 
 def passed_on_from(peer: str) -> int:
-    """Return the port from which a connection was passed on to the gRPC server. 0: it came there directly."""
+    """Return the port from which a connection was proxied to the gRPC server, or 0 if it was not proxied."""
     return _passed_on.get(_address_in(peer), ("", 0))[1]
 
 

@@ -119,7 +119,7 @@ class NodeBudget:
             account.close()
 
     def line_up(self, host: str) -> "asyncio.Future[None] | None":
-        """Return None if a handshake may begin now, or else what it must wait for."""
+        """Return None if a TLS handshake may begin now, or else a future that is done when it may."""
         if self._room_for_young() > 0:
             return None
         if not self._handshakes:
@@ -133,7 +133,7 @@ class NodeBudget:
         return (YOUNG_BYTES - young) // TLS_BYTES
 
     def _begin_newest(self) -> None:
-        """Begin handshakes of the addresses that hold the least, newest first: the oldest may be about to give up."""
+        """Begin handshakes of the addresses with the least memory, newest first: the oldest may be about to give up."""
         self._handshakes = [waiting for waiting in self._handshakes if not waiting[1].done()]
         self._handshakes.sort(key=lambda waiting: -self._by_host[waiting[0]])
         for _ in range(min(self._room_for_young(), BEGUN_PER_LOOK, len(self._handshakes))):
@@ -144,8 +144,8 @@ class NodeBudget:
     def count(self, account: "ConnectionAccount", size: int) -> None:
         """Note the memory of a connection that has not authenticated, and abort connections while there is too much.
 
-        The address that holds the most loses a connection: the one that has held the most for the longest time. So a
-        client that authenticates at once is the last to go.
+        The address that holds the most memory loses a connection: the one with the largest product of size and age. So
+        a client that authenticates at once is the last to go.
         """
         self._set(account, size)
         while self.unauthenticated_bytes > UNAUTHENTICATED_BYTES:
@@ -220,7 +220,7 @@ class ConnectionAccount:
         """Close the account of a connection that has ended."""
         if self._login is not None:
             self._login.cancel()
-            self._login, self.abort = None, _nothing  # or the connection would be in a cycle, with its buffers
+            self._login, self.abort = None, _nothing  # avoids a reference cycle that would keep the buffers
             self._budget.forget(self)
 
     def _count(self) -> None:

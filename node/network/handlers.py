@@ -12,7 +12,7 @@ Context = grpc.aio.ServicerContext[Any, Any]
 
 
 def changed(handler: "Handler", change: Callable[[Any], Any]) -> "Handler":
-    """Return a handler of the same kind, whose function is what `change` makes of the former one."""
+    """Return a handler of the same kind, whose function is the result of passing the original one to `change`."""
     codec = (handler.request_deserializer, handler.response_serializer)
     if handler.unary_unary:
         return grpc.unary_unary_rpc_method_handler(change(handler.unary_unary), *codec)

@@ -21,10 +21,10 @@ Result = TypeVar("Result")
 class HeavyWork:
     """The loop's time for heavy requests, in rounds of TURN_US, and the queues of work that waits for a round.
 
-    The node's budget learns a request's cost only once it has begun. In the budget's queue, a light request would wait
-    for one heavy request of each connection that came earlier.
+    These queues are separate from NodeBudget, which learns a request's cost only once the request has begun. In the
+    budget's queue, a light request would wait for one heavy request of each connection that came earlier.
 
-    Work that has begun has its own queue, which goes first and never waits for memory: only its end frees some.
+    Work that has begun has its own queue, which goes first. It never waits for memory, since finishing it frees some.
     """
 
     def __init__(self, is_clogged: Callable[[], bool] = lambda: False) -> None:
@@ -52,7 +52,7 @@ class HeavyWork:
     def wait(self, resume: Callable[[], None]) -> None:
         """Have `resume` called once, when there is room for a new request. Call this only if `has_room` is False."""
         self._line.append(resume)
-        self._look_later()
+        self._schedule_poll()
 
     async def turn(self, cost_us: int) -> None:
         """Wait until a round has time left, and count work that the caller then begins."""
@@ -76,7 +76,7 @@ class HeavyWork:
             await self.turn(TURN_US)
 
     async def gather(self, works: Iterable[Coroutine[Any, Any, Result]]) -> list[Result]:
-        """Do what `asyncio.gather` does, but begin in slices. `works` must make each one only when it is asked for."""
+        """Like `asyncio.gather`, but start the tasks in slices. `works` must create its coroutines lazily."""
         tasks: list[asyncio.Task[Result]] = []
         try:
             for work in works:
@@ -107,9 +107,9 @@ class HeavyWork:
             self._line.popleft()()
         if not self._line:
             self._passed = 0
-        self._look_later()
+        self._schedule_poll()
 
-    def _look_later(self) -> None:
+    def _schedule_poll(self) -> None:
         """Poll while the queue waits for memory, because no round may be due when some is freed."""
         if self._line and self.left_us > 0 and self._look is None:
             self._look = asyncio.get_running_loop().call_later(CLOGGED_S, self._look_again)

@@ -69,7 +69,7 @@ class HttpMemory:
         return True
 
     def share(self, connection: "HttpConnection", page: bytes) -> None:
-        """Note a page that others may be sending too. If there are too many, end those that send the oldest."""
+        """Count a page that several connections may share. Above the limit, abort those that send the oldest page."""
         if len(page) > FREE_BYTES:
             self._pages[connection] = page
             pages = list({id(one): one for one in self._pages.values()}.values())
@@ -102,7 +102,8 @@ IDLE_S = 90.0
 CLOSE_S = 10.0
 """How long a connection that is closed waits until the client has taken its answer."""
 HEAD_S = 10.0
-"""Longest time from the first byte of a request to the end of its head. Before the login, a body has no longer."""
+"""The time limit for a request's head (its request line and headers), from the first byte on. Before a login, the body
+has this limit too."""
 BODY_S = 30.0
 SEND_S = 30.0
 """Longest time in which a client must take an answer, or an item of a list."""
@@ -124,7 +125,7 @@ _PIECE = 16 << 10
 _COPIES = 3
 """How many copies of a head are in memory while its request is served."""
 _PREPAID_US = 400
-"""Work is paid in advance, so that an ordinary request waits for only one turn."""
+"""This much work is charged to the budget in advance, so that an ordinary request waits for only one loop turn."""
 _LINE_US = 10
 
 
@@ -159,14 +160,14 @@ class HttpConnection(asyncio.Protocol, ABC):
         self._listener.accept(self)
 
     def data_received(self, data: bytes) -> None:
-        """Keep the bytes, and stop reading if they are many."""
+        """Buffer the bytes, and pause reading if too many are unread."""
         self._unread += data
         if len(self._unread) > _PIECE and not self._transport.is_closing():
             self._transport.pause_reading()
         self._on_change()
 
     def eof_received(self) -> bool:
-        """Answer what has come, if the connection can be half closed."""
+        """Keep the connection half open to answer the received requests, unless it uses TLS."""
         self._is_read_out = True
         self._on_change()
         return not self._has_tls
@@ -204,10 +205,10 @@ class HttpConnection(asyncio.Protocol, ABC):
             self._change = None
             self._patience_s -= loop_s() - self._waits_since_s
 
-    # ---- its life
+    # ---- the connection's lifecycle
 
     def expect_login(self) -> None:
-        """Count the connection in the node's budget, which may end it."""
+        """Count the connection as unauthenticated in the node's budget, which may then end it."""
         self._account.expect_login(self.abort, self._expire)
 
     async def run(self, pause_s: float) -> None:
@@ -277,7 +278,7 @@ class HttpConnection(asyncio.Protocol, ABC):
     # ---- receiving
 
     async def _head(self) -> h11.Request | None:
-        """Return the head of the next request. None: there is none."""
+        """Return the request line and headers of the next request, or None if no request follows."""
         if not self._unread and not self._is_read_out:
             self.is_idle = True
             async with asyncio.timeout(HEAD_S if self._is_late else IDLE_S):
@@ -395,7 +396,7 @@ class BodyTooLargeError(Exception):
 
 
 class NoRoomError(Exception):
-    """A request that finds no room, and that has had no effect."""
+    """Raised when a request gets no memory or no connection slot. The request has had no effect."""
 
     def __init__(self, what: str) -> None:
         super().__init__(f"this node has too many {what} at the moment; nothing was done, try again")
@@ -412,7 +413,7 @@ class HttpBodyConnection(HttpConnection):
         if not self._account.is_authenticated:
             self._account.authenticated()
             if self._has_tls:
-                limit_reads(self._transport, is_limited=True)  # larger buffers would count nowhere
+                limit_reads(self._transport, is_limited=True)  # no limit would account for larger buffers
         await self._pay(HANDLER_US)
 
     async def _body(self, headers: Mapping[str, str], most: int, work_bytes: int = 0) -> bytes:
@@ -456,7 +457,7 @@ class HttpBodyConnection(HttpConnection):
         self._patience_s = STALL_S
 
     async def _fitting(self, make: Callable[[], Awaitable[bytes]]) -> bytes:
-        """Return the body of a response. If it finds no room, it is dropped, and made again when there is some.
+        """Make a response body. If there is no memory for it, drop it, wait for memory, and make it again.
 
         Raises NoRoomError. `make` must change nothing.
         """
@@ -520,7 +521,7 @@ class HttpPageConnection(HttpConnection):
             head = await self._head()
             if head is None:
                 return False
-            self._account.since_s = loop_s()  # the budget ends the oldest first, and a scrape is not old
+            self._account.since_s = loop_s()  # the budget ends the oldest connections first; restart the age
             method = head.method
             page = await self._page(head)
             self._is_kept = isinstance(self._http.next_event(), h11.EndOfMessage) and self._listener.give_slot(self)
@@ -576,7 +577,7 @@ class HttpLimits(NamedTuple):
     """Who may connect to a port, and how many."""
 
     slots: int
-    """The number of slots for logged-in connections. The others are limited by the budget, so they keep nobody out."""
+    """The maximum number of logged-in connections. Others count only in the budget, so they cannot block a slot."""
     budget: NodeBudget | None = None
     """The node's budget. With None, the port has its own."""
     is_open: bool = False

@@ -73,16 +73,16 @@ class InFlightLimit:
             self._large_bytes -= size
         if self.used > self.limit or not (self._small or self._large):
             return
-        is_due = self._large and self._is_short()  # checked first: small requests may fill the node again
+        is_due = self._large and self._is_backlog_short()  # checked first: small requests may fill the node again
         while self._small and self.used <= self.limit:
             self._admit(self._small)
         while is_due:
             self._admit(self._large)
-            is_due = self._large and self._is_short()
+            is_due = self._large and self._is_backlog_short()
 
     def enter(self, size: int, *, is_small: bool) -> bool:
         """Admit a request if it need not wait. Return whether it was admitted."""
-        may = self.used <= self.limit and not self._small if is_small else not self._large and self._is_short()
+        may = self.used <= self.limit and not self._small if is_small else not self._large and self._is_backlog_short()
         if may:
             self.add(size, is_small=is_small)
         return may
@@ -124,7 +124,7 @@ class InFlightLimit:
         self.add(line.pop(call), is_small=line is self._small)
         call.set_result(None)
 
-    def _is_short(self) -> bool:
+    def _is_backlog_short(self) -> bool:
         """Whether the backlog of large requests is short enough to admit another one."""
         large = self._large_bytes
         self._stalled = min(self._stalled, large)

@@ -19,8 +19,8 @@ _log = logging.getLogger("penstock.node.network.detour")
 MAX_UNSENT_BYTES = 256 << 10
 """The limit on buffered data, in each direction."""
 STALLED_S = 30.0
-"""A connection ends when one side has not read its pending data for this long. The server's pings cannot end it: the
-end of the server's connection is not read before the client has made room."""
+"""A connection ends when one side has not read its pending data for this long. The server's ping timeout cannot end it,
+because the proxy does not read the server's side, and so misses its close, while the client is not reading."""
 
 
 class _ProxyPipe(asyncio.Protocol):
@@ -108,7 +108,7 @@ class GrpcProxy:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def take(self, client: asyncio.Transport, begun: bytes, target: Endpoint) -> None:
-        """Take over a connection, of which these bytes were read."""
+        """Take over a connection. `begun` has the bytes that were already read from it."""
         client.pause_reading()
         task = asyncio.get_running_loop().create_task(self._continue(client, begun, target))
         self._tasks.add(task)

@@ -1,4 +1,4 @@
-"""One HTTP/2 connection on the event loop: moves bytes between its transport and nghttp2, and notices silence.
+"""One HTTP/2 connection on the event loop: moves bytes between its transport and nghttp2, and detects dead peers.
 
 Frames are taken from nghttp2 only while the transport has room, so a peer that does not read holds writers back. The
 windows of streams limit the data that arrives. Each stream is notified of its end exactly once, unless it has detached
@@ -76,7 +76,7 @@ class StreamListener(Protocol):
         """The peer has sent all its data."""
 
     def on_sent(self) -> None:
-        """The watched data has been handed to the transport."""
+        """The data that `Session.watch_unsent` reported as waiting has been handed to the transport."""
 
     def on_closed(self, code: int) -> None:
         """Both sides have ended the stream, or one has reset it."""
@@ -105,7 +105,7 @@ class Http2Connection(asyncio.Protocol, ABC):
         self._is_greeted = self._is_paused = self._is_dispatching = False
         self._heard_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
-        """The timer for the greeting, the next ping, its answer, or the end of lingering."""
+        """The timer for the peer's first SETTINGS, the next ping, its answer, or the end of lingering."""
         self._written_bytes = 0  # the size of the last write
         self._delayed_ack: asyncio.TimerHandle | None = None
         """Set while the answer to BANDWIDTH_PING waits. It goes before the next large write."""
@@ -122,12 +122,12 @@ class Http2Connection(asyncio.Protocol, ABC):
 
     @abstractmethod
     def on_ended(self, reason: str) -> None:
-        """The connection takes no more streams, and its streams are about to hear so."""
+        """The connection takes no more streams, and its open streams are about to be notified."""
 
     # ---- the transport's calls
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Greet the peer."""
+        """Send the initial SETTINGS, and start the timeout for the peer's."""
         self.transport = cast("asyncio.Transport", transport)  # uvloop's is one without being a subclass
         self.is_open = True
         with contextlib.suppress(OSError):  # the connection has ended already, which the transport will tell
@@ -177,7 +177,7 @@ class Http2Connection(asyncio.Protocol, ABC):
     # ---- sending
 
     def flush(self) -> None:
-        """Write what nghttp2 has to send, as far as the transport has room. Streams may hear of their end meanwhile."""
+        """Write what nghttp2 has to send, as far as the transport has room. This may notify streams of their end."""
         while self.is_open and not self._is_paused and not self.transport.is_closing():
             try:
                 data = self.session.output()
@@ -247,7 +247,7 @@ class Http2Connection(asyncio.Protocol, ABC):
         elif kind == GOAWAY:
             self.on_signal(kind)
 
-    # ---- silence
+    # ---- keepalive and timeouts
 
     def _set_timer(self, delay_s: float, callback: Callable[..., None], *arguments: object) -> None:
         if self._timer is not None:

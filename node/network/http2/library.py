@@ -1,4 +1,4 @@
-"""Finds the machine's libnghttp2. It is loaded when a node starts, so Penstock is installed without it."""
+"""Finds the machine's libnghttp2. It is loaded only when a node starts, so Penstock can be installed without it."""
 
 from penstock import _system
 from penstock.protocol.compiled import check_wanted

@@ -1,4 +1,7 @@
-"""A client's call, whose messages take their memory and their work from the node's budget. Loop thread only."""
+"""The server side of a client's gRPC call, with its memory and parsing time charged to the node's limits.
+
+It extends ServedCall. memory.py has the pools from which it reserves, and explains their rules. Loop thread only.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -107,7 +110,7 @@ class BudgetedCall(ServedCall):
         self._is_counted = False
         """Whether `CallMemory` may be counting a read-ahead window or a waiting response of this call."""
         self._is_unwinding = False
-        """Whether the cancelled handler is still running. Until then it has its response, or may still read one."""
+        """Whether the cancelled handler is still running. It then holds a response, or may still read one."""
 
     def authenticate(self) -> None:
         """Mark the call's connection as authenticated, now that the caller is known."""
@@ -234,7 +237,7 @@ class BudgetedCall(ServedCall):
             self._memory.held_bytes += size
 
     def on_data(self, data: bytes) -> None:
-        """See StreamListener. The connection asks the memory afterwards whether it holds too much."""
+        """See StreamListener. Afterwards the connection has CallMemory check the total of held bytes."""
         if self._connection is None or self._has_all:
             return
         self._inbox.add(data)
@@ -247,7 +250,7 @@ class BudgetedCall(ServedCall):
     # ---- a response
 
     def reserve_response(self, size: int) -> "asyncio.Future[None] | None":
-        """Reserve for a response of about this size. Return None if that is done, or else what to wait for."""
+        """Reserve memory for a response of about this size. Return None if it is granted, or else a future to await."""
         self._is_counted = True
         granted = self._memory.responses.reserve(self, RESPONSE_COPIES * size)
         if granted is not None:
@@ -288,9 +291,9 @@ class BudgetedCall(ServedCall):
 
     @property
     def unreserved_bytes(self) -> int:
-        """Return the bytes that the call holds without a reservation, or 0 if it must not be shed.
+        """Return the bytes that the call holds without a reservation, or 0 if it must not be ended to free them.
 
-        Once the handler has a request, only a stream that holds much may be shed, and never a subscriber's.
+        Once the handler has a request, only a stream that holds much may be ended, and never a subscriber's.
         """
         size = self._held_bytes - sum(pool.reservations.get(self, 0) for pool in self._pools)
         if not self._has_read:
@@ -315,7 +318,7 @@ class BudgetedCall(ServedCall):
             self.fail(code, details)
 
     def _refuse(self, error: PenstockError, unknown_code: grpc.StatusCode) -> None:
-        """End the call. It says that nothing has happened only if its handler has no request yet."""
+        """End the call. Its status promises that the call had no effect only if the handler has no request yet."""
         if self._has_read:
             self.fail(unknown_code, error.message)
             return
@@ -356,7 +359,7 @@ def budgeted(context: object) -> BudgetedCall | None:
 
 
 def authenticate(context: object) -> None:
-    """Note that the caller of a call is known."""
+    """Mark the connection of a call as authenticated, if the call has a budget."""
     if (call := budgeted(context)) is not None:
         call.authenticate()
 

@@ -1,4 +1,4 @@
-"""A call at the client, with the interface of grpc.aio's calls.
+"""The client side of a gRPC call on the event loop, with the interface of grpc.aio's calls.
 
 A call has one status. Responses that came before the server's status are read before it.
 Cancelling a task that waits for a call cancels the call. Nothing is ever sent twice. Loop thread only.
@@ -128,7 +128,7 @@ class ClientCall(MessageStream):
                 for request in requests:
                     await self.write(request)
             await self.done_writing()
-        except Exception as error:  # noqa: BLE001  the caller's iterator may raise anything, and the call tells it
+        except Exception as error:  # noqa: BLE001  the caller's iterator may raise anything; the status reports it
             self.fail(Code.CANCELLED, f"the requests could not be written: {error!r}")
 
     def _may_send(self) -> bool:
@@ -137,7 +137,7 @@ class ClientCall(MessageStream):
     # ---- responses
 
     async def read(self) -> Any:
-        """Return the next response, or grpc.aio.EOF if the call has ended well. Raises AioRpcError."""
+        """Return the next response, or grpc.aio.EOF if the call has ended with OK. Raises AioRpcError."""
         try:
             message = await self._receive()
         except asyncio.CancelledError:

@@ -107,7 +107,7 @@ class LoopChannel:
         call.add_done_callback(self._on_call_end)
         if self._current is not None:
             self._open(call, self._current)
-        elif self._state is State.TRANSIENT_FAILURE and not wait_for_ready:  # later, so that `write` tells why
+        elif self._state is State.TRANSIENT_FAILURE and not wait_for_ready:  # deferred, so `write` raises the cause
             asyncio.get_running_loop().call_soon(call.fail, Code.UNAVAILABLE, self._failure)
         else:
             self._waiting[call] = bool(wait_for_ready)
@@ -202,7 +202,7 @@ class LoopChannel:
     async def _resolve(self) -> list[ResolvedAddress]:
         """Return where to connect. A name is looked up by a thread. Raises _ConnectError.
 
-        If that fails, its former addresses stay in use, as in grpcio: nodes outlast their name servers.
+        If that fails, its former addresses stay in use, as in grpcio, so that nodes survive an outage of DNS.
         """
         loop, (host, port) = asyncio.get_running_loop(), self._address
         if "%" not in host and (literal := address_of(host)) is not None:
@@ -298,7 +298,7 @@ class _ClientConnection(Http2Connection):
         super().__init__(limits, is_server=False)
         self._retire = retire
         self.settled = asyncio.Event()
-        """Set when the server has greeted, or will not."""
+        """Set when the server's SETTINGS have arrived, or the connection has ended."""
         self.refusal = ""
         """Why the connection takes no calls. Empty if it does, or still may."""
 
@@ -306,7 +306,7 @@ class _ClientConnection(Http2Connection):
         """Ignore the response to a call that has already ended."""
 
     def on_signal(self, kind: int) -> None:
-        """The server has greeted, or goes away."""
+        """Handle the server's first SETTINGS, or its GOAWAY."""
         if kind == SETTINGS:
             self.settled.set()
         elif kind == GOAWAY:

@@ -71,7 +71,7 @@ async def connect(target: ResolvedAddress, timeout_s: float) -> socket.socket:
 
 
 def _outcome(connection: socket.socket) -> int:
-    """Ask the socket, not the clock: if this process has stood still, it has connected long ago."""
+    """Return 0 if the socket is connected, else ETIMEDOUT. A stalled process may time out although it connected."""
     try:
         connection.getpeername()
     except OSError:

@@ -73,7 +73,7 @@ class Metadatum(NamedTuple):
 
 
 class Request(NamedTuple):
-    """What a client says when it begins a call. Serves as grpc.HandlerCallDetails."""
+    """The parsed request headers with which a client begins a call. Serves as grpc.HandlerCallDetails."""
 
     method: str
     invocation_metadata: tuple[Metadatum, ...]
@@ -185,7 +185,7 @@ def _text(value: bytes) -> str:
 
 
 def request_block(authority: str, method: str, *, is_secure: bool) -> bytes:
-    """Return what all calls of a method begin with."""
+    """Return the request headers that all calls of a method share."""
     scheme = "https" if is_secure else "http"
     begin = f"\n:method\0POST\n:scheme\0{scheme}\n:path\0{method}\n:authority\0{authority}\nte\0trailers"
     return begin.encode() + _CONTENT + b"\nuser-agent\0grpc-python-penstock"

@@ -3,12 +3,13 @@
 A client may send the initial flow-control window of each call without permission. This module grants all further
 window:
 
-- A larger message gets window for its rest once it has a reservation, which it keeps while its handler has it.
+- A larger message gets window for its remaining bytes once memory is reserved for it. The reservation lasts as long as
+  the handler has the message.
 - A stream may send ahead of its reader as long as the node has room.
 
-Decompressing and parsing take reservations too. A call takes the three kinds in that order, so calls cannot deadlock. A
-response of records takes one before it is read from the log. Data that arrives unasked is counted, and calls are ended
-when it exceeds its limit. Loop thread only.
+Decompressing and parsing take reservations too. A call reserves for receiving, decompressing and parsing in that order,
+so calls cannot deadlock. A response with records takes a reservation before they are read from the log. Data that
+arrives unasked is counted, and calls are ended when it exceeds its limit. Loop thread only.
 """
 
 import asyncio
@@ -47,7 +48,7 @@ CONTENDED_SLOW_CHECKS = 3
 """While others wait for its pool, a message counts as slow if it is this many checks behind the pace that would
 complete it within CONTENDED_CHECKS."""
 SLOW_S = 60.0
-"""How long a connection counts as slow after one of its messages had to make way."""
+"""How long a connection counts as slow after one of its calls was ended for being too slow."""
 STALLED_CHECKS = 4
 """In a full pool, a call is ended if its connection has read nothing of its response for this many checks."""
 SITTING_CHECKS = 2
@@ -67,7 +68,7 @@ class Holder(Protocol):
     slow_until_s: float
 
     def shed(self) -> None:
-        """End calls that hold half of its unreserved bytes, provided that their clients can tell the outcome."""
+        """End calls to free half of the connection's unreserved bytes, if their clients can tell the outcome."""
 
 
 class Call(Protocol):
@@ -98,7 +99,7 @@ def _is_slow(holder: Holder) -> bool:
 
 
 class ReservationPool:
-    """Bytes that calls reserve. It admits while less than its limit is used, so one reservation may exceed that.
+    """A pool of bytes that calls reserve. It grants while below its limit, so one reservation may exceed the limit.
 
     Its queue is fair to connections: the one that has asked for the least goes first. Slow ones go last.
     """
@@ -150,7 +151,7 @@ class ReservationPool:
 
 @dataclass(slots=True)
 class Arrival:
-    """A message that has begun and that its client is free to finish."""
+    """The progress of a partly received message that waits only for its client, not for memory."""
 
     patience: int
     """How many checks the message may fall behind."""
@@ -186,7 +187,7 @@ class CallMemory:
         self._arrivals: dict[Call, Arrival] = {}
         self._finished_bytes = Counter[Holder]()
         """For each connection, the bytes that arrived since the last check for messages that are now complete."""
-        self._sitting: dict[Call, int] = {}
+        self._blocking_checks: dict[Call, int] = {}
         """For how many checks each handler has kept others waiting."""
         self._check_timer: asyncio.TimerHandle | None = None
         self.responses = ReservationPool(response_bytes, is_for_requests=False)
@@ -260,18 +261,18 @@ class CallMemory:
             for call in calls:
                 call.tell_waiting()
         for pool, calls in waiting.items():
-            self._make_way(pool, {call.holder for call in calls})
+            self._end_slow_calls(pool, {call.holder for call in calls})
         self._check_paces()
-        sitting = [call for pool in waiting for call in pool.reservations if call.is_with_handler]
-        self._sitting = {call: self._sitting.get(call, 0) + 1 for call in sitting}
-        for call, checks in self._sitting.items():
+        blocking = [call for pool in waiting for call in pool.reservations if call.is_with_handler]
+        self._blocking_checks = {call: self._blocking_checks.get(call, 0) + 1 for call in blocking}
+        for call, checks in self._blocking_checks.items():
             has_room = self.unreserved_bytes < self._most_unreserved_bytes // 2
             if checks >= (SITTING_CHECKS if has_room else LAST_SITTING_CHECKS):
                 call.set_aside()
         self.shed()
 
-    def _make_way(self, pool: ReservationPool, waiting: set[Holder]) -> None:
-        """End the messages that stand still, and one slow message for each connection that waits and is not slow.
+    def _end_slow_calls(self, pool: ReservationPool, waiting: set[Holder]) -> None:
+        """End the calls whose message has stalled, and one slow call for each waiting connection that is not slow.
 
         So clients on slow links wait for each other, and do not end each other's messages for ever (ADR 45).
         """
@@ -310,7 +311,7 @@ class CallMemory:
     # ---- responses
 
     def count_unsent(self, call: Call, size: int) -> None:
-        """Count a response that waits for its client, in place of its reservation. Far above the limit, end it."""
+        """Count a response that waits for its client, instead of its reservation. Far above the limit, end the call."""
         pool = self.responses
         others = pool.used - pool.reservations.get(call, 0)
         is_too_much = others > 0 and size > pool.reservations.get(call, 0) and others + size > pool.limit * 3 // 2

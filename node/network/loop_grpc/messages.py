@@ -1,4 +1,4 @@
-"""gRPC's messages in the data of a stream: their prefix, their limit of size, and their compression. No IO.
+"""Splits the data of an HTTP/2 stream into gRPC's length-prefixed messages, and decompresses them. No IO.
 
 Data stays as it has arrived until a message is asked for, so tiny messages take no more memory than their bytes.
 """

@@ -1,4 +1,4 @@
-"""Reads grpcio's channel options, so that one list of them sets the limits of both implementations."""
+"""Reads grpcio's channel options, so that one list sets the limits of both grpcio and gRPC on the event loop."""
 
 from typing import NamedTuple
 

@@ -1,4 +1,4 @@
-"""A call at the server: runs its handler, and is that handler's context.
+"""The server side of a gRPC call on the event loop: runs its handler, and is that handler's context.
 
 A call has one status. If anything but its handler ends it, the handler is cancelled, reads return EOF, and writes raise
 the error that they raise in grpc.aio. Loop thread only.
@@ -164,7 +164,7 @@ class ServedCall(MessageStream):
             raise TypeError(f"a response must become bytes, not {type(data).__name__}")
         return data
 
-    # ---- its context
+    # ---- the methods of grpc.aio.ServicerContext
 
     async def read(self) -> Any:
         """Return the next request, or grpc.aio.EOF."""
@@ -228,7 +228,7 @@ class ServedCall(MessageStream):
         return self._caller.local_port
 
     def auth_context(self) -> Mapping[str, list[bytes]]:
-        """Return what TLS knows of the client."""
+        """Return the client's TLS properties, such as its certificate."""
         return self._caller.auth_context
 
     def time_remaining(self) -> float | None:
@@ -265,7 +265,7 @@ class ServedCall(MessageStream):
             self._on_unsent(len(response))
 
     def fail(self, code: grpc.StatusCode, details: str) -> None:
-        """See MessageStream. A status cannot overtake a message, so a stream that is held up is reset."""
+        """See MessageStream. A status cannot overtake a message, so a stream with unsent data is reset."""
         connection = self._connection
         if connection is None:
             return

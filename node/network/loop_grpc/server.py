@@ -57,7 +57,7 @@ WRITE_BUFFER_BYTES = 64 << 10
 LEAST_CALLS = 8
 """A connection may always have this many calls, however many the others have."""
 LAST_CALLS_S = 2.0
-"""The time for calls that are on their way when a connection is told that its time to authenticate is over."""
+"""The grace period for calls in transit after a connection gets GOAWAY for not authenticating in time."""
 HANDLERS_END_S = 5.0
 """How long a server that stops waits for the handlers that it has cancelled."""
 STOPPED = "Cancelling all calls"
@@ -80,7 +80,8 @@ class Admission(NamedTuple):
     is_known: Callable[[Caller], bool]
     """Whether a new connection counts as authenticated. Otherwise one of its calls must be."""
     memory: CallMemory | None = None
-    """The memory limits, which need handlers as BudgetedCall says. With None, known connections have no such limits."""
+    """The memory limits. Handlers must then be as BudgetedCall describes. With None, the memory of authenticated
+    connections is not limited in this way."""
     most_calls: int = 1 << 31
     """Above this number of calls, a connection gets no more than its share of it."""
 
@@ -118,7 +119,7 @@ class LoopServer(grpc.aio.Server):
     # ---- services
 
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
-        """Serve these too. The first that knows a method has it."""
+        """Add services. A method is served by the first one that knows it."""
         self._services.extend(generic_rpc_handlers)
 
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Any]) -> None:
@@ -130,7 +131,7 @@ class LoopServer(grpc.aio.Server):
     # ---- ports
 
     def listen(self, address: Address, tls: ServerTls | None = None) -> None:
-        """Take a port, which is served from `start` on. All ports have the same TLS. Raises OSError.
+        """Bind a port, which is served from `start` on. All ports have the same TLS. Raises OSError.
 
         As with grpcio, 0.0.0.0 stands for the addresses of IPv6 too.
         """
@@ -142,7 +143,7 @@ class LoopServer(grpc.aio.Server):
             self._acceptors.append(ConnectionAcceptor(address, self._begin, self.admission.budget))
 
     def add_insecure_port(self, address: str) -> int:
-        """Take a port without TLS, and return its number. 0 in the address: any. Raises OSError."""
+        """Bind a port without TLS, and return its number. Port 0 means any free port. Raises OSError."""
         host, _, port = address.rpartition(":")
         self.listen(Address(host.strip("[]"), int(port)))
         return int(self._sockets[-1].getsockname()[1])
@@ -181,7 +182,7 @@ class LoopServer(grpc.aio.Server):
         await self.admission.budget.begin_tls(connection, protocol, self._tls.context(), timeout_s)
 
     def take_transport(self, transport: asyncio.Transport, begun: bytes) -> None:
-        """Serve a connection of another port, of which these bytes were read.
+        """Take over a connection from another port. `begun` has the bytes that were already read from it.
 
         It counts as one without TLS: that port's handshake has not checked what this server's does.
         """
@@ -219,7 +220,7 @@ class LoopServer(grpc.aio.Server):
         await _wait(self.handlers - {asyncio.current_task()}, HANDLERS_END_S)
 
     async def wait_for_termination(self, timeout: float | None = None) -> bool:  # noqa: ASYNC109  grpc.aio's interface
-        """Wait until the server has stopped. Return whether the time was over before."""
+        """Wait until the server has stopped. Return True if the timeout came first."""
         try:
             await asyncio.wait_for(self._stopped.wait(), timeout)
         except TimeoutError:
@@ -274,7 +275,7 @@ class _ServerConnection(Http2Connection):
         self._last_calls: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Greet the client, or close the connection if the server has too many or has stopped."""
+        """Begin HTTP/2, or close the connection if the server has too many or has stopped."""
         server, admission = self._server, self._server.admission
         self._caller = caller_of(transport, is_secure=self._is_secure)
         self.account = ConnectionAccount(admission.budget, transport)
@@ -363,7 +364,7 @@ class _ServerConnection(Http2Connection):
             self.loop.call_soon(self.abort, "the client does not read, and has not authenticated")
 
     def _expire(self) -> None:
-        """Ask the client to go away, without an error. Only a stream being answered, such as for health, may stay."""
+        """Send GOAWAY at the login timeout. Only a stream that is being answered, such as a health watch, may stay."""
         self.drain()
         self._last_calls = self.loop.call_later(LAST_CALLS_S, self._close_unless_answering)
 
@@ -466,7 +467,7 @@ class _ServerConnection(Http2Connection):
             self.session.goaway(b"")
 
     def cancel_all(self) -> None:
-        """End all calls, and close. One that is held up ends with the connection: a reset would say CANCELLED."""
+        """End all calls, and close. One with unsent data ends with the connection: a reset would mean CANCELLED."""
         self.session.goaway(STOPPED.encode())
         for number, stream in list(self.streams.items()):
             if isinstance(stream, ServedCall) and not self.session.watch_unsent(number):

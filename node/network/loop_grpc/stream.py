@@ -29,7 +29,7 @@ _decompressor = ThreadPoolExecutor(1, "grpc-decompress")
 
 
 class MessageStream(ABC):
-    """A call's stream of HTTP/2."""
+    """The HTTP/2 stream of one call, which reads and writes whole gRPC messages."""
 
     __slots__ = (
         "__weakref__",
@@ -113,7 +113,7 @@ class MessageStream(ABC):
             reader.set_result(None)
 
     async def _receive(self) -> bytes | None:
-        """Return the next message. None: there is none, or the call has failed."""
+        """Return the next message, or None if no more follow or the call has failed."""
         if self._read_bytes > TURN_BYTES:
             self._read_bytes = 0
             await asyncio.sleep(0)
@@ -138,7 +138,7 @@ class MessageStream(ABC):
     def _take(self) -> bytes | None:
         inbox, connection = self._inbox, self._connection
         message = inbox.take()
-        if message is None and self._has_all and not inbox.is_empty:  # a status that tells why stays
+        if message is None and self._has_all and not inbox.is_empty:  # an earlier error status is kept
             raise CallError(Code.INTERNAL, "the stream has ended in the middle of a message")
         if connection is not None and not self._has_all:
             self._widen(connection, inbox.missing if inbox.missing > 0 else 0)
@@ -183,7 +183,7 @@ class MessageStream(ABC):
     # ---- writing
 
     def _submit(self, connection: Http2Connection, message: bytes) -> bool:
-        """Hand a message to nghttp2, which has no other one of this stream. False: the call has failed."""
+        """Hand a message to nghttp2, which must hold no other of this stream. Return False if that fails the call."""
         if len(message) > self._limits.send_bytes:
             text = f"Sent message larger than max ({len(message)} vs. {self._limits.send_bytes})"
             self.fail(Code.RESOURCE_EXHAUSTED, text)

@@ -27,7 +27,7 @@ def shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> dict[str, Any
 
 
 def roots_of(chain: Sequence[Certificate], known: Set[Element | None], now: dt.datetime) -> Set[Element | None]:
-    """Return the names of the CAs that the other side is taken to trust: the `known` ones, and where the chain ends.
+    """Return the names of the CAs that the other side presumably trusts: the `known` ones, and the chain's root.
 
     An expired certificate of a known root is a cross-certificate, not an intermediate one.
     """

@@ -121,9 +121,11 @@ class CertificateFiles:
         is_peer: bool = False,
         hosts: Iterable[str] = (),
     ) -> None:
-        """Read the files. `showing`: whether clients of asyncio's listeners show a certificate; `asks_grpc`: whether
-        those of gRPC must. Without a CA none does. `is_peer`: the node shows them to other nodes, which have the same
-        CA. `hosts`: those that it advertises.
+        """Read the files.
+
+        `showing` says whether clients of asyncio's listeners must present a certificate, and `asks_grpc` whether gRPC
+        clients must. Without a CA, no client is asked for one. With `is_peer`, the node presents this certificate to
+        other nodes, which have the same CA. `hosts` are the hosts that the node advertises.
 
         Raises CertificateFileError.
         """
@@ -269,10 +271,12 @@ class CertificateFiles:
         path = self._paths.certificate
         usages = problem_of_usage(own, "serverAuth"), self._is_peer and problem_of_usage(own, "clientAuth")
         flaws = [f"{path} {problem}" for problem in usages if problem]
-        if self._is_peer and (refusal := self._refusal_by_peers(*_timeless(self._paths, key, ssl.CERT_REQUIRED))):
+        if self._is_peer and (
+            refusal := self._refusal_by_peers(*_contexts_ignoring_time(self._paths, key, ssl.CERT_REQUIRED))
+        ):
             flaws.append(refusal)
         try:
-            shown = shake_hands(*_timeless(self._paths._replace(ca=path), key, ssl.CERT_NONE))
+            shown = shake_hands(*_contexts_ignoring_time(self._paths._replace(ca=path), key, ssl.CERT_NONE))
         except ssl.SSLError as error:
             return frozenset(), [*flaws, f"{path} would be refused by clients: {_words(error)}"]
         hosts = frozenset(host for host in self._hosts if is_valid_for(shown, host))
@@ -283,7 +287,9 @@ class CertificateFiles:
         return hosts, flaws
 
 
-def _timeless(paths: CertificatePaths, key: bytes, showing: ssl.VerifyMode) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+def _contexts_ignoring_time(
+    paths: CertificatePaths, key: bytes, showing: ssl.VerifyMode
+) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     """Return the contexts of a server and a client that ignore when certificates begin and end."""
     server, client = _context(paths, key, showing), _channel_context(paths, key)
     server.verify_flags |= _NO_CHECK_TIME
@@ -371,7 +377,7 @@ class ClientListenerTls:
     """TLS of the listeners for clients."""
 
     def __init__(self, settings: ClientTlsSettings, hosts: Iterable[str] = ()) -> None:
-        """Read the certificate. `hosts`: those that the node advertises to clients. Raises CertificateFileError."""
+        """Read the certificate. `hosts` are the hosts advertised to clients. Raises CertificateFileError."""
         self.must_show = settings.client_certificates == "required"
         """Whether clients of asyncio's listeners must show a certificate."""
         self.admits_all = False
@@ -390,7 +396,7 @@ class ClientListenerTls:
         return admitting
 
     def context(self) -> ssl.SSLContext:
-        """Return what asyncio's listeners use for the next handshake."""
+        """Return the TLS context that asyncio's listeners use for the next handshake."""
         identity = self.files.current
         return identity.optional if self.admits_all else identity.context
 
@@ -403,7 +409,7 @@ class InterNodeTls:
     """TLS between nodes."""
 
     def __init__(self, settings: PeerTlsSettings, host: str | None = None) -> None:
-        """Read the certificate. `host`: at which other nodes call this one. Raises CertificateFileError."""
+        """Read the certificate. `host` is the name that other nodes connect to. Raises CertificateFileError."""
         paths = CertificatePaths(settings.certificate, settings.key, settings.ca)
         self.files = CertificateFiles(paths, is_peer=True, hosts=[host] if host else [])
         self._connects = settings.mode != "accepted"
@@ -445,7 +451,7 @@ def _server_credentials(files: CertificateFiles, *, is_required: bool) -> grpc.S
     in_use = files.current
 
     def changed() -> grpc.ServerCertificateConfiguration | None:
-        """Return what to use from now on. gRPC asks before each handshake, one at a time. None: nothing has changed."""
+        """Return the new certificates, or None if unchanged. gRPC calls this before each handshake, one at a time."""
         nonlocal in_use
         if files.current is in_use:
             return None

@@ -18,8 +18,8 @@ def is_valid_for(certificate: Mapping[str, Any], host: str) -> bool:
     """Whether a certificate, as `getpeercert` returns it, names a host, by the rules of grpcio.
 
     Nodes call each other with both libraries, so one certificate must do for both. OpenSSL's rules are narrower: they
-    refuse a dot at the end, underscores in the reach of a wildcard, `*.example`, and an address written as a name.
-    The common name counts if no alternative name is that of a host, whatever other kinds there are.
+    refuse a dot at the end, underscores in a label that a wildcard matches, `*.example`, and an address written as a
+    name. The common name counts if no alternative name is that of a host, whatever other kinds there are.
     """
     alternatives = certificate.get("subjectAltName", ())
     common = [name for part in certificate.get("subject", ()) for kind, name in part if kind == "commonName"]

@@ -25,7 +25,7 @@ BACKLOG = 1_024
 
 
 def listening_sockets(address: Address) -> list[socket.socket]:
-    """Take the port at all addresses of a host. The sockets do not block. Raises OSError."""
+    """Bind the port at all addresses of a host. The sockets do not block. Raises OSError."""
     is_any = address.is_wildcard and ":" in address.host
     has_both = is_any and socket.has_dualstack_ipv6()
     host = "0.0.0.0" if is_any and not has_both else address.host  # noqa: S104  the setting asks for all addresses
@@ -58,7 +58,7 @@ def _has_ipv6() -> bool:
 # ---- accepting
 #
 # Connections that have not sent anything yet, or whose handshake is not done, are limited in number and time. Above
-# that number, new connections wait, and the oldest pending one is closed for them once it has had its time. So silent
+# that number, new connections wait, and the oldest pending one is closed for them after LEAST_OPENING_S. So silent
 # clients keep nobody out for long. If many clients connect at once, only some handshakes begin in each turn of the
 # event loop, because each takes milliseconds. The newest connections begin first, and those whose client has given up
 # get no handshake. The reason is that clients reconnect after a timeout: in a long FIFO queue, the first one would
@@ -87,10 +87,11 @@ class ConnectionAcceptor:
     """An acceptor that peeks at the first bytes of each connection before it hands it on. Loop thread only."""
 
     def __init__(self, endpoint: Endpoint, serve: Serve, budget: NodeBudget | None = None) -> None:
-        """Take the port. Clients can connect, but are served from `start` on. Raises OSError.
+        """Bind the port. Clients can connect, but are served from `start` on. Raises OSError.
 
-        `serve` takes a connection of which nothing was read, and returns when it has begun. It may raise OSError.
-        Those with TLS wait until `budget` has room for their handshakes.
+        `serve` gets a connection from which nothing was read, and returns once its handshake is done and its protocol
+        runs. The connection has then *begun*. `serve` may raise OSError. TLS connections wait until `budget` has room
+        for their handshakes.
         """
         self._serve, self._budget = serve, budget
         self._in_line: set[asyncio.Task[None]] = set()  # the tasks that wait for the budget
@@ -236,7 +237,7 @@ async def _next_connection(port: socket.socket) -> tuple[socket.socket, Any]:
 
 
 async def _opening(connection: socket.socket) -> DetectedProtocol | None:
-    """Wait until it is known how a connection begins. None: it has ended."""
+    """Peek at a connection's first bytes until they show its protocol. Return None if it was closed."""
     while True:
         try:
             data = connection.recv(MAX_HELLO_BYTES, socket.MSG_PEEK)
@@ -289,7 +290,7 @@ async def open_port(
     """Open a port whose connections get a protocol each, which begins after the handshake. Raises OSError.
 
     `serve_http2` takes the connections whose clients want HTTP/2 over TLS, before anything was read of them.
-    Handshakes count in `budget`, or else in one of this port.
+    Handshakes count in `budget`. Without it, the port gets its own.
     """
     handshakes = budget or NodeBudget()
     if tls is None:

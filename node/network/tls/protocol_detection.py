@@ -30,7 +30,7 @@ def opening_of(data: bytes) -> DetectedProtocol | None:
 
 
 def _offers_http2(hello: bytes) -> bool:
-    """Whether a ClientHello (RFC 8446, 4.1.2) names HTTP/2. What is malformed does not; its handshake will fail."""
+    """Whether a ClientHello (RFC 8446, 4.1.2) offers HTTP/2. A malformed one does not, and its handshake fails."""
     at = CLIENT_HELLO_HEADER
     for size in (1, 2, 1):  # the session's id, ciphers, compressions; each begins with its length
         at += size + int.from_bytes(hello[at : at + size])
