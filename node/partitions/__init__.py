@@ -1,4 +1,4 @@
-"""One replica of one partition, as the API and the broker see it."""
+"""The partition replicas of a node: appends, reads, replication, retention, compaction, repair and tiering."""
 
 from penstock.node.partitions.partition import Partition
 from penstock.node.partitions.requests import (

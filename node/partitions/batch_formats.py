@@ -1,4 +1,7 @@
-"""Two batch formats in one log: when Kafka's may be appended, and the conversion for readers that know only one."""
+"""Converts batches between Kafka's format and Penstock's, for readers that know only one of them.
+
+A log may hold both formats. This module also decides when a cluster may begin to store Kafka's.
+"""
 
 import asyncio
 from collections import OrderedDict
@@ -31,7 +34,7 @@ def takes_kafka_batches(image: MetadataImage) -> bool:
 
 
 async def allow_kafka_batches(image: MetadataImage, controller: FeatureLevelClient, timeout_s: float) -> None:
-    """Let the cluster take Kafka's batches, once in its life. Call this before the first one is appended.
+    """Raise the cluster's feature level, if necessary, so that it takes Kafka's batches. Call it before the first.
 
     Raises UNSUPPORTED while a node is too old, and the errors of a ControllerClient.
     """
@@ -71,11 +74,11 @@ class BatchConversionCache:
         """Held while a large batch is converted."""
 
     async def kafka_bytes(self, partition: PartitionKey, batches: Sequence[LogBatch], end: int) -> list[bytes]:
-        """Return what a Fetch response has of these batches, in order: 16 bytes and a payload for each.
+        """Return these batches as the buffers of a Fetch response, in order: a 16-byte prefix and a payload for each.
 
-        Leaves out empty batches. If no record follows the last one, or the last batch lost its last record and nothing
-        follows before `end`, a control batch stands at the last offset: some clients pass no offset without a record.
-        Markers must have been replaced by empty batches, as `Partition.read` does it.
+        Empty batches are left out. A control batch is added at the last offset if the last batch is empty, or if it has
+        lost its last record and nothing follows it before `end`. Otherwise some clients would never advance past that
+        offset. Markers must have been replaced by empty batches, as `Partition.read` does it.
         """
         buffers: list[bytes] = []
         payload = b""
@@ -135,7 +138,7 @@ class BatchConversionCache:
 
 
 async def _ends_without_record(batch: LogBatch, payload: bytes, end: int) -> bool:
-    """Whether no record is at the batch's last offset. Looks into batches with records only before `end`.
+    """Whether no record is at the batch's last offset. A non-empty batch is parsed only if it reaches `end`.
 
     `payload`: the batch in Kafka's form, or nothing if it is empty.
     """

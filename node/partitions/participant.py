@@ -1,8 +1,8 @@
-"""The partition as a participant of transactions, in one leadership. The shell around `transactions`.
+"""A partition leader's side of transactions, during one leadership. It does the IO for the logic in transactions.py.
 
-Asks the coordinators, has the markers appended, and owns two kinds of waiters for a coordinator's answer or a marker:
-results of batches, and requests to end a transaction. Each is answered once: when that arrives, at its deadline, or
-when the leadership ends. Loop thread only.
+It registers transactions with their coordinators, and has commit and abort markers appended. Two things wait here: the
+results of batches, for a coordinator's answer, and requests to end a transaction, for their marker. Each is answered
+once: when its wait is over, at its deadline, or when the leadership ends. Loop thread only.
 """
 
 from collections.abc import Callable, Iterable
@@ -115,7 +115,7 @@ class PartitionTransactionManager:
     # ---- batches
 
     def check(self, header: BatchHeader) -> None:
-        """Refuse a batch that may not be appended now, with PenstockError. It is no duplicate."""
+        """Raise PenstockError if the batch may not be appended now. The caller has ruled out a duplicate."""
         transactions = self._transactions
         refusal = transactions.refusal(header)
         if refusal is None:
@@ -157,7 +157,7 @@ class PartitionTransactionManager:
             return True
         return False
 
-    # ---- questions
+    # ---- asking coordinators for a transaction's status
 
     def _ask(self, local: PartitionTransaction, *, is_urgent: bool = False) -> None:
         if self._transactions.must_ask(local, self._leader.now_ms(), is_urgent=is_urgent):
@@ -185,7 +185,7 @@ class PartitionTransactionManager:
             self.held -= len(waiting)
             self._leader.answer(waiting.reached(0))
 
-    # ---- ends
+    # ---- ending transactions
 
     def end(self, transaction: TransactionKey, done: Ended, *, committed: bool) -> None:
         """End a transaction as its coordinator has decided. `done` is called once, when the committed log shows it."""
@@ -250,7 +250,7 @@ class PartitionTransactionManager:
                 done(None)
 
     def cut(self, error: PenstockError) -> None:
-        """A local write failed, and the log was cut."""
+        """Handle a failed local write, after which the log was truncated."""
         end = self._leader.log_end_offset
         self._transactions.on_cut(end)
         for done in self._ends.above(end):
@@ -258,11 +258,11 @@ class PartitionTransactionManager:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether time matters: something is open, held back or waits for its end."""
+        """Whether `tick` has work: an open transaction, a held result, or a waiting request to end a transaction."""
         return bool(self._transactions or self._held or self._ends)
 
     def tick(self, now_ms: int) -> None:
-        """Called every few hundred ms. Asks again, writes markers again, and answers what is past its deadline."""
+        """Called every few hundred ms. Retries calls to coordinators and marker writes, and times out waiters."""
         if not self.is_waiting:
             return
         self._ask_due()

@@ -81,7 +81,7 @@ class TierPort(Protocol):
         ...
 
     async def raise_start(self, partition: "Partition", start: int, timeout_s: float) -> None:
-        """Return when the metadata has no records below an offset."""
+        """Raise the tier's start offset in the cluster's metadata, and wait until that has taken effect."""
         ...
 
 
@@ -100,7 +100,7 @@ class Partition:
     """
 
     traffic: TopicTrafficCounters
-    """Counts what is written and read here, together with the topic's other partitions."""
+    """The topic's counters of written and read data, which its partitions on this node share."""
 
     def __init__(self, key: PartitionKey, dependencies: PartitionDependencies) -> None:
         self.key = key
@@ -111,7 +111,7 @@ class Partition:
         self.shell = ReplicaShell(key, dependencies, self)
         """The replica itself. Used by ReplicaManager and the streams, not by the API."""
         self.tier: PartitionTier | None = None
-        """The records below the local start, if the topic has or had `remote_storage`."""
+        """The tiered storage with the records below the local start, if the topic has or had `remote_storage`."""
         self._follower_reader = FollowerReader(self.shell)
         self._producers = ProducerStateManager(self._load_producer, self._load_end)
         self._in_sync: OffsetWaitQueue[PendingAppend] = OffsetWaitQueue()
@@ -122,7 +122,8 @@ class Partition:
         self._trims = 0
         """Number of trims in progress."""
         self.finished_limit, self.kept_for = 0, ""
-        """The limit for deleting finished records in this round (rule 82), and what held back the last round."""
+        """For deleting records that all queues have finished (rule 82): this round's offset limit, and the reason why
+        the last round stopped."""
         self.has_new_gap = False
         """Records could not be repaired, or were given up here (rule 77). The partition's coordinator resets this."""
         self.is_waiting = False
@@ -186,7 +187,7 @@ class Partition:
 
     @property
     def log_start_offset(self) -> int:
-        """First offset that is kept, in the tier or on the disks. Clients hear of no other start (rule 94)."""
+        """First offset that is kept, in the tier or on the disks. Clients see only this log start (rule 94)."""
         return self.local_start if self.tier is None else self.tier.log_start(self.local_start)
 
     @property
@@ -196,7 +197,7 @@ class Partition:
 
     @property
     def announced_start(self) -> int:
-        """The local start when the move that this leader has begun is complete."""
+        """The local log start as it will be once the change that this leader has announced is complete."""
         leader = None if self.shell.core is None else self.shell.core.leader
         return self.local_start if leader is None else max(self.local_start, leader.announced_start)
 
@@ -408,7 +409,7 @@ class Partition:
             found = (
                 await self._find_in_tier(log, offset, latest.offset if found is None else found[0], NO_MAXIMUM) or found
             )
-        except PenstockError as error:  # a reader may begin there all the same, and the lag of groups must not wait
+        except PenstockError as error:  # the tier is unavailable, but readers and group lag still need an offset
             if error.reason is not Reason.LEADER_NOT_AVAILABLE:
                 raise
             return latest._replace(offset=max(offset, self.log_start_offset))
@@ -684,7 +685,11 @@ class Partition:
     # ---- removal of old records
 
     def move_start(self, log_start_offset: int) -> None:
-        """As leader, move the log start, at most to the high watermark. Does nothing while a seed is on its way."""
+        """As leader, move the log start, at most to the high watermark.
+
+        Unless the store is full, this does nothing while a follower is sent the state at the log start
+        (RetentionPause).
+        """
         if self._dependencies.store_is_full() or not self.shell.retention_pause.holds():
             self.shell.move_start(log_start_offset)
 
@@ -751,7 +756,7 @@ class Partition:
         if self.is_leader and self.leader_epoch == leader_epoch:
             self._dependencies.resign(self.shell, leader_epoch)
 
-    # ---- reports of the shell
+    # ---- callbacks from ReplicaShell
 
     def advanced(self) -> None:
         """The high watermark, the durable end or the log start has moved."""

@@ -47,7 +47,7 @@ class ProducerStateManager:
     async def recall(self, producer_id: int, *, with_end: bool = False) -> None:
         """Load a producer from the log in a thread, so that `check` (and with `with_end`, `last_end`) need not read.
 
-        Changes no answer. Raises StorageError.
+        It only fills the cache, so no result of another method changes. Raises StorageError.
         """
         while producer_id not in self._states or (with_end and producer_id not in self._ends):
             recall = self._recalls.setdefault(producer_id, object())
@@ -112,7 +112,7 @@ class ProducerStateManager:
             self._shorten()
 
     def clear(self) -> None:
-        """Forget everything after a change of role or a cut of the log.
+        """Forget everything after a change of role or a truncation of the log.
 
         Only the state in the log counts then (rule 13).
         """

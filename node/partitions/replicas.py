@@ -2,7 +2,7 @@
 
 Owns the lifecycle of the partitions. Invariants: a replica acts only on metadata that includes this node's current
 registration (rule 26). Data is deleted only when the removal of its topic's id has been applied, or at a registration
-after the partition has moved to other nodes; logs of unknown topics are kept and listed as strays (rule 28). Runs in
+after the partition has moved to other nodes; logs of unknown topics are kept and listed as *strays* (rule 28). Runs in
 the loop thread only.
 """
 
@@ -73,7 +73,7 @@ TOLD_AT_ONCE = 500
 PROBES = 3
 PROBE_PAUSE_MS = 100
 BEGUN_AT_ONCE = 50
-"""A portion has at most this many outcomes that make a replica read its log. Cheaper outcomes are not counted."""
+"""WriteOutcomeDispatcher passes on at most this many outcomes at once that make a replica read its log."""
 _COSTLY = (ActIn, CreateLog)
 
 
@@ -141,7 +141,8 @@ class ReplicaManager:
         self.node_epoch: int | None = None
         """The registration under which the replicas act."""
         self.unfit: frozenset[int] = frozenset()
-        """The other nodes that are unfit; empty while this one is unfit itself. The broker keeps this current."""
+        """The other nodes that cannot do their work, for example with a failing disk (rule 69). It is empty while this
+        node is in that state itself. The broker keeps it current."""
         self.lag_max_ms, self.credit_bytes = options.replica_lag_max_ms, options.replication_credit_bytes
         self.tail_budget = TailCacheBudget(options.tail_cache_bytes)
         self._copy_pace = ReassignmentThrottle(options.copy_bytes_per_second)
@@ -161,11 +162,12 @@ class ReplicaManager:
         self._proposals = AlterPartitionManager(dependencies.alter, dependencies.fatal)
         self._ticks = 0
         self._partitions: dict[PartitionKey, Partition] = {}
-        self._coming: dict[PartitionKey, None] = {}
-        """Partitions that `_acted` places here, and whose replicas are not created yet. They do nothing meanwhile."""
+        self._to_create: dict[PartitionKey, None] = {}
+        """Partitions that the applied metadata (`_acted`) places here, and whose replicas are not created yet. They do
+        nothing meanwhile."""
         self._creating: asyncio.Handle | None = None
         """The task that creates the next ones. Cancelled while the metadata lacks our registration (rule 26)."""
-        self._going: set[PartitionKey] = set()
+        self._deleting: set[PartitionKey] = set()
         """Logs that are being deleted. The store has them until that is durable."""
         self._undropped: dict[PartitionKey, None] = {}
         """Logs whose deletion has failed, and is repeated. None of them has a replica (rule 28)."""
@@ -197,7 +199,7 @@ class ReplicaManager:
 
         An operator decides about them (rule 28).
         """
-        known = self._partitions.keys() | self._coming.keys() | self._going | self._undropped.keys()
+        known = self._partitions.keys() | self._to_create.keys() | self._deleting | self._undropped.keys()
         return [log.key for log in self._store.logs() if log.key not in known]
 
     def handler(self) -> grpc.GenericRpcHandler:
@@ -240,7 +242,7 @@ class ReplicaManager:
         if is_new:
             self.node_epoch = node_epoch
             self._acted.clear()
-            self._coming.clear()
+            self._to_create.clear()
             self._fetcher.restart()  # rule 7
         for topic_id, topic in image.topics.items():
             if self._acted.get(topic_id) is not topic:
@@ -256,7 +258,7 @@ class ReplicaManager:
             key = PartitionKey(topic.topic_id, info.partition)
             partition = self._partitions.get(key)
             if self.node_id not in info.replicas:
-                self._coming.pop(key, None)
+                self._to_create.pop(key, None)
                 if partition is not None:
                     self._release(partition)
                     moved.append(partition.name)
@@ -266,17 +268,17 @@ class ReplicaManager:
             elif topic.internal:  # coordinators look for their partitions only when the metadata changes
                 self._begin(key, node_epoch)
             else:
-                self._coming[key] = None
+                self._to_create[key] = None
         if moved:
             more = f" and {len(moved) - 1} more" if len(moved) > 1 else ""
             LOG.info("partition %s%s moved to other nodes; this node keeps the data for now", moved[0], more)
 
     def _create_some(self, node_epoch: int) -> None:
-        keys = list(islice(self._coming, CREATED_AT_ONCE))
-        if len(self._coming) > len(keys):
+        keys = list(islice(self._to_create, CREATED_AT_ONCE))
+        if len(self._to_create) > len(keys):
             self._creating = asyncio.get_running_loop().call_soon(self._create_some, node_epoch)
         for key in keys:
-            del self._coming[key]
+            del self._to_create[key]
             self._begin(key, node_epoch)
 
     def _stop_creating(self) -> None:
@@ -295,7 +297,7 @@ class ReplicaManager:
         self._undropped.pop(key, None)
         self._busy[partition] = None
         partition.shell.on_wake = partial(self._busy.__setitem__, partition, None)
-        log = None if key in self._going else self._store.log(key)
+        log = None if key in self._deleting else self._store.log(key)
         if log is None:
             self.submit(CreateLog(key))
         else:
@@ -315,7 +317,7 @@ class ReplicaManager:
         """
         if not removed:
             return
-        self._coming = {key: None for key in self._coming if key.topic_id not in removed}
+        self._to_create = {key: None for key in self._to_create if key.topic_id not in removed}
         partitions = [partition for key, partition in self._partitions.items() if key.topic_id in removed]
         strays = [key for key in self.strays() if key.topic_id in removed]
         for partition in partitions:
@@ -347,10 +349,10 @@ class ReplicaManager:
             LOG.info("deleting the logs of %d partition%s that moved to other nodes", moved, "s" * (moved != 1))
 
     def _drop(self, key: PartitionKey) -> None:
-        self._going.add(key)
+        self._deleting.add(key)
         self.submit(DropLog(key))
 
-    # ---- outcomes and time
+    # ---- the outcomes of writes to the store, and timers
 
     def on_outcomes(self, outcomes: Sequence[Outcome]) -> None:
         """Pass on the outcomes of one commit. Called on the loop."""
@@ -388,7 +390,7 @@ class ReplicaManager:
                 LOG.warning("%s failed: %s", type(write).__name__, error)
             return
         key = write.key
-        self._going.discard(key)
+        self._deleting.discard(key)
         if error is None:
             self._undropped.pop(key, None)
         elif key not in self._partitions:
@@ -415,12 +417,12 @@ class ReplicaManager:
     def tick(self, now_ms: int) -> None:
         """Called every TICK_MS. Checks lag and deadlines, writes checkpoints, and retries what failed.
 
-        Where nothing happens, a partition is only looked at when it is its turn to write a checkpoint. If something
-        happens in very many, as after the failure of a node, they take turns.
+        An idle partition is checked only when it is its turn to write a checkpoint. If very many partitions are active,
+        as after the failure of a node, they take turns.
         """
         self._ticks += 1
         for key in self._undropped if self._ticks % CHECKPOINT_TICKS == 0 else ():
-            if key not in self._going:
+            if key not in self._deleting:
                 self._drop(key)
         turn = dict.fromkeys(list(self._partitions.values())[self._ticks % CHECKPOINT_TICKS :: CHECKPOINT_TICKS])
         for partition in turn | dict.fromkeys(islice(self._busy, BUSY_PER_TICK)):
@@ -507,7 +509,7 @@ class ReplicaManager:
         return batches
 
     async def read_seed(self, log: Log, first_id: int, limit: int) -> SeedPortion:
-        """Read a portion of a seed without blocking the event loop."""
+        """Read, in a thread, a portion of a *seed*: the state at the log start, from which a follower starts anew."""
         return await self._read(partial(log.seed_portion, first_id, limit))
 
     async def read_decided(
@@ -593,11 +595,11 @@ def _key_of(write: Write) -> PartitionKey | None:
 
 
 class WriteOutcomeDispatcher:
-    """A queue that passes on the outcomes of commits in order, in portions where many replicas get a log or a role.
+    """A queue that passes on the outcomes of store commits in order, in portions if many create logs or begin roles.
 
-    `receive` gets at most one portion in a turn of the loop while others wait. To it, a portion is like a smaller
-    commit, and an outcome that waits is like a slower disk. Roles do not end by outcomes, so none lasts longer because
-    of this.
+    While outcomes wait, `receive` gets at most one portion per turn of the event loop. To the receiver, a portion looks
+    like a smaller commit, and a delayed outcome like a slower disk. No outcome ends a replica's role as leader or
+    follower, so the delay prolongs no role.
     """
 
     def __init__(self, receive: Callable[[Sequence[Outcome]], None]) -> None:

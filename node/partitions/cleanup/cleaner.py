@@ -1,7 +1,7 @@
 """Applies retention to all logs that this node leads. Runs in the loop thread only.
 
 Settings are read from the metadata every time, so a change takes effect at once. The cleaner remembers for each log
-when its first batch must go, and at which size, so that most checks cost almost nothing.
+at which time or log size its first batch must be deleted, so that most checks cost almost nothing.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ class _NextRetentionCheck:
 
     retention: RetentionPolicy
     due_ms: int | None = 0
-    """Wall time at which the first batch must go."""
+    """Wall time at which the first batch must be deleted."""
     due_bytes: int | None = 0
     offsets: tuple[int, int] = (0, 0)
     """The log's first and cleaned offset for which the due time and size hold. A trim or compaction may change them."""
@@ -65,7 +65,7 @@ class RetentionClock(NamedTuple):
     is_trusted: Callable[[], bool]
     """Returns whether the clock is trusted at the moment of the call."""
     majority_ms: Callable[[], int | None] = lambda: None
-    """The time of most nodes, if it is known. Delays end by it while this clock is not trusted (rule 52)."""
+    """The time of most nodes, if it is known. Job delays use it while this clock is not trusted (rule 52)."""
 
     @classmethod
     def judged_by(
@@ -88,7 +88,7 @@ class RetentionClock(NamedTuple):
 
 
 class RetentionScope(NamedTuple):
-    """One kind of retention: that of a topic, or the local one, by which records only leave the disks."""
+    """One kind of retention: a topic's, or the local retention of tiered storage, which only frees the disks."""
 
     policy: Callable[[TopicConfig], RetentionPolicy]
     limit: Callable[[Partition], int | None]
@@ -97,7 +97,7 @@ class RetentionScope(NamedTuple):
 
 
 def topic_retention(expire: Callable[[Partition, int], None]) -> RetentionScope:
-    """Return the retention of topics. `expire` deletes in a partition with a tier (rule 94).
+    """Return the retention of topics. `expire` deletes records of a partition with tiered storage (rule 94).
 
     While a tier has older records than the log, the log's first batch is not the next one to go.
     """
@@ -242,7 +242,7 @@ def _choose(due: _DueRetentionCheck, mark: int) -> RetentionDecision | None:
 
 
 def _apply(due: _DueRetentionCheck, choice: RetentionDecision, move: Callable[[Partition, int], None]) -> None:
-    """Move the log start behind the batches that go, and note when to check again."""
+    """Move the log start past the deleted batches, and note when to check again."""
     known, start = due.known, choice.log_start_offset
     if start is not None and start > due.partition.local_start:
         move(due.partition, start)

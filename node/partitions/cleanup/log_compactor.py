@@ -78,7 +78,7 @@ class CompactionPlanner(Protocol):
 
 
 class CompactionProcess:
-    """A planner with a process, which begins with the first compaction, and ends with one that is not completed."""
+    """A planner that uses a child process. It starts the process on demand, and kills it if a plan is abandoned."""
 
     def __init__(self, store_path: Path) -> None:
         self._store_path = store_path
@@ -297,7 +297,7 @@ class LogCompactor:
             if now_ms is None:  # rule 30: the time says which records are young, and is stored with tombstones
                 break
             if log is not None and self._is_unchanged(partition, config):
-                await self._take_up(partition, log, config, now_ms)
+                await self._compact_and_record(partition, log, config, now_ms)
                 has_compacted = True
         return has_compacted
 
@@ -306,7 +306,7 @@ class LogCompactor:
         topic = self._image().topics.get(partition.key.topic_id)
         return topic is not None and topic.config == config and not partition.shell.failed
 
-    async def _take_up(self, partition: Partition, log: Log, config: TopicConfig, now_ms: int) -> None:
+    async def _compact_and_record(self, partition: Partition, log: Log, config: TopicConfig, now_ms: int) -> None:
         """Compact one log, and note the result."""
         cleaned, replaced = log.state.cleaned_offset, self._replaced
         ended = _CompactionResult()
@@ -375,7 +375,7 @@ class LogCompactor:
         )
 
     def _tombstones_due_ms(self, partition: Partition, config: TopicConfig) -> int | None:
-        """Return when tombstones may go, if known. None while they wait for a replica that is away."""
+        """Return when tombstones may be removed. None if that is unknown, or a replica has yet to copy them."""
         past = self._past.get(partition.key)
         if past is None:
             since_ms = self._waiting_since[partition.key]

@@ -53,7 +53,7 @@ class RetentionDecision(NamedTuple):
     due_ms: int | None
     """The wall time at which the first remaining batch expires. None if it does not, or if that is unknown."""
     due_bytes: int | None
-    """Size of the log at which that batch must go."""
+    """Size of the log at which that batch must be dropped."""
 
 
 def choose_log_start(
@@ -111,7 +111,7 @@ class CompactionCandidate(NamedTuple):
     was_vain: bool
     """Whether the last compaction could do nothing."""
     least_dirty_bytes: int = 0
-    """With fewer dirty bytes, the log is compacted only to remove tombstones. Each round costs a process."""
+    """With fewer dirty bytes, the log is compacted only to remove tombstones. Each round starts a process."""
     was_partial: bool = False
     """Whether its last compaction ended because the memory for keys was used up."""
 

@@ -26,7 +26,8 @@ from penstock.storage.writes import CopiedBatch
 
 NO_COPY = "has no intact copy"
 PORTION_BYTES = 4 * RANGE_BYTES
-"""A range of the legacy file has any size. It is written in portions of about this size."""
+"""In the legacy file (store formats 3 to 5), a damaged range can have any size. So it is written in portions of about
+this size."""
 
 
 class NoCopyError(Exception):
@@ -36,9 +37,9 @@ class NoCopyError(Exception):
         super().__init__("; ".join(f"node {node} {why}" for node, why in reasons.items()) or "it is the only replica")
         self.start, self.end = start, end
         self.is_lost = all(why == NO_COPY for why in reasons.values())
-        """All replicas have answered, and none has them."""
+        """Whether all replicas have answered, and none has the batches."""
         self.ahead = ahead
-        """A node that has them, and has removed tombstones that this log needs."""
+        """A node that has the batches, but has already removed tombstones that this log needs."""
 
 
 @dataclass(slots=True)
@@ -71,7 +72,8 @@ class RangeCopier:
         self._partition, self._log, self._channels, self._writes = partition, log, channels, writes
         self._timeout_s = timeout_s
         self._taken_over = (0, 0, 0)
-        """The end of the range that this round replaced whole, the data id, and `RepairedLog.applied_below` there."""
+        """How far this round has replaced the log from its start, the data id, and `RepairedLog.applied_below`
+        there."""
 
     async def repair(self, damage: DamagedBlockError) -> int:
         """Replace a damaged range, or a first portion of it. Return where that ends.
@@ -110,7 +112,7 @@ class RangeCopier:
         return lost
 
     async def is_whole(self, node: int, start: int, end: int) -> bool:
-        """Whether a node can read all that it has of [start, end). It repairs what it cannot, from this log too."""
+        """Whether a node can read all its batches in [start, end). It repairs damaged ones, possibly from this log."""
         while start < end:
             found = await self._ask(node, start, end, only_checks=True)
             if found is None or not found.end:
@@ -162,7 +164,7 @@ class RangeCopier:
         self, draft: _Draft, start: int, end: int, nodes: Sequence[int], *, takes_any: bool = False
     ) -> int:
         epochs, wanted = self._log.epochs(), max(start, draft.own.state.log_start_offset)
-        if wanted >= end:  # nobody reads them, and others may have deleted them
+        if wanted >= end:  # all are below the log start, and other replicas may have deleted them
             return self._take(draft, list(empty_batches(epochs, start, end)), CompactionStage(EVERYTHING, 0))
         reasons, mismatches, resumes_at = dict[int, str](), dict[Mismatch, tuple[int, RemoteRange]](), end
         for node in nodes:

@@ -1,7 +1,7 @@
-"""Placeholders in a log for records that are given up: empty batches, and the markers among them (rule 77).
+"""Makes placeholders for damaged records that an operator has given up: empty batches, and lost markers (rule 77).
 
-This replica knows how its transactions have ended. But a replica that copies from it learns that only from markers, so
-those must be recreated.
+This replica knows how its transactions have ended. But a replica that copies from it learns that only from commit and
+abort markers, so those must be recreated.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -45,7 +45,7 @@ class GapFiller:
     """Makes the placeholders for the lost ranges of one log, from the lowest on. Its methods read the log."""
 
     def __init__(self, log: Log, *, has_transactions: bool) -> None:
-        """With `has_transactions`, it reads the heads of all batches before the first range."""
+        """With `has_transactions`, it reads the headers of all batches before the first range."""
         self._log = log
         self._has_transactions = has_transactions
         self._read_end = 0

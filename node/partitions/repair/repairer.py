@@ -1,7 +1,8 @@
 """Tracks the damage in this node's logs, starts repairs, and retries those that have failed. Loop thread only.
 
-A log with damage has one task, which works in rounds. Each round reads the suspect ranges again, so a readable batch
-never counts as damaged. The list is not persisted: the scrubber reports the damage again after a restart.
+A log with damage has one task, which works in rounds. A *suspect* is an offset range that may be damaged. Each round
+reads the suspects again, so a readable batch never counts as damaged. The list is not persisted: the scrubber reports
+the damage again after a restart.
 """
 
 import asyncio
@@ -39,7 +40,7 @@ READER_WAIT_MS = 3_000
 FIRST_PAUSE_MS, LAST_PAUSE_MS = 250, 16_000
 """The bounds of the pause between rounds. The pause is at least three times as long as the round."""
 LASTING_MS = 1_000
-"""Repairs that go on for longer show in health."""
+"""Repairs that take longer than this appear in the node's health report."""
 TIMEOUT_MS = 1_500
 """The timeout for another node's answer. The pause before the round is added to it."""
 
@@ -78,10 +79,10 @@ class RepairCounts:
 
 @dataclass(slots=True)
 class _DamagedLog:
-    """What is suspected and known of one log."""
+    """The suspected and the confirmed damage of one log."""
 
     suspects: dict[int, int] = field(default_factory=dict)
-    """Ranges that are to be read, by their start. They take turns."""
+    """The ranges that must be read to check for damage, as start -> end. They are read in portions, in turn."""
     segments: dict[int, bool] = field(default_factory=dict)
     """The segments with reported damage, each with whether all its blocks have become suspects."""
     known: list[Damage] = field(default_factory=list)
@@ -95,7 +96,7 @@ class _DamagedLog:
     """Set and replaced after each step."""
     reading: tuple[int, int] = (0, 0)
     repaired: tuple[int, Damage] | None = None
-    """When the round under way made its first repair, and its latest one."""
+    """The time of the current round's first repair, and the damage that it repaired last."""
     task: asyncio.Task[None] | None = None
 
     def damage_at(self, offset: int) -> Damage | None:
@@ -164,19 +165,19 @@ class Repairer:
         return any(log.task is None or log.reported.is_set() or log.turn.locked() for log in logs)
 
     def on_damage(self, error: DamagedBlockError) -> None:
-        """Take a report. It may be about damage that is known, or repaired already."""
+        """Handle a report of a damaged block. The damage may already be known or repaired."""
         damaged = self._logs.setdefault(error.key, _DamagedLog())
         is_news = error.start < error.end and damaged.damage_at(error.start) is None
         if is_news and not damaged.reading[0] == error.start < damaged.reading[1]:
             damaged.suspect(error.start, error.end, is_urgent=True)  # a reader may wait
-        if error.segment >= FIRST_SEGMENT or error.start == error.end:  # damage seldom ends with a block
+        if error.segment >= FIRST_SEGMENT or error.start == error.end:  # damage often spans several blocks
             damaged.segments.setdefault(error.segment, False)
         if damaged.suspects or not all(damaged.segments.values()):
             damaged.reported.set()
         self.tick(0)
 
     def tick(self, _now_ms: int) -> None:
-        """Begin with the logs whose replicas exist now, and forget those that are gone."""
+        """Start repair tasks for the damaged logs whose replicas exist now, and forget logs that were deleted."""
         for key, damaged in list(self._logs.items()):
             if self._store.log(key) is None:
                 del self._logs[key]
@@ -218,7 +219,7 @@ class Repairer:
                 if not damaged.known and not damaged.reported.is_set():
                     self._logs.pop(key, None)
                     return
-                if has_repaired:  # what has failed may have waited for that
+                if has_repaired:  # a failed repair may succeed now
                     continue
                 pause_ms = min(max(FIRST_PAUSE_MS, 2 * pause_ms), LAST_PAUSE_MS)
                 await wait_with_timeout(damaged.reported, max(pause_ms, 3 * (monotonic_ms() - began_ms)) / 1000)
@@ -373,7 +374,7 @@ def _damage(error: DamagedBlockError) -> Damage:
 
 
 def _joined(ranges: list[tuple[int, int]]) -> Iterator[tuple[int, int]]:
-    """Join those of rising ranges that are adjacent."""
+    """Merge adjacent ranges. `ranges` must be in ascending order."""
     yield from ((first, first + count) for first, count in joined((start, end - start) for start, end in ranges))
 
 

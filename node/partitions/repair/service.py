@@ -22,7 +22,7 @@ _FIELDS = ("base_offset", "last_offset", "leader_epoch", "append_time_ms", "batc
 
 
 class RepairService(services.RepairServiceServicer):
-    """The server of this node's logs. `compact` asks for a log to be compacted soon."""
+    """The service from which other replicas read this node's logs. `compact` asks for a log to be compacted soon."""
 
     def __init__(self, store: ReplicaLogStore, compact: Callable[[PartitionKey], None]) -> None:
         self._store = store

@@ -65,9 +65,10 @@ class LeaderEpochCache:
         return self._epochs[i] if i >= 0 else NO_EPOCH
 
     def epoch_for_position(self, offset: int, high_watermark: int) -> int:
-        """Return an epoch with which a position passes rule 3 until committed records are lost, or -1.
+        """Return an epoch with which a consumer at `offset` passes the divergence check (rule 3), or -1.
 
-        It is that of the committed record there, or else of the last one before, or else of the log's first record.
+        It passes as long as no committed records are lost. The epoch is that of the committed record at `offset`, or
+        else of the last one before, or else of the log's first record.
         """
         epoch = self.epoch_below(min(offset + 1, high_watermark))
         return self._epochs[0] if epoch == NO_EPOCH and self._epochs else epoch
@@ -169,7 +170,7 @@ def _is_within(found: LeaderEpochEnd, position: FollowerPosition) -> bool:
 def _lacks_tombstones(log: LogBounds, position: FollowerPosition) -> bool:
     """Whether one of both logs may have records whose tombstones were removed from the other one (rule 19).
 
-    No member of the ISR or ELR has such a low end.
+    This never applies to a member of the ISR or ELR, whose log end is always high enough.
     """
     below = max(log.tombstones_below, position.tombstones_below)
     return position.fetch_offset < below and position.tombstones_below != log.tombstones_below

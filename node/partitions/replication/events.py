@@ -1,6 +1,7 @@
 """Inputs and outputs of the replication cores: plain values without behaviour.
 
-The shell performs outputs in the order in which it gets them. An end offset is the offset after the last record.
+The cores are the state machines in leader.py, follower.py and replica.py, which do no IO. Their shell (shell.py)
+performs the outputs in the order in which it gets them. An end offset is the offset after the last record.
 """
 
 from dataclasses import dataclass
@@ -100,8 +101,8 @@ class StartReplicating:
 class SendDivergingEpoch:
     """An order to tell the follower where `leader_epoch` ends in the leader's log, so that it can truncate.
 
-    Like SendLogStartState, this is an order: it answers the opening of a session, and a RefuseReplicaSession follows
-    that ends the session.
+    Like SendLogStartState, this makes the follower drop records. So it is sent only in answer to the opening of a
+    session, and a RefuseReplicaSession follows that ends the session (rule 43).
     """
 
     follower: int

@@ -1,8 +1,9 @@
 """The follower's side of replication streams. There is one stream to each node that leads a partition followed here.
 
-After a break a link connects again, with growing pauses and jitter. It reports when the connection is refused, and
-gives every partition a new slot in the new stream (rules 7, 11). Changes that arrive while a message is being written
-are sent together in the next one.
+A ReplicaFetcher, also called a *link*, runs one stream. In it, each partition has a *session* with a number, its
+*slot*. After a break the link reconnects, with growing pauses and jitter, and gives each partition a new slot (rules 7,
+11). It reports when the connection is refused. Changes that arrive while a message is being written are sent together
+in the next one.
 """
 
 import asyncio
@@ -40,7 +41,8 @@ REOPEN_FIRST_MS = 10
 REOPEN_LAST_MS = 1_000
 Call = Any  # grpc.aio.StreamStreamCall; its published types lack EOF
 CREDIT_STEP = 8
-"""Credit is sent in a message of its own once an eighth of the window has been used up."""
+"""*Credit* is how many bytes the leader may send: hot credit for batches from its cache, and cold credit for those from
+its store. Credit is returned in a message of its own once an eighth of the window has been used up."""
 
 
 class ReplicaFetcherDependencies(Protocol):
@@ -101,7 +103,7 @@ class ReplicaFetcher:
         self._call: Call = None
         self._task: asyncio.Task[None] | None = None
 
-    # ---- members
+    # ---- the partitions that are followed in this stream
 
     def add_replica(self, replica: ReplicaShell) -> None:
         """Follow a partition in this stream."""
@@ -222,7 +224,7 @@ class ReplicaFetcher:
             self._changed.set()
 
     def return_seed_credit(self) -> None:
-        """A portion of a seed has been processed, so that the leader may send another."""
+        """Let the leader send another portion of a *seed*: the state from which a follower starts its log anew."""
         self._seed_credit += 1
         self._changed.set()
 

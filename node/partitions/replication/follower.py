@@ -1,9 +1,10 @@
-"""The follower's side of one partition during one leadership. A pure core.
+"""The state machine of a partition's follower during one leader epoch. It does no IO: it returns what to do.
 
 Owns: the session with the leader, and the steps that make this log agree with the leader's. Invariants: only durable
 records count towards the fetch offset (rule 10). The log is cut only where leader epochs say that it diverges, never to
 the high watermark (rule 1). Messages of another session change nothing (rule 11). Records are dropped only on the
-leader's order in response to the opening of a session, and the next session reports the result (rule 43).
+leader's *order* in response to the opening of a session, and the next session reports the result (rule 43). An order
+says to truncate the log, or to start it anew from a *seed*, the leader's state at its log start.
 
     state      listens to leader   next state
     IDLE       no                  connected -> OPENING or FETCHING
@@ -63,7 +64,7 @@ class FollowerCore:
         self.leader_epoch = leader_epoch
         self.session: ReplicaSessionKey | None = None
         self._fetching: ReplicaSessionKey | None = None
-        """The session, once it is open. Only its messages are heard (rule 11)."""
+        """The session, once it is open. Messages of other sessions are ignored (rule 11)."""
         self._log = log
         self._writes = 0
         self._sent_end = -1
@@ -118,7 +119,7 @@ class FollowerCore:
         self._fetching = self.session
         self._has_fetched = False
         position = self._position()
-        if self.wants_seed:  # no leader builds on a log that may lack any tombstone (rule 19)
+        if self.wants_seed:  # claim that any tombstone may be gone, so that the leader sends a seed (rule 19)
             position = position._replace(tombstones_below=ANY_START)
         return [OpenReplicaSession(self.session, position)]
 
@@ -237,7 +238,7 @@ class FollowerCore:
         return [WriteLogStart(self.leader_epoch, start)]
 
     def on_start_moved(self) -> Outputs:
-        """The new log start is durable, or moving it failed. Tell the leader, which asks again."""
+        """The new log start is durable, or moving it failed. Tell the leader, which asks again after a failure."""
         self._asked_start = -1
         return self._fetch()
 
