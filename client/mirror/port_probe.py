@@ -1,4 +1,4 @@
-"""Finds out whether an address that was given as Penstock's is that of a Kafka broker without TLS."""
+"""Detects a mistake in a mirror's source address: it was given as Penstock's, but is a Kafka broker's (without TLS)."""
 
 import asyncio
 import struct
@@ -10,7 +10,7 @@ _CORRELATION = struct.pack(">i", 1)
 _API_VERSIONS = struct.pack(">ihh", 10, 18, 0) + _CORRELATION + struct.pack(">h", -1)
 """An ApiVersions request of version 0, without a client id. Kafka answers it before any login."""
 _HTTP2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"
-"""The preface and empty settings (RFC 9113, 3.4)."""
+"""HTTP/2's connection preface and an empty SETTINGS frame (RFC 9113, 3.4)."""
 
 
 async def speaks_only_kafka(address: str) -> bool:

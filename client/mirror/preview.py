@@ -1,4 +1,7 @@
-"""The dry run of a mirror: what it would copy, how much that is, and what cannot move. It changes nothing."""
+"""The dry run of a mirror: what it would copy, how much that is, and what it cannot copy. It changes nothing.
+
+"Here" means the target cluster, to which the mirror copies.
+"""
 
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -74,14 +77,14 @@ class MirrorPreview:
     topics: list[TopicPreview] = field(default_factory=list)
     free_bytes: int | None = None
     groups: list[str] | None = None
-    """The groups with offsets in the topics, and the topics' queues."""
+    """The consumer groups that have offsets in the topics, and the queues that read the topics."""
     schemas: SchemaPlan | None = None
     acls: int | None = None
     """How many ACLs would be added."""
     notes: list[str] = field(default_factory=list)
-    """A sentence for each thing that does not move, or not as it is."""
+    """A sentence for each thing that would not be copied, or would be changed by the copying."""
     obstacles: list[str] = field(default_factory=list)
-    """A sentence for each thing at which the mirror would fail."""
+    """A sentence for each problem that would make the mirror fail."""
 
     @property
     def size_bytes(self) -> int:
@@ -102,7 +105,7 @@ async def preview_mirror(
     *,
     with_acls: bool = False,
 ) -> MirrorPreview:
-    """Ask both clusters. Raises MirrorError and PenstockError if one of them does not tell its topics."""
+    """Do a dry run. Raises MirrorError and PenstockError if either cluster does not list its topics."""
     present = await target.topics()
     cluster = await source.describe(options.topics.wants)
     plans = plan_topics(cluster, present, options.topics)
@@ -301,7 +304,7 @@ async def _or_say(call: Awaitable[T], sentences: list[str], consequence: str) ->
 
 
 def left_of(bounds: SourceBounds | None, end: int, size_bytes: int | None) -> tuple[int, int | None]:
-    """Return the offsets of a source's log that a copy with this end lacks, and their share of its bytes."""
+    """Return how many offsets of the source's log a copy that ends at `end` lacks, and their estimated bytes."""
     if bounds is None:
         return 0, None
     records = max(0, bounds.high_watermark - max(end, bounds.start))
@@ -313,7 +316,7 @@ def left_of(bounds: SourceBounds | None, end: int, size_bytes: int | None) -> tu
 def free_bytes(brokers: Iterable[BrokerDescription], usages: Iterable[BrokerUsage]) -> int | None:
     """Return the free capacity of the nodes' stores, or None if a node does not report it.
 
-    Nodes of one machine whose disks have about the same free space are taken to share one.
+    Nodes on one machine that report about the same free disk space are assumed to share a disk.
     """
     machines = {one.node_id: one.machine or one.host for one in brokers}
     disks: dict[tuple[str, int], list[tuple[int, int]]] = {}

@@ -1,8 +1,9 @@
-"""Promotion: makes mirrored topics writable, once they have all that the source has.
+"""Promotion, the cutover of a mirror: makes mirrored topics writable, once they have all records of the source.
 
-A promotion takes the topics from the running mirror by replacing their token. It copies the remaining records and the
-groups' offsets, checks the source a last time, and removes the topics' mirror setting. If it refuses to promote, it
-gives the topics back. It may be repeated.
+A mirrored topic accepts writes only with the token in its `mirror` setting. A promotion takes the topics from the
+running mirror by replacing that token. It copies the remaining records and the groups' offsets, checks the source a
+last time, and removes the setting. If it refuses to promote, it gives the topics back. It may be repeated.
+"Here" means the target cluster.
 """
 
 import contextlib
@@ -67,7 +68,7 @@ Ends = dict[TopicPartition, SourceBounds]
 
 @dataclass(frozen=True, slots=True)
 class PromotionOptions:
-    """The operator's choices."""
+    """The options of `penstock mirror promote`."""
 
     quiet_ms: int = QUIET_MS
     """The source must not grow for this long."""
@@ -76,7 +77,7 @@ class PromotionOptions:
     records: CopyOptions = field(default_factory=CopyOptions)
     with_groups: bool = True
     validate_only: bool = False
-    """Only look for obstacles."""
+    """Only check whether the promotion would be refused, and change nothing."""
     groups: GroupSelection = field(default_factory=GroupSelection)
 
 
@@ -106,7 +107,7 @@ async def mirrored_topics(target: MirrorTarget, names: Sequence[str]) -> tuple[l
 
 
 async def close_topic(target: MirrorTarget, topic: TargetTopic) -> TargetTopic:
-    """Take a topic from whoever has it."""
+    """Take a topic from the mirror or promotion that holds it, by a new token, and mark it as being promoted."""
     setting = MirrorSetting(topic.setting.origin, target.unique(), is_closing=True)
     try:
         return await target.set_mirror(topic, setting)
@@ -120,7 +121,7 @@ async def close_topic(target: MirrorTarget, topic: TargetTopic) -> TargetTopic:
 
 
 class PromotionJob:
-    """The job of `penstock mirror promote`. `tell` gets a sentence for each step."""
+    """The job of `penstock mirror promote`. `tell` is called with a message for the operator at each step."""
 
     def __init__(
         self,
@@ -144,9 +145,9 @@ class PromotionJob:
         self._taken: dict[str, None] = {}
         """The topics to give back to the mirror if the promotion fails."""
         self._expiring: list[str] = []
-        """The notes on retention, which a later look replaces."""
+        """The notes on what retention will delete. The next check replaces them."""
         self._positions: list[SourcePosition] = []
-        """The ends of the copies with their source epochs, at the last look."""
+        """The ends of the copies, with the source's leader epochs, at the final comparison."""
 
     async def run(self, names: Sequence[str]) -> Promotion:
         """Promote the topics, or none of them. Raises PromotionRefusedError, MirrorError and PenstockError."""
@@ -159,7 +160,7 @@ class PromotionJob:
         try:
             await self._promote(topics)
         except PromotionRefusedError:
-            self._taken |= {topic.name: None for topic in topics if topic.setting.is_closing}  # of an interrupted one
+            self._taken |= {topic.name: None for topic in topics if topic.setting.is_closing}  # left by an earlier run
             raise
         finally:
             if not self._options.validate_only:
@@ -185,7 +186,7 @@ class PromotionJob:
             for topic in self._topics.values():
                 copier.hold(topic, cluster.topics[topic.setting.origin.topic])
             await self._copy_rest(copier, tasks, ends)
-        await self._check_expiry()  # the rest may be old too
+        await self._check_expiry()  # the records that were just copied may be old too
         await self._check_tombstones([one for one in copier.partitions() if one.core.may_lack_tombstones])
         await self._follow_groups(ends)
         await self._follow_queues(self._topics.values(), {})
@@ -199,14 +200,14 @@ class PromotionJob:
         await for_each(list(self._topics.values()), lambda topic: self._open(topic, ends), TOPICS_AT_ONCE)
         await self._look_for_late_records(topics, ends)
 
-    # ---- before
+    # ---- before the topics are taken from the mirror
 
     async def _check_stops(self) -> None:
         mirrors = await self._target.list_mirrors(self._topics)
         _refuse([f"topic {one.name} is stopped: {one.problem}" for one in mirrors if one.stopped_partitions])
 
     async def _note_retention(self, topics: Sequence[TargetTopic]) -> None:
-        """Retention begins with the promotion. The settings may be chosen, or older than those of the source."""
+        """Warn of topics that retain less here than at the source. Retention begins to apply with the promotion."""
         cluster = await self._describe(topics)
         present = {one.name: one.config for one in await self._target.list_topics()}
         for topic in (topic for topic in topics if topic.name in present):
@@ -246,7 +247,7 @@ class PromotionJob:
         return ""
 
     async def _wait_for_quiet(self, topics: Sequence[TargetTopic], first: Ends) -> Ends:
-        """Return the source's ends once they have not moved for a time. Refuses as soon as one does."""
+        """Return the source's end offsets once they have not moved for `quiet_ms`. Refuses as soon as one moves."""
         ends = first
         deadline_ms = self._clock.monotonic_ms() + self._options.quiet_ms
         _refuse(list(_open_transactions(first)))
@@ -274,7 +275,7 @@ class PromotionJob:
         return cluster
 
     async def _source_ends(self, topics: Collection[TargetTopic]) -> Ends:
-        """Ask the leaders of fresh metadata, also for new partitions: a deposed leader would give an old end."""
+        """Return the source's end offsets. Fresh metadata shows new partitions, and avoids deposed leaders."""
         deadline_ms = self._clock.monotonic_ms() + self._options.patience_ms
         while True:
             try:
@@ -301,7 +302,7 @@ class PromotionJob:
                 _refuse([f"the source does not tell where its logs end ({why}). If it is lost, use --force"])
             await self._clock.sleep_ms(LOOK_MS)
 
-    # ---- while the topics are closing
+    # ---- while the promotion holds the topics
 
     async def _take(self, topic: TargetTopic, cluster: SourceCluster) -> None:
         taken = self._topics[topic.name] = await close_topic(self._target, topic)
@@ -348,7 +349,7 @@ class PromotionJob:
         _refuse([_stale_keys(check) for check in checks if check.problem or check.difference_count])
 
     async def _persist(self, attempt: Callable[[], Awaitable[str]], failure: str, next_step: str) -> None:
-        """Repeat an attempt until it returns no reason to fail."""
+        """Repeat `attempt` while it returns the text of a temporary failure. Refuses after `patience_ms`."""
         deadline_ms = self._clock.monotonic_ms() + self._options.patience_ms
         while why := await attempt():
             if self._clock.monotonic_ms() >= deadline_ms:
@@ -356,7 +357,7 @@ class PromotionJob:
             await self._clock.sleep_ms(LOOK_MS)
 
     async def _follow_groups(self, ends: Ends) -> None:
-        """A dry run only looks for obstacles. Without groups, offsets that were copied earlier are still raised."""
+        """Copy the groups' offsets. Without `with_groups`, only raise those copied earlier to the log starts."""
         if self._options.with_groups:
             await self._persist(
                 lambda: self._copy_groups(ends), "the offsets of groups cannot be copied", "--no-groups leaves them"
@@ -429,7 +430,7 @@ class PromotionJob:
         return ""
 
     async def _look_last(self, ends: Ends) -> str:
-        """Make sure that the source still ends where the copies do, with their history. Return what has failed."""
+        """Check that the source still ends where the copies do, and has not diverged. Return a temporary failure."""
         if self._schemas is not None:
             await self._schemas.wait()
         await self._check_quiet(ends)
@@ -460,7 +461,7 @@ class PromotionJob:
 
         await for_each(list(self._taken), give_back, TOPICS_AT_ONCE)
 
-    # ---- afterwards
+    # ---- after the topics have become writable
 
     async def _look_for_late_records(self, topics: Sequence[TargetTopic], ends: Ends) -> None:
         await self._clock.sleep_ms(min(LOOK_MS, self._options.quiet_ms))
@@ -473,7 +474,7 @@ class PromotionJob:
             self.result.late = [f"the source could not be asked for late records: {error}"]
 
     async def _look_for_divergence(self) -> str:
-        """Check for a log that was cut and has grown to the same end (rule 61). Return the temporary failures."""
+        """Check for a log that was truncated and has regrown to the same end (rule 61). Return a temporary failure."""
         late: dict[str, str] = {}
         for position, _, bounds, fault in await self._source.inspect(self._positions):
             name = partition_name(position.partition)
@@ -511,7 +512,7 @@ def _stale_keys(check: PartitionCheck) -> str:
 
 
 def _not_compared(copies: Mapping[TopicPartition, PartitionCopy], ends: Ends) -> str:
-    """Return why the source has not shown for each partition that it continues the copy."""
+    """Return why a partition could not be compared with the source, or "" if all could."""
     for partition in ends:
         copy = copies.get(partition)
         if copy is None:
@@ -566,7 +567,7 @@ def _differs(group: SourceGroup, here: Mapping[str, Offsets]) -> bool:
 
 
 def _gone_on(groups: Sequence[SourceGroup], here: Mapping[str, Offsets]) -> Iterator[str]:
-    """Report groups that went on at the source after their move. Taking those offsets could make them skip."""
+    """Report groups that read on at the source after they moved here. Copying those offsets could skip records."""
     for group in groups:
         kept = {at: one.offset for at, one in here.get(group.group_id, {}).items() if one.origin in KEPT_ORIGINS}
         if again := sum(max(0, one.offset - kept[at]) for at, one in group.offsets.items() if at in kept):

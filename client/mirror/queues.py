@@ -1,4 +1,8 @@
-"""Keeps the queues of a Penstock source up to date here: their settings, and which jobs are finished (rule 80)."""
+"""The part of a mirror that copies job queues from a Penstock source: their settings and their progress (rule 80).
+
+A queue hands the records of its topics to workers, as jobs. Its progress in a partition is a cursor and the "open"
+(unfinished) jobs below it. A queue "follows" if its copy is kept up to date. "Here" is the target, "there" the source.
+"""
 
 import contextlib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -35,7 +39,7 @@ Queues = dict[str, Progress]
 
 
 async def read_queues(admin: BackupAdmin, selection: GroupSelection, origins: Names) -> tuple[Listing, Queues]:
-    """Return the chosen queues, and their progress in the topics that `origins` names as at the source."""
+    """Return the chosen queues, and their progress in the topics of `origins`, which maps names to the source's."""
     listed, found = Listing(), Queues()
 
     async def read(name: str) -> None:
@@ -45,7 +49,7 @@ async def read_queues(admin: BackupAdmin, selection: GroupSelection, origins: Na
                 first = found.setdefault(name, {}).setdefault(TopicPartition(origins[one.topic], one.partition), one)
                 first.jobs.extend(() if first is one else one.jobs)
 
-    with contextlib.suppress(UnknownCallError):  # its version has no queues
+    with contextlib.suppress(UnknownCallError):  # the cluster's version has no queues
         listed = {one.name: one for one in await admin.list_queues() if selection.wants(one.name)}
     await for_each([at for at, one in listed.items() if one.error or origins.keys() & one.topics], read, GROUPS_AT_ONCE)
     return listed, found
@@ -60,7 +64,7 @@ def first_jobs(queues: Queues) -> dict[str, dict[TopicPartition, int]]:
 
 
 def held_back(newest: Progress, other: Progress, ends: Mapping[TopicPartition, int]) -> Progress:
-    """Return what is finished in both, and below `ends`. Dying jobs are open."""
+    """Return the progress that both have reached, up to `ends`. A job whose dead letter is not written stays open."""
     found = {at: pb.QueuePartitionState(partition=at.partition, source=one.source) for at, one in newest.items()}
     for at, state in found.items():
         one, former = newest[at], other.get(at, pb.QueuePartitionState(cursor=LOG_START))
@@ -74,7 +78,7 @@ def held_back(newest: Progress, other: Progress, ends: Mapping[TopicPartition, i
 
 
 def first_page(progress: Progress) -> Progress:
-    """Return the progress up to each partition's first page of open jobs, which one call replaces at once."""
+    """Cut each partition's progress to its first page of open jobs, which a single call can write atomically."""
     cuts = {at: one.jobs[PAGE_JOBS].offset for at, one in progress.items() if len(one.jobs) > PAGE_JOBS}
     return held_back(progress, progress, cuts) if cuts else progress
 
@@ -86,7 +90,7 @@ def cut_short(queues: Queues) -> Iterator[str]:
 
 
 def copy_pages(states: Iterable[pb.QueuePartitionState]) -> list[pb.QueueStatePage]:
-    """Return pages that are safe without those after them: a cursor goes only as far as the jobs that it comes with."""
+    """Split states into pages, each safe without the later ones: no cursor passes jobs of a following page."""
     pages = list(pages_of(states, ()))
     for page, following in pairwise(pages):
         if following.partitions[0].continued:
@@ -102,31 +106,31 @@ def _only(queues: Queues, keeps: Callable[[pb.QueuePartitionState], bool]) -> Qu
 
 
 def _origins(topic: TargetTopic) -> list[str]:
-    """Return the name at the source of a topic that is mirrored or was promoted."""
+    """Return the source's name for a topic that is mirrored or was promoted. The list is empty for other topics."""
     marks = [promoted_from(topic.setting.origin)] if topic.mirror else topic.explicit
     return [one.split(" ")[1] for one in marks if one.startswith(PROMOTED_FROM) and " " in one]
 
 
 class QueueFollower:
-    """The copier of the chosen queues of another Penstock cluster. It raises no error of either side."""
+    """The copier of the chosen queues of another Penstock cluster. It reports errors as text, and does not raise."""
 
     def __init__(
         self, source: MirrorSource, target: MirrorTarget, own: GroupSelection, topics: TopicSelection | None = None
     ) -> None:
-        """`topics` are those of a running mirror. Without them it copies for a promotion, and so all open jobs."""
+        """A running mirror passes `topics`. A promotion does not: then all open jobs are copied, not only one page."""
         self.complete_ms = NEVER_MS
         """The jobs that were finished at this time are finished here, except for the queues in `left_out`."""
         self.left_out, self.there = list[str](), Queues()
         self.working: list[str] = []
         """Queues that have workers at the source."""
         self.notes: list[str] = []
-        """Sentences about queues that do not follow, and hold nothing up."""
+        """Notes on queues that are not copied, and do not block a promotion."""
         self._source, self._target, self._selection, self._topics = source, target, own, topics
         self._waiting: tuple[int, OutputBarrier, Queues] | None = None
         self._refusals, self._troubles, self._tokens = set[str](), list[str](), dict[str, str]()
 
     async def follow(self, topics: Collection[TargetTopic], planned: Names | None = None) -> str:
-        """Return what still waits, or has failed for now. With `planned` names instead of topics, change nothing."""
+        """Copy the queues of `topics`. Return why that is incomplete, or "". `planned` names make it a dry run."""
         self._refusals, self._troubles, read_ms = set(), [], self._target.clock.monotonic_ms()
         self._tokens = {one.name: one.setting.token for one in topics}
         names = planned or {one.setting.origin.topic: one.name for one in topics}
@@ -158,7 +162,7 @@ class QueueFollower:
                 self._refusals.add(OLD_TARGET if error.reason is Reason.UNSUPPORTED else f"{what}: {error.message}")
 
     async def _follow(self, source: PenstockSource, names: Names, topics: Collection[TargetTopic], now_ms: int) -> int:
-        """The oldest progress goes on waiting for its outputs, as offsets do. Return when that was read."""
+        """Copy the progress once its jobs' output records are here (rule 78). Return when that progress was read."""
         listed, self.there = await read_queues(source.admin, self._selection, {one: one for one in names})
         existing, found = await read_queues(self._target, self._selection, {new: old for old, new in names.items()})
         self.working = sorted(name for name in self.there if listed[name].workers)
@@ -168,7 +172,7 @@ class QueueFollower:
         partitions = {(one.setting.origin.topic_id, index) for one in topics for index in range(one.partitions)}
         there = _only(self.there, lambda one: not topics or (one.topic_id, one.partition) in partitions)
         there = {name: first_page(one) if self._topics else one for name, one in there.items()}
-        here = _only(found, lambda one: not one.source.endswith(one.topic_id))  # otherwise its state is its own
+        here = _only(found, lambda one: not one.source.endswith(one.topic_id))  # skips the target's own state
         read_ms, barrier, oldest = self._waiting or (now_ms, OutputBarrier(source, self._target, self._topics), there)
         waiting = {name: held_back(there[name], one, {}) for name, one in oldest.items() if name in there}
         if why := await barrier.settle(topics) if topics and there != here else "":
@@ -201,14 +205,14 @@ class QueueFollower:
     async def _copy(
         self, queue: QueueSummary, here: QueueSummary | None, progress: Progress, names: Names, *, is_live: bool
     ) -> None:
-        """Copy a queue, its progress first: a queue in use here refuses that, and a new one must not begin at the end.
+        """Copy a queue's progress, then its settings. `is_live`: it reads a promoted topic too, and keeps its settings.
 
-        `is_live` means that it reads a promoted topic too, so its settings are this cluster's.
+        The progress goes first: a queue that is in use here refuses it, and a new one must not start at the log end.
         """
         name, letters, only = queue.name, queue.settings.dead_letter_topic or "", not self._tokens
         settings = replace(queue.settings, dead_letter_topic=names.get(letters, letters) or None)
         if here is None:
-            with contextlib.suppress(UnknownQueueError):  # an older node says that it lacks the call
+            with contextlib.suppress(UnknownQueueError):  # raises another error if the node is too old for the call
                 await self._target.copy_queue_state(pb.CopyQueueStateRequest(queue=name))
             at_start = replace(settings, start="earliest", start_duration_ms=None)
             await self._target.create_queue(name, validate_only=only, **asdict(at_start))
@@ -227,7 +231,7 @@ class QueueFollower:
             await self._target.alter_queue(name, validate_only=only, **changes)
 
     async def _drop(self, source: BackupAdmin, queue: QueueSummary, topics: set[str], *, is_listed: bool) -> None:
-        """Follow a queue that was deleted, or has forgotten topics. A list lacks those that the user may not see."""
+        """Delete or reset a queue that the source has deleted or reset. An unlisted queue may only be hidden there."""
         with contextlib.suppress(UnknownQueueError):
             if not is_listed and await source.read_queue_state(queue.name):
                 raise PenstockError(Reason.ACCESS_DENIED, "the mirror's user may not describe it at the source")

@@ -1,4 +1,4 @@
-"""Finds the records that retention deletes as soon as a topic is promoted, and the groups that have not read them.
+"""Finds the records that retention deletes once a mirrored topic is promoted, and the groups that have not read them.
 
 Kafka deletes whole segments, and so keeps records for longer than its settings say. Penstock deletes them batch by
 batch.
@@ -35,7 +35,7 @@ class RetentionFindings(NamedTuple):
 async def expiring_offsets(
     source: MirrorSource, cluster: SourceCluster, configs: Mapping[str, TopicConfig], now_ms: int
 ) -> dict[TopicPartition, range]:
-    """Return the offsets of a cluster's logs that these settings delete. By size, that is an estimate."""
+    """Return the offsets that retention would delete under `configs`. For `retention_bytes`, that is an estimate."""
     limited = {
         name: config
         for name, config in configs.items()
@@ -55,7 +55,7 @@ async def expiring_offsets(
 
 
 async def expiring_here(target: MirrorTarget, topics: Collection[TargetTopic]) -> dict[TopicPartition, range]:
-    """Like `expiring_offsets`, for copies by their names here. Records without a time age from their copying."""
+    """Like `expiring_offsets`, for the target's topics. A record without a timestamp ages from when it was copied."""
     copies = PenstockSource(target)
     try:
         cluster = await copies.describe({one.name for one in topics}.__contains__)
@@ -68,7 +68,7 @@ async def expiring_here(target: MirrorTarget, topics: Collection[TargetTopic]) -
 def still_reading(
     groups: Iterable[SourceGroup], expiring: Mapping[TopicPartition, range]
 ) -> dict[str, dict[TopicPartition, int]]:
-    """Return the offsets of the source's groups, but for those that retention has passed there already."""
+    """Return those offsets of the source's groups that lie within the expiring ranges."""
     return {
         group.group_id: {
             at: one.offset for at, one in group.offsets.items() if at in expiring and one.offset in expiring[at]

@@ -1,8 +1,8 @@
-"""A running mirror: takes the wanted topics, and keeps their settings, partitions, schemas and offsets up to date.
+"""Runs a mirror: takes the wanted topics, and keeps their settings, partitions, schemas and offsets up to date.
 
-A mirror takes a topic by replacing the topic's token with its own (rule 63). At its start, it takes each existing topic
-once, even from another mirror. Later it takes only topics that have no owner or are already its own. So of two mirrors
-the later one wins, and the earlier one ends.
+A mirrored topic accepts writes only with its fencing token. A mirror "takes" a topic by replacing that token with its
+own (rule 63). At its start, it takes each existing topic once, even from another mirror. Later it takes only topics
+that have no owner or are already its own. So of two mirrors the later one wins, and the earlier one ends.
 """
 
 from collections import Counter
@@ -45,7 +45,7 @@ TOPICS_SOON_MS = 3_000
 OFFSETS_MS = 5_000
 WATCH_MS = 1_000
 TOLD_TROUBLE_MS = 10_000
-"""What delays a topic is reported when it has lasted this long."""
+"""A problem that delays a topic is reported when it has lasted this long."""
 TOPICS_AT_ONCE = 8
 OUTLINE_PAUSES = 10
 """The pause between two queries for new topics is this many times the duration of the quickest query."""
@@ -56,7 +56,7 @@ _OVERTAKEN = frozenset({Reason.MIRROR_FENCED, Reason.TOPIC_EXISTS, Reason.UNKNOW
 
 @dataclass(frozen=True, slots=True)
 class MirrorOptions:
-    """The operator's choices."""
+    """The options of `penstock mirror run`."""
 
     topics: TopicSelection = field(default_factory=TopicSelection)
     records: CopyOptions = field(default_factory=CopyOptions)
@@ -111,7 +111,7 @@ class _OperatorMessages:
 
 
 class MirrorRunner:
-    """The job of `penstock mirror run`. `tell` gets sentences for the operator, with unescaped text of the source."""
+    """The job of `penstock mirror run`. `tell` gets messages for the operator, which may quote the source unescaped."""
 
     def __init__(
         self,
@@ -122,7 +122,7 @@ class MirrorRunner:
         schemas: SchemaCopier | None = None,
     ) -> None:
         self.has_started = False
-        """The topics that the source had at the start were taken."""
+        """Whether the topics that the source had at the start have been taken."""
         self._source = source
         self._target = target
         self._options = options
@@ -139,12 +139,12 @@ class MirrorRunner:
         """The settings that this process has applied, by topic id."""
         self._troubled_ms: dict[str, int] = {}
         self._look_trouble = ""
-        """Why the last look at topics and schemas has failed."""
+        """Why the last refresh of topics and schemas has failed."""
         self._problems: dict[str, str] = {}
         """Why a topic's settings do not follow the source, by its name here."""
         self._coverage = MirrorCoverage(offsets_ms=NEVER_MS if options.with_groups else None)
         self._partitions: dict[str, int] = {}
-        """The partition count of each wanted topic at the last complete look, by its name at the source."""
+        """The partition count of each wanted topic at the last complete refresh, by its name at the source."""
         self._left_out: dict[str, Sequence[str]] = {}
         """Sentences about what is not copied, by the kind of thing."""
 
@@ -182,7 +182,7 @@ class MirrorRunner:
                 is_settled = await self._look_again(copier)
 
     async def _pause(self, tasks: BackgroundTasks, most_ms: int) -> None:
-        await self._target.clock.sleep_ms(WATCH_MS)  # however often it is woken
+        await self._target.clock.sleep_ms(WATCH_MS)  # a minimum pause, even if `wake` is called
         await tasks.pause(most_ms - WATCH_MS)
 
     async def _look_again(self, copier: RecordCopier) -> bool:
@@ -194,7 +194,7 @@ class MirrorRunner:
             raise
         except (MirrorError, PenstockError) as error:
             self._look_trouble = f"cannot look for new topics, settings and schemas; trying again: {error}"
-            is_settled = not isinstance(error, SourceUnavailableError | PenstockError)  # a refusal needs a person
+            is_settled = not isinstance(error, SourceUnavailableError | PenstockError)  # a refusal will not end soon
         else:
             self._look_trouble = ""
         self._messages.say("topics", "", self._look_trouble)
@@ -245,7 +245,7 @@ class MirrorRunner:
         return not passing and all(plan.action is not TopicAction.PROMOTING for plan in plans)
 
     async def _watch_promoted(self, cluster: SourceCluster, plans: Sequence[TopicPlan]) -> None:
-        """Warn if the source still gets records for a promoted topic, as in a drill. Nothing copies them."""
+        """Warn if the source still gets records for a promoted topic, as in a failover drill. Nothing copies them."""
         ends = {
             one.source.name: offsets
             for one in plans
@@ -258,7 +258,7 @@ class MirrorRunner:
         self._leave_out("promoted", [f"topic {name} {text}" for name, left in ends.items() if left < 0])
 
     async def _notice_topics(self, copier: RecordCopier, tasks: BackgroundTasks) -> None:
-        """Ask for new topics and partitions along with each sample: the lag counts their records too."""
+        """Poll for new topics and partitions whenever the copier measures its lag, which must include their records."""
         clock, quickest_ms = self._target.clock, TOPICS_MS // OUTLINE_PAUSES
         while True:
             copier.sampling.clear()
@@ -266,7 +266,7 @@ class MirrorRunner:
             began_ms = clock.monotonic_ms()
             try:
                 cluster = await self._source.outline(self._options.topics.wants)
-            except MirrorError:  # the next look at the topics tells why
+            except MirrorError:  # the next refresh of the topics reports the error
                 continue
             if all(one.partitions <= self._partitions.get(name, 0) for name, one in cluster.topics.items()):
                 self._coverage.topics_ms = max(self._coverage.topics_ms, began_ms)

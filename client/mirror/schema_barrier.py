@@ -1,4 +1,4 @@
-"""Lets records wait until the target has their schemas (rule 67)."""
+"""Makes a mirror wait with copying records until the target cluster has their schemas (rule 67)."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""What a mirror needs of the cluster that it copies from, whether that is Kafka or Penstock.
+"""The interface by which a mirror reads the cluster that it copies from, whether that is Kafka or Penstock.
 
 A source is only read. It uses the source cluster's topic names; the mirror does any renaming.
 """
@@ -29,9 +29,9 @@ class SourceTopic:
     config: TopicConfig
     """What CreateTopic needs for a topic that behaves like this one. Without `restoring` and `mirror`."""
     notes: Sequence[str] = ()
-    """A sentence for each of its settings that cannot move as it is."""
+    """A sentence for each of its settings that cannot be copied unchanged."""
     problem: str = ""
-    """Why its settings cannot be read, as a part of a sentence. `config` then tells nothing."""
+    """Why its settings cannot be read, as a part of a sentence. If this is set, `config` is meaningless."""
     is_of_service: bool = False
     """The topic holds the state of a service that belongs to the source, and is copied only on request."""
 
@@ -52,7 +52,7 @@ class SourcePosition(NamedTuple):
     topic_id: bytes
     offset: int
     leader_epoch: int | None
-    """The source must still have this epoch, and have it up to `offset` at least. It may begin above `offset`."""
+    """The last copied batch's epoch. In the source's log it must reach `offset` at least, and may begin above it."""
 
 
 class SourceBounds(NamedTuple):
@@ -94,7 +94,7 @@ class SourceRead(NamedTuple):
     """Committed batches in order, from the first that ends at the position or above; that one may begin below it.
 
     Their CRCs were checked, they belong to no producer, and they have the source's leader epochs. Markers and aborted
-    batches are empty ones. There are gaps only where the source has nothing. The caller may change them.
+    batches are returned as empty batches. There are gaps only where the source has nothing. The caller may change them.
     """
     bounds: SourceBounds | None = None
     fault: SourceFault | None = None
@@ -120,7 +120,7 @@ class SourceGroup:
     """The number of members, counted before the offsets were read."""
     offsets: Mapping[TopicPartition, SourceOffset]
     is_settled: bool = True
-    """No undecided transaction has offsets for the group, and `offsets` are all. If not, some may be left out.
+    """No undecided transaction has offsets for the group, and `offsets` is complete. If False, some may be missing.
 
     It holds only for a group that was asked for by its id.
     """
@@ -129,8 +129,8 @@ class SourceGroup:
 class MirrorSource(Protocol):
     """A cluster that is copied. Calls may run at the same time, and be cancelled. Each ends within about 30 s.
 
-    Unless stated otherwise, methods raise SourceUnavailableError, and MirrorError for what trying again cannot mend.
-    Once a source has told a `cluster_id`, nothing that it returns is of another cluster.
+    Unless stated otherwise, methods raise SourceUnavailableError, and MirrorError for what a retry cannot fix.
+    Once a source has returned a `cluster_id`, nothing that it returns comes from another cluster.
     """
 
     async def describe(self, is_wanted: Callable[[str], bool]) -> SourceCluster:
@@ -168,7 +168,7 @@ class MirrorSource(Protocol):
         ...
 
     async def sizes(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
-        """Return the bytes of the leaders' logs, as far as the source tells them."""
+        """Return the sizes of the leaders' logs in bytes, as far as the source reports them."""
         ...
 
     async def offsets_at(self, partitions: Collection[TopicPartition], time_ms: int) -> dict[TopicPartition, int]:
@@ -176,7 +176,7 @@ class MirrorSource(Protocol):
         ...
 
     async def acls(self) -> tuple[list[Acl], list[str]]:
-        """Return the ACLs, and a sentence for each that has no equal here."""
+        """Return the ACLs, and a sentence for each that has no equivalent in Penstock."""
         ...
 
     async def unmovable(self) -> list[str]:

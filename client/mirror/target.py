@@ -1,4 +1,4 @@
-"""The calls of a mirror to the cluster that it copies to. Each write names the topic's token (rule 63)."""
+"""The calls of a mirror to the cluster that it copies to. Each write carries the topic's fencing token (rule 63)."""
 
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Literal
@@ -45,13 +45,13 @@ class MirrorTarget(BackupAdmin):
         return self._caller.open_session().clock
 
     def unique(self) -> str:
-        """Return a random text."""
+        """Return a random, unique string, for tokens and request ids."""
         return self._caller.open_session().unique()
 
     # ---- topics
 
     async def check_support(self) -> None:
-        """Raise UNSUPPORTED if the cluster knows no mirrors. It would create topics without their setting."""
+        """Raise UNSUPPORTED if the cluster is too old for mirrors. It would drop the `mirror` setting of new topics."""
         try:
             await self._mirror_page(pb.ListMirrorsRequest(page_size=1))
         except UnknownCallError:
@@ -71,7 +71,7 @@ class MirrorTarget(BackupAdmin):
                 return found
 
     async def machine_count(self) -> int:
-        """Return how many replicas a partition can have."""
+        """Return the number of the cluster's machines, which limits the replication factor."""
         brokers = await self.list_brokers()
         return ClusterTopology.of(brokers).machine_count(broker.node_id for broker in brokers)
 
@@ -87,7 +87,7 @@ class MirrorTarget(BackupAdmin):
         return TargetTopic.of(answer.topic)
 
     async def set_mirror(self, topic: TargetTopic, setting: MirrorSetting | None) -> TargetTopic:
-        """Replace the setting if it is still that of `topic`, or else raise MIRROR_FENCED. None promotes the topic."""
+        """Replace the `mirror` setting, or raise MIRROR_FENCED if it has changed meanwhile. None promotes the topic."""
         wanted = "" if setting is None else str(setting)
         request = topic_pb.AlterTopicRequest(name=topic.name, expected_mirror=topic.mirror)
         if wanted:
@@ -148,13 +148,13 @@ class MirrorTarget(BackupAdmin):
         return address
 
     def refresh_leaders(self) -> None:
-        """Look for the successor of a leader that has failed."""
+        """Refresh the metadata in the background, to find the successor of a leader that has failed."""
         self._caller.open_session().metadata.refresh_soon()
 
     async def copy_batches(
         self, address: str, request: data_pb2.CopyBatchesRequest
     ) -> Sequence[pb.CopiedBatchesResult]:
-        """Make one attempt at a leader."""
+        """Send batches to the leader at `address`, without retries."""
         request.min_metadata_version = self._caller.version
         answer = await self._caller.open_session().caller.once(
             _copy_batches, request, pb.CopyBatchesResponse, address, COPY_TIMEOUT_MS, write=True
@@ -187,7 +187,7 @@ class MirrorTarget(BackupAdmin):
     # ---- state and offsets
 
     async def update_state(self, updates: Sequence[pb.MirrorStateUpdate]) -> Sequence[pb.MirrorStateResult]:
-        """Store the state of up to REQUEST_ITEMS partitions."""
+        """Store the mirror's progress in the cluster, for up to REQUEST_ITEMS partitions."""
         answer = await self._caller.open_session().caller.call(
             lambda c: MirrorServiceStub(c.channel).UpdateMirrorState,
             pb.UpdateMirrorStateRequest(partitions=updates, min_metadata_version=self._caller.version),
@@ -224,7 +224,7 @@ class MirrorTarget(BackupAdmin):
         return results
 
     async def copy_queue_state(self, request: CopyQueueStateRequest) -> None:
-        """Give a queue a page of its state."""
+        """Write one page of a job queue's progress."""
         await self._caller.change(lambda c: c.queues.CopyQueueState, request, CopyQueueStateResponse, repeatable=True)
 
     async def list_mirrors(
@@ -248,7 +248,7 @@ class MirrorTarget(BackupAdmin):
 
 
 def _copy_batches(connection: BrokerConnection) -> Any:
-    """Call CopyBatches with messages that keep batches as bytes."""
+    """Return the CopyBatches method, with a request type that keeps batches as bytes."""
     return connection.channel.unary_unary(
         COPY_METHOD, data_pb2.CopyBatchesRequest.SerializeToString, pb.CopyBatchesResponse.FromString
     )

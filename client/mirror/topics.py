@@ -1,4 +1,7 @@
-"""Which topics are mirrored, under which names and with which settings, and what must be done for each. Pure."""
+"""Plans which topics a mirror copies, under which names and settings, and what it must do for each. It does no IO.
+
+"Here" is the target cluster. A "promoted" topic is a former copy that was made writable, and is no longer mirrored.
+"""
 
 import contextlib
 import json
@@ -86,7 +89,7 @@ class TopicSelection:
         return name in self.renames or _is_chosen(name, self.patterns, self.excluded)
 
     def asks_for(self, name: str) -> bool:
-        """Return whether a topic is wanted specifically: by a pattern that begins as its name does, not by `*`."""
+        """Return whether a topic is asked for specifically: renamed, or matched by a pattern with a literal start."""
         return name in self.renames or any(one[:1] == name[:1] and fnmatchcase(name, one) for one in self.patterns)
 
     def name_here(self, name: str) -> str:
@@ -105,12 +108,12 @@ class TargetTopic:
     mirror: str
     """The setting `mirror` as it is stored. Empty if the topic is not mirrored."""
     explicit: Sequence[str] = ()
-    """See TopicConfig.explicit."""
+    """The names of the explicitly set settings, and the mirror's own entries. See TopicConfig.explicit."""
     config: pb.TopicConfig = field(default_factory=pb.TopicConfig, compare=False, repr=False)
 
     @classmethod
     def of(cls, topic: pb.Topic) -> "TargetTopic":
-        """Read a node's message."""
+        """Convert a Topic message."""
         config = topic.config
         return cls(
             topic.name,
@@ -129,16 +132,16 @@ class TargetTopic:
 
     @property
     def promoted_offsets(self) -> int | None:
-        """The sum of its partitions' ends at its promotion, if it has had one that knew them."""
+        """The sum of the partitions' end offsets when the topic was promoted, or None if that was not recorded."""
         texts = (one.removeprefix(PROMOTED_AT) for one in self.explicit if one.startswith(PROMOTED_AT))
         return next((int(text) for text in texts if text.isdecimal()), None)
 
     def ending_at(self, ends: Iterable[int]) -> "TargetTopic":
-        """Return the topic with the entry by which its promotion remembers these ends."""
+        """Return the topic with an entry in `explicit` that records the sum of these end offsets, for its promotion."""
         return replace(self, explicit=(*self.explicit, f"{PROMOTED_AT}{sum(ends)}"))
 
     def is_promoted_from(self, cluster_id: str, source: SourceTopic) -> bool:
-        """Return whether it was a copy of that topic until its promotion."""
+        """Return whether this topic was a copy of `source` until its promotion."""
         return promoted_from(MirrorOrigin(cluster_id, source.name, source.topic_id)) in self.explicit
 
 
@@ -164,7 +167,7 @@ class TopicAction(Enum):
 
 @dataclass(frozen=True, slots=True)
 class TopicPlan:
-    """A wanted topic as both sides have it."""
+    """What a mirror does with a wanted topic, and the topic's state in both clusters."""
 
     action: TopicAction
     name: str
@@ -173,9 +176,9 @@ class TopicPlan:
     """None if the source no longer has the topic that was copied."""
     present: TargetTopic | None = None
     stop: PartitionStop | None = None
-    """Set if `source` is None."""
+    """Why the copying must stop. It is set if `source` is None."""
     note: str = ""
-    """Why it is skipped or waits, or why its settings do not follow."""
+    """Why the topic is skipped or waits, or why its settings are not updated."""
 
 
 def plan_topics(
@@ -274,7 +277,7 @@ def _name_taken(name: str, origin: MirrorOrigin | None) -> str:
 
 
 def stop_of_topic(cluster: SourceCluster, origin: MirrorOrigin) -> PartitionStop | None:
-    """Return why a copy cannot be continued from this cluster, which it is from (rule 61)."""
+    """Return why a copy must stop, if the source has deleted or recreated its topic (rule 61)."""
     source = cluster.topics.get(origin.topic)
     if source is None:
         text = f"the source has no topic {origin.topic} any more, or the mirror's user may not see it"
@@ -316,7 +319,7 @@ def config_of(source: SourceTopic, selection: TopicSelection, replication_factor
 def resets_for(config: pb.TopicConfig, present: TargetTopic) -> Iterator[str]:
     """Yield what AlterTopic must reset, so that the topic has these settings and no others."""
     named = {one.name for one, _ in config.ListFields()}.union(_OWN_SETTINGS, _OF_TIERS)
-    named |= {"finished_retention_time"} - {one.name for one, _ in present.config.ListFields()}  # new to older nodes
+    named |= {"finished_retention_time"} - {one.name for one, _ in present.config.ListFields()}  # older nodes lack it
     yield from (setting.field for setting in TOPIC_SETTINGS if setting.field not in named)
     yield from (one.partition("=")[0] + "=" for one in present.explicit if "=" in one)
 

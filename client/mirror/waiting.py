@@ -1,4 +1,4 @@
-"""Waits and background tasks of a mirror's shells."""
+"""The asyncio helpers of a mirror: a wait with a timeout, and a group of background tasks."""
 
 import asyncio
 import contextlib
@@ -57,7 +57,7 @@ class BackgroundTasks:
 
 @contextlib.asynccontextmanager
 async def background_tasks() -> AsyncIterator[BackgroundTasks]:
-    """Give tasks that end with the block."""
+    """Yield a group of background tasks, which are cancelled at the end of the block."""
     tasks = BackgroundTasks()
     try:
         yield tasks

@@ -1,7 +1,7 @@
-"""Asks leaders for the start and end offsets of logs, and checks positions against them. Reads no records.
+"""Asks the leaders of a mirror's Penstock source for the bounds of their logs, and checks positions against them.
 
-The bounds are those of ListOffsets. A new leader answers that only when it knows what is committed (rule 12); the
-offsets in a Consume stream may be too low until then.
+It reads no records. The bounds come from ListOffsets, which a new leader answers only when it knows what is committed
+(rule 12). The offsets in a Consume stream may be too low until then.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ PARTITIONS_IN_CALL = 500
 
 
 class PositionInspector:
-    """The inspection of positions."""
+    """The implementation of `MirrorSource.inspect` for a Penstock cluster."""
 
     def __init__(self, session: ClientSession, leaders: SourceLeaders, checker: DivergenceChecker) -> None:
         self._session = session
@@ -32,7 +32,7 @@ class PositionInspector:
         self._checker = checker
 
     async def inspect(self, positions: Sequence[SourcePosition]) -> list[SourceRead]:
-        """See MirrorSource. An answer counts only if metadata that is not older than the call names its leadership."""
+        """See MirrorSource. The metadata is refreshed meanwhile, and partitions with a new leader are asked again."""
         clock, leaders = self._session.clock, self._leaders
         deadline_ms = clock.monotonic_ms() + INSPECT_TIMEOUT_MS
         leaders.use(position.partition.topic for position in positions)
@@ -72,7 +72,7 @@ class PositionInspector:
     async def _bounds(
         self, address: str, led: Sequence[LedPosition], timeout_ms: int
     ) -> list[SourceBounds | SourceFault]:
-        """The high watermark is asked for last: one that equals the stable end shows that no transaction is open."""
+        """Ask for the high watermark last: if it equals the last stable offset, no transaction is open."""
         stable = pb.ListOffsetsRequest(isolation=common_pb2.ISOLATION_READ_COMMITTED)
         for position, _ in led:
             stable.queries.add(topic_id=position.topic_id, partition=position.partition.partition).latest.SetInParent()
@@ -85,7 +85,7 @@ class PositionInspector:
                 stables = await self._list(address, stable, timeout_ms)
                 for query, result in zip(rest.queries[len(led) :], stables, strict=True):
                     if not result.HasField("found"):
-                        query.earliest.SetInParent()  # or the node would wait for this one again
+                        query.earliest.SetInParent()  # otherwise the node would wait for this partition again
                 others = await self._list(address, rest, timeout_ms)
         except PenstockError as error:
             return [unavailable(error.message)] * len(led)
@@ -103,7 +103,7 @@ class PositionInspector:
 
 
 def _bounds_of(leader_epoch: int, results: Sequence[pb.OffsetResult]) -> SourceBounds | SourceFault:
-    """Make bounds from `results`, which are for the start, the stable end and the high watermark."""
+    """Make bounds from `results`, which are for the log start, the last stable offset and the high watermark."""
     offsets: list[int] = []
     for result in results:
         if not result.HasField("found"):

@@ -1,4 +1,4 @@
-"""Tracks the leaders of the source's partitions. Owns the task that renews the metadata in the session's catalog."""
+"""Tracks the partition leaders of a mirror's Penstock source. Owns the task that refreshes the source's metadata."""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -31,7 +31,7 @@ class PartitionLeader(NamedTuple):
 
 
 class SourceLeaders:
-    """The leaders of the topics in use, from the controller if it answers."""
+    """The leaders of the topics that the mirror reads. The metadata comes from the controller if that answers."""
 
     def __init__(self, session: ClientSession) -> None:
         self._session = session
@@ -60,7 +60,7 @@ class SourceLeaders:
         return (await self._read(names, CallRetryPolicy(timeout_ms, ATTEMPT_MS))).denied_topics if names else ()
 
     def use(self, names: Iterable[str]) -> bool:
-        """Renew these topics from now on. Return whether all in use are known, or known to be absent."""
+        """Refresh these topics from now on. Return whether all topics in use are known, or known to be absent."""
         for name in names:
             if name not in self._names:
                 self._names[name] = None
@@ -81,7 +81,7 @@ class SourceLeaders:
         return None
 
     def leader_for(self, position: SourcePosition) -> PartitionLeader | SourceFault:
-        """Return the leader that can judge a position: one whose epoch is not below the position's (rule 61)."""
+        """Return the leader, or a fault. A leader with a lower epoch than the position's cannot check it (rule 61)."""
         name, index = position.partition
         topic = self._catalog.topics.get(name)
         if topic is None and name in self._unasked:
@@ -144,7 +144,7 @@ class SourceLeaders:
             answer = await self._caller.call(lambda c: c.cluster.GetMetadata, request, pb.GetMetadataResponse, policy)
             denied = self._catalog.denied
             if self._catalog.learn(answer.metadata, names):
-                if not names:  # such an answer does not tell
+                if not names:  # an answer to a request without names does not say which topics are denied
                     self._catalog.denied = denied.difference(self._catalog.topics)
                 self._unasked.difference_update(self._catalog.topics if names is None else names)
                 return answer.metadata

@@ -1,6 +1,6 @@
-"""Reads the partitions of one leader, by one Consume stream that stays open between calls.
+"""Reads the partitions that one node of a mirror's Penstock source leads, by one Consume stream that stays open.
 
-Invariant: the batches of a cursor all came from one leadership, in which its position was checked (rule 61).
+Invariant: a partition's buffered batches all came from one leader epoch, in which its position was checked (rule 61).
 """
 
 import asyncio
@@ -19,9 +19,9 @@ CHECK_TIMEOUT_MS = 5_000
 HOLD_MS = 300
 """If calls leave out a partition, its buffered batches may block the others for this long. Then they are dropped."""
 LEAST_RESPONSE_BYTES = 1024 * 1024
-"""The lowest limit for responses. A stream keeps its limit while the window may grow. Credit limits them too."""
+"""The lowest size limit for responses. It is fixed when a stream opens, while the window may grow later."""
 RESPONSES_IN_WINDOW = 4
-"""The window holds this many responses, so that the node reads the next one while this one is checked."""
+"""The flow-control window holds this many responses, so that the node reads the next one while one is checked."""
 _TOO_MANY = f"a mirror reads at most {STREAM_ASSIGNMENTS} partitions of one node: run another one for the rest"
 
 
@@ -65,7 +65,7 @@ class LeaderReader:
             await self._stream.aclose()
 
     async def _open(self, asked: Iterable[TopicPartition], window_bytes: int) -> StoredBatchStream:
-        """Learn of new topics, and return the stream to the node's present address, with this window."""
+        """Fetch the metadata of new topics, and return a stream to the node's present address, with this window."""
         topics = [one.topic for one in asked if self._stream is None or one not in self._stream.cursors]
         if topics and not self._leaders.use(topics):
             await self._leaders.renew()
@@ -78,7 +78,7 @@ class LeaderReader:
         return self._stream
 
     async def _assign(self, stream: StoredBatchStream, positions: Sequence[SourcePosition]) -> list[SourceRead]:
-        """Check positions and assign them. Return the faults of the others."""
+        """Check the positions, and assign the valid ones to the stream. Return the faults of the others."""
         refused: list[SourceRead] = []
         led: list[LedPosition] = []
         for position in positions:
@@ -118,7 +118,7 @@ def _continues(cursor: StoredCursor | None, position: SourcePosition) -> bool:
 def _take(
     stream: StoredBatchStream, asked: Mapping[TopicPartition, SourcePosition], max_bytes: int
 ) -> list[SourceRead]:
-    """Return the batches and faults of these partitions. Those that had their turn come last next time."""
+    """Return the batches and faults of these partitions. Those that are served now come last next time."""
     reads: list[SourceRead] = []
     for cursor in [cursor for cursor in stream.ready if cursor.partition in asked]:
         position, bounds, error = asked[cursor.partition], SourceBounds(*cursor.bounds), cursor.error

@@ -1,4 +1,4 @@
-"""The MirrorSource for a Penstock cluster."""
+"""Reads another Penstock cluster for a mirror: its topics, records, consumer groups and ACLs."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence, Sized
@@ -23,18 +23,18 @@ from penstock.v1.topic_service_pb2 import Topic, TopicConfig
 
 CALL_TIMEOUT_MS = 30_000
 METADATA_AGE_MS = 3_000
-"""A read renews metadata that is older than this, because a frozen leader reports no fault."""
+"""A fetch refreshes metadata that is older than this, because a leader that hangs reports no fault."""
 _INTERNAL_PREFIX = "__"
 
 
 class PenstockSource:
-    """A Penstock cluster as a MirrorSource, which says what the methods do.
+    """A Penstock cluster as the source of a mirror. The protocol MirrorSource documents the methods.
 
-    From now on the admin client stays with its cluster, even if another one takes all its addresses (ADR 46).
+    It binds the admin client to its present cluster, even if another one takes over all the addresses (ADR 46).
     """
 
     def __init__(self, admin: BackupAdmin) -> None:
-        """`admin` is open, and its owner closes it."""
+        """`admin` must be open. The caller closes it."""
         self.admin = admin
         self._caller = admin._caller  # noqa: SLF001 - its session is not for applications
         self._session = self._caller.open_session()
@@ -48,7 +48,7 @@ class PenstockSource:
     async def describe(self, is_wanted: Callable[[str], bool]) -> SourceCluster:
         """See MirrorSource. A topic that is being restored is left out until it is complete.
 
-        One that the user may no longer see stays as it was: it was not deleted, and reading it names the right.
+        A topic that the user may no longer see stays listed: it was not deleted, and a read names the missing ACL.
         """
         async with _reading("its topics"):
             metadata = await self._leaders.describe(self._caller.timeout_ms)
@@ -72,7 +72,7 @@ class PenstockSource:
     outline = describe
 
     async def _internal(self, names: set[str]) -> set[str]:
-        """Return the internal topics among these names. Not all such names are reserved, so the topic list decides."""
+        """Return the internal topics among these names. A user's topic may begin with `__` too, and is then listed."""
         possible = {name for name in names if name.startswith(_INTERNAL_PREFIX)}
         if possible <= INTERNAL_TOPICS:
             return possible
@@ -85,7 +85,7 @@ class PenstockSource:
     async def fetch(
         self, leader: int, positions: Sequence[SourcePosition], max_bytes: int, wait_ms: int
     ) -> list[SourceRead]:
-        """See MirrorSource. Between calls, the leader's stream holds about `max_bytes` more."""
+        """See MirrorSource. Between calls, the leader's stream buffers about `max_bytes` more."""
         if leader not in self._readers:
             self._readers[leader] = LeaderReader(self._session, leader, self._leaders, self._checker)
         reads = await self._readers[leader].fetch(positions, max_bytes, wait_ms)
@@ -98,12 +98,12 @@ class PenstockSource:
         return await self._inspector.inspect(positions)
 
     async def groups(self, group_ids: Collection[str] | None) -> list[SourceGroup]:
-        """See MirrorSource. "All" are those that the user may describe."""
+        """See MirrorSource. With None, only the groups that the user may describe are returned."""
         async with _reading("its groups"):
             return await read_groups(self._caller, group_ids)
 
     async def sizes(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, int]:
-        """See MirrorSource. Nodes tell them only to a user who may describe the cluster."""
+        """See MirrorSource. Nodes report sizes only to a user who may describe the cluster."""
         wanted = set(partitions)
         async with _reading("the sizes of its logs"):
             nodes = await self.admin.list_logs()
@@ -153,7 +153,7 @@ async def _left_behind(listing: Awaitable[Sized], noun: str, more: str) -> str:
         count = len(await listing)
     except AccessDeniedError as error:
         return f"Whether the source has {noun}s is not known: {error.message}. A mirror does not copy them."
-    except UnknownCallError:  # its version has no such things
+    except UnknownCallError:  # the source's version does not have this feature
         return ""
     has = f"The source has {count:,} {noun}{'' if count == 1 else 's'}"
     return f"{has}. {noun.capitalize()}s are not copied{more}. `penstock backup` carries them." if count else ""
@@ -161,9 +161,9 @@ async def _left_behind(listing: Awaitable[Sized], noun: str, more: str) -> str:
 
 @asynccontextmanager
 async def _reading(what: str) -> AsyncIterator[None]:
-    """Limit the time of calls, and turn their errors into a mirror's."""
+    """Limit the duration of the enclosed calls, and turn their errors into MirrorErrors."""
     try:
-        async with asyncio.timeout(CALL_TIMEOUT_MS / 1000 + 1):  # a call that times out itself tells why
+        async with asyncio.timeout(CALL_TIMEOUT_MS / 1000 + 1):  # the extra second lets a call time out first
             yield
     except AccessDeniedError as error:
         raise MirrorError(

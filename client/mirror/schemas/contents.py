@@ -1,4 +1,4 @@
-"""What a mirror has read of a registry, and the order and the portions in which it is sent. Pure."""
+"""The schemas that a mirror has read from its source's registry, and how they are split into requests."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -29,7 +29,7 @@ def key_of(named: pb.SchemaVersion | pb.SchemaReference) -> VersionKey:
 
 @dataclass(slots=True)
 class RegistryContents:
-    """The versions and settings of a source's registry. It may keep some that the source has deleted for good."""
+    """The versions and settings of a source's registry. Versions that the source has deleted permanently may remain."""
 
     versions: dict[VersionKey, pb.SchemaVersion] = field(default_factory=dict)
     """The versions, which only `put` changes. The messages themselves never change."""
@@ -39,7 +39,7 @@ class RegistryContents:
     """The highest id that the source is known to have given out."""
     release_epoch: int = 0
     notes: dict[str, None] = field(default_factory=dict)
-    """Sentences about what cannot move as it is."""
+    """Messages for the operator about what cannot be copied unchanged."""
     size: int = 0
     is_outdated: bool = False
     """Whether the source has reused a version number. It must then be read again in full: otherwise a version that it
@@ -63,7 +63,7 @@ class RegistryContents:
 def with_references(
     key: VersionKey, versions: Mapping[VersionKey, pb.SchemaVersion], seen: set[VersionKey]
 ) -> Iterator[VersionKey]:
-    """Yield a version after all that it refers to, directly or not. Leaves out those in `seen`, and adds to it."""
+    """Yield a version after all that it refers to, directly or not. Skips the keys in `seen`, and adds the others."""
     steps = [(key, False)]
     while steps:
         key, is_ready = steps.pop()
@@ -78,7 +78,7 @@ def with_references(
 def portions(
     keys: Iterable[VersionKey], versions: Mapping[VersionKey, pb.SchemaVersion]
 ) -> Iterator[list[pb.SchemaVersion]]:
-    """Yield these versions for requests. Each portion has all that it refers to, so it can be judged by itself."""
+    """Yield the versions of each request. A request includes all they refer to, so it can be validated by itself."""
     portion: list[pb.SchemaVersion] = []
     seen: set[VersionKey] = set()
     count = size = 0

@@ -1,4 +1,4 @@
-"""Copies the schemas of another Penstock cluster. It needs no clock and no thread."""
+"""Copies the schemas of a mirror's source if that is a Penstock cluster, by polling ExportSchemas for changes."""
 
 from collections.abc import Callable
 
@@ -45,7 +45,7 @@ class PenstockSchemaCopier:
                 self._is_written = True
         except SourceUnavailableError:
             raise
-        except MirrorError:  # the operator may mend it by deleting at the source, which no later answer would show
+        except MirrorError:  # the operator may fix it by a permanent deletion at the source, which is no listed change
             self._contents, self._version = RegistryContents(), 0
             raise
 
@@ -61,7 +61,7 @@ class PenstockSchemaCopier:
             await self._check_old_source()
 
     async def _read_changes(self) -> None:
-        """Read until one page has all changes: several pages are of several moments, and may lack a reference."""
+        """Read until all changes fit one page. Several pages are no consistent snapshot, and may lack a reference."""
         for _ in range(ROUNDS):
             first = page = await self._read_page(pb.ExportSchemasRequest(changed_after=self._version))
             while page.has_more:

@@ -1,8 +1,8 @@
-"""Copies the schemas of a registry with Confluent's REST API.
+"""Copies the schemas of a mirror's source from a registry with Confluent's REST API.
 
-That API has no list of changes. So each `copy` asks for new ids, which is what records depend on (rule 67). All other
-changes are found by reading the whole registry now and then, while records go on flowing: deletions, levels, new
-versions with known ids, and ids that were imported below the highest one.
+That API has no list of changes. So each `copy` probes for new ids, which is what records depend on (rule 67). All other
+changes are found by reading the whole registry now and then, while records go on flowing: deletions, compatibility
+levels, new versions with known ids, and ids that were imported below the highest one.
 
 The probe is one small request: a known schema with `fetchMaxId=true`. A registry that does not report its highest id is
 asked for the id after the highest known one, which misses a jump in the ids until the next full read. The answers are
@@ -75,12 +75,12 @@ class RegistrySchemaCopier:
                 self._is_written = True
         except SourceUnavailableError:
             raise
-        except MirrorError:  # the operator may mend it by deleting at the source
+        except MirrorError:  # the operator may fix it by a deletion at the source, so everything is read again
             self._contents = None
             raise
 
     async def close(self) -> None:
-        """End a reading that runs, and close the connections."""
+        """Cancel a full read that is under way, and close the connections."""
         await self._stop_reading()
         self._http.close()
 
@@ -101,7 +101,7 @@ class RegistrySchemaCopier:
         """Add the schemas with new ids. Return False if that needs a full read."""
         if not self._known_id:
             if contents.last_id < MAX_NUMBER and await self._reader.has_id(contents.last_id + 1):
-                self._reserve(contents.last_id + 1, contents)  # the probe goes on even if no subject has it
+                self._reserve(contents.last_id + 1, contents)  # so the probe advances even if no subject has the id
                 return False
             return bool(contents.versions) or not await self._reader.subjects()
         max_id = await self._reader.max_id(self._known_id)
@@ -121,7 +121,7 @@ class RegistrySchemaCopier:
         used = {key_of(one) for version in found.versions.values() for one in version.schema.references}
         if not used <= contents.versions.keys() | found.versions.keys():
             return False
-        for key in sorted(used - found.versions.keys()):  # its number may have been used again, with a known id
+        for key in sorted(used - found.versions.keys()):  # the version number may have been reused for a known id
             now = RegistryContents()
             await self._reader.add_version(key, now)
             if key not in now.versions or now.versions[key].id != contents.versions[key].id:
@@ -137,7 +137,7 @@ class RegistrySchemaCopier:
         if max_id > contents.last_id:
             contents.last_id, self._is_written = max_id, False
 
-    # ---- whole readings
+    # ---- full reads
 
     async def _read_all(self, contents: RegistryContents) -> RegistryContents:
         """Read everything. If it fails, the next call begins again."""
@@ -160,7 +160,7 @@ class RegistrySchemaCopier:
         return contents
 
     async def _await_ids(self, max_id: int, contents: RegistryContents) -> None:
-        """Look for the highest ids that a reading has not shown: they may have been stored while it ran."""
+        """Look for the highest ids that a full read has not shown: they may have been stored while it ran."""
         listed = {version.id for version in contents.versions.values()}
         unseen = [one for one in range(max(1, max_id - SINGLE_IDS + 1), max_id + 1) if one not in listed]
         self._awaited = dict.fromkeys(unseen, self._now_s() + AWAITED_S)
@@ -172,14 +172,14 @@ class RegistrySchemaCopier:
             self._awaited = {one: until for one, until in self._awaited.items() if one not in listed}
 
     def _read_in_background(self, contents: RegistryContents) -> None:
-        """Start a whole reading when it is due, and take the result of one that has ended."""
+        """Start a full read when it is due, and merge the result of one that has ended."""
         if self._reading is None:
             if self._now_s() >= self._read_all_at_s:
                 self._reading = asyncio.get_running_loop().create_task(self._timed_reading())
                 self._reading.add_done_callback(lambda task: task.cancelled() or task.exception())
         elif self._reading.done():
             reading, self._reading = self._reading, None
-            with contextlib.suppress(SourceUnavailableError):  # the probe tells if that lasts
+            with contextlib.suppress(SourceUnavailableError):  # the probe reports a lasting outage
                 self._merge(reading.result(), contents, reserves=not self._known_id)
 
     async def _timed_reading(self) -> RegistryContents:

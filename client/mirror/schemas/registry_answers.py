@@ -1,4 +1,4 @@
-"""Parses the JSON of a registry's REST API. An unexpected shape raises MirrorError. Pure."""
+"""Parses the JSON that a mirror gets from a schema registry's REST API. An unexpected shape raises MirrorError."""
 
 from collections.abc import Mapping
 from typing import Any, NamedTuple, TypeVar
@@ -23,7 +23,7 @@ class ListedVersion(NamedTuple):
     tells_deletion: bool
     """Whether the answer says if the version is deleted. Karapace and older Confluent registries do not."""
     has_contract: bool
-    """It has `metadata` or a `ruleSet`."""
+    """Whether the version has a data contract: `metadata` or a `ruleSet`."""
 
 
 def of_type(value: object, kind: type[T], what: str) -> T:
@@ -41,7 +41,7 @@ def number_of(value: object, what: str) -> int:
 
 
 def text_of(value: object, what: str) -> str:
-    """Return a text that UTF-8 can write."""
+    """Return a string that can be encoded as UTF-8."""
     text = of_type(value, str, what)
     try:
         text.encode()
@@ -51,7 +51,7 @@ def text_of(value: object, what: str) -> str:
 
 
 def subject_of(value: object, context: str) -> str:
-    """Return a subject without the name of the context that is copied. That of another one begins with `:.`."""
+    """Return a subject without the prefix of `context`. A subject of another schema context still begins with `:.`."""
     return text_of(value, "a subject").removeprefix(f":{context}:")
 
 

@@ -1,4 +1,4 @@
-"""GET requests to a schema registry, made in threads by the standard library's client.
+"""The HTTP client by which a mirror reads a schema registry. It makes GET requests with `http.client`, in threads.
 
 It connects to the given addresses alone: it follows no redirect and uses no proxy, so credentials go nowhere else.
 """

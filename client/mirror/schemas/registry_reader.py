@@ -1,4 +1,4 @@
-"""Reads a registry by Confluent's REST API, in the variants that its implementations have.
+"""Reads a schema registry for a mirror, by Confluent's REST API. The implementations of that API differ.
 
 | registry | `GET /schemas` | says what is deleted | `fetchMaxId` |
 | --- | --- | --- | --- |
@@ -66,7 +66,7 @@ class RegistryReader:
         return None if found is None else number_of(found, "a highest id")
 
     async def add_id(self, schema_id: int, into: RegistryContents) -> bool:
-        """Add the versions that have an id. Return whether there are any. Its references may be missing."""
+        """Add the versions with this schema id, but not those they refer to. Return whether there are any."""
         usages = await self._http.get(f"/schemas/ids/{schema_id}/versions?deleted=true")
         is_found = False
         for usage in of_type(usages or [], list, "a list of versions")[:MAX_SCHEMA_SUBJECTS]:
@@ -109,7 +109,7 @@ class RegistryReader:
         return contents
 
     async def _list_into(self, contents: RegistryContents) -> bool:
-        """Return False if the registry has no `GET /schemas`."""
+        """Add all versions, and mark the deleted ones. Return False if the registry has no `GET /schemas`."""
         tells_deletions = await self._list("deleted=true", contents)
         if tells_deletions is False:
             live = RegistryContents()
@@ -210,7 +210,7 @@ class RegistryReader:
 
 
 def _resolve_latest(contents: RegistryContents) -> None:
-    """Give references to a subject's latest version its number, by which versions are put in order."""
+    """Replace LATEST in references by the real version number, which is needed to sort versions by dependency."""
     latest = {key.subject: key.version for key in sorted(contents.versions) if not contents.versions[key].deleted}
     references: Iterable[pb.SchemaReference] = (
         reference for version in contents.versions.values() for reference in version.schema.references
@@ -221,7 +221,7 @@ def _resolve_latest(contents: RegistryContents) -> None:
 
 
 async def _for_each(items: Iterable[Item], call: Callable[[Item], Awaitable[Result]]) -> None:
-    """Make the calls, some at a time. Raises the first error after the others of its turn have ended."""
+    """Make the calls in concurrent rounds. Raises the first error after the other calls of its round have ended."""
     left = iter(items)
     while turn := list(islice(left, PARALLEL_REQUESTS)):
         for outcome in await asyncio.gather(*map(call, turn), return_exceptions=True):

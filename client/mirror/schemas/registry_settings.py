@@ -57,7 +57,7 @@ class RegistrySettings:
     ) -> Self:
         """Read URLs, separated by commas. Raises MirrorError.
 
-        `user_info` is `USER:PASSWORD`, and `token` a bearer token. Without both, the first credentials in a URL count.
+        `user_info` is `USER:PASSWORD`, and `token` a bearer token. With neither, the first credentials in a URL count.
         """
         urls = [_split(one.strip()) for one in url.split(",") if one.strip()]
         if not 0 < len(urls) <= MAX_REGISTRY_ADDRESSES:

@@ -1,4 +1,6 @@
-"""Writes what was read of a source's registry to the target, for both kinds of source.
+"""Writes the schemas that a mirror has read from its source to the target cluster's registry.
+
+That registry ("here") is locked meanwhile: it accepts schemas only from the mirror, until it is promoted (released).
 
 The target validates all new schemas before anything is changed. A subject with a conflict is left unchanged. If there
 is a conflict and no mirror has written to the registry yet, the whole registry is left unchanged, and is not locked.
@@ -81,7 +83,7 @@ class SchemaWriter:
     def __init__(self, target: BackupAdmin, tell: Callable[[str], None] | None) -> None:
         """`tell` gets each sentence for the operator once. Without it, they are logged as warnings."""
         self.are_topics_own: Callable[[], Awaitable[list[bool]]] | None = None
-        """Says for each mirrored topic of the target whether it is from this source. None if it is the only one."""
+        """Returns for each mirrored topic of the target whether it is from this source. None skips that check."""
         self._target = target
         self._tell = tell or log.warning
         self._versions: dict[VersionKey, pb.SchemaVersion] = {}
@@ -107,7 +109,7 @@ class SchemaWriter:
         )
 
     async def write(self, source: RegistryContents) -> None:
-        """Give the target what it lacks. Raises PenstockError, and MirrorError after copying what has no conflict."""
+        """Write what the target lacks. Raises PenstockError, and MirrorError after copying what has no conflict."""
         self._versions = {key: version for key, version in self._versions.items() if key in source.versions}
         changed = sorted(key for key, version in source.versions.items() if self._versions.get(key) != version)
         judged, target = await self._judge(changed, source)
@@ -129,14 +131,15 @@ class SchemaWriter:
     async def _judge(
         self, keys: Iterable[VersionKey], source: RegistryContents
     ) -> tuple[_Outcomes, pb.ImportSchemasResponse | None]:
-        """Return what would become of these versions, and the last answer."""
+        """Validate these versions at the target. Return the outcome of each, and the target's last response."""
         outcomes: _Outcomes = {}
         answer = None
         for request in _requests(portions(keys, source.versions), source):
             request.validate_only, request.lock, request.release_epoch = True, True, source.release_epoch
             answer = await self._target.import_schemas(request)
             outcomes.update(zip(map(key_of, request.versions), answer.versions, strict=True))
-        # A version does not say where it is from, so one that this writer has not copied is judged by the topics.
+        # A version does not record its origin. One that this writer has not copied is replaced only if all mirrored
+        # topics are from this source.
         unseen = [key for key, one in outcomes.items() if one.replaced_in and key not in self._versions]
         if unseen and answer is not None and self.are_topics_own is not None:
             is_own = all(await self.are_topics_own() or [not answer.locked])  # not locked: the source has taken over
@@ -144,7 +147,7 @@ class SchemaWriter:
         return outcomes, answer
 
     async def _write_settings(self, source: RegistryContents, blocked: Collection[str]) -> None:
-        """Lock the registry and reserve the source's ids, then set levels. A source without schemas only reserves."""
+        """Lock the registry, reserve the source's ids, and set compatibility levels. An empty source only reserves."""
         header = pb.ImportSchemasRequest(last_id=source.last_id)
         if source.versions:
             header.lock, header.release_epoch = True, source.release_epoch
@@ -208,7 +211,7 @@ def _conflicts(outcomes: _Outcomes, source: RegistryContents) -> dict[VersionKey
 
 
 def _lack_of_room(outcomes: _Outcomes, source: RegistryContents, target: pb.ImportSchemasResponse) -> list[str]:
-    """Check whether all new versions fit into the target, which judges each portion as if it were the only one."""
+    """Check whether all new versions fit into the target, which validates each request as if it were the only one."""
     sizes = {source.versions[key].id: one.stored_bytes for key, one in outcomes.items() if one.stored_bytes}
     needed = sum(sizes.values())
     if needed <= target.free_bytes:
