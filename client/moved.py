@@ -770,7 +770,7 @@ class MovedModules:
         old = module.__name__.removeprefix(f"{_CLIENT}.")
         names = NAMES.get(old, {})
         new = [MODULES[old]] if old in MODULES else sorted({place.partition(":")[0] for place in names.values()})
-        if new:  # nothing to say about a package: the import of a module in it follows
+        if new:  # a package needs no warning: the import of a module in it follows
             places = ", ".join(f"{_CLIENT}.{place}" for place in new)
             warnings.warn(
                 f"{module.__name__} has moved to {places}, which may change: import public names from {_CLIENT}",

@@ -1,4 +1,4 @@
-"""Parses the user's text for a position in a log, or for a point in time. Pure.
+"""Parses a user's text for a "place" (a position in a log) or a "moment" (a point in time). It does no IO.
 
 The command line and the Python client take the same texts. A position is looked up in each partition on its own.
 """
@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from penstock.client.checks import MAX_OFFSET, invalid
 from penstock.client.records import BeforeEnd, Timestamp
 
-# ---- Reads dates and times as people and programs write them, where they have one meaning. Nothing is guessed.
+# ---- Parses dates and times in common formats, if they are unambiguous. Nothing is guessed.
 #
 # The formats are ISO 8601, and the variants that databases, spreadsheets, Java, Go, `date` and mail write. A time
 # without a zone is in UTC.
@@ -52,7 +52,7 @@ _DATE_IN_DIGITS = re.compile(
 _UNTIL_S = 4_102_444_800
 _OTHER_UNITS = {"seconds": (1, 100_000_000), "µs": (10**6, 1_010_000_000), "ns": (10**9, 1_010_000_000)}
 """For each unit: how many of it make a second, and the earliest time, in seconds, for which a number is suspected to be
-in this unit (the latest is in 2100). 10**15 often means "never"."""
+in this unit (the latest is in 2100). The bound for µs leaves out 10**15, which as ms often means "never"."""
 
 
 class DateError(ValueError):
@@ -60,7 +60,7 @@ class DateError(ValueError):
 
 
 def spells_a_date(digits: str) -> bool:
-    """Return whether a number is like 202601311200. No time in ms from 2001 to 2286 is: those have 13 digits."""
+    """Return whether the digits look like a date, as 202601311200 does. No time in ms from 2001 to 2286 does."""
     return _DATE_IN_DIGITS.fullmatch(digits) is not None
 
 

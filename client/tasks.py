@@ -1,4 +1,4 @@
-"""Ends tasks, restarts those that were cancelled from outside, and yields to the event loop."""
+"""The client's asyncio helpers: they end tasks, restart those cancelled from outside, and yield to the event loop."""
 
 import asyncio
 import contextlib
@@ -13,7 +13,7 @@ takes less than a millisecond."""
 
 
 async def let_grpc_catch_up() -> None:
-    """Run the event loop several times. For code that keeps it busy for milliseconds, again and again.
+    """Yield to the event loop several times. Call it from code that repeatedly blocks the loop for milliseconds.
 
     For each event, gRPC writes a byte into a socket, of which the event loop reads one byte each time it runs. When the
     socket is full (after 278 bytes on Linux), gRPC waits until most of them were read: the client hears nothing more
@@ -24,7 +24,7 @@ async def let_grpc_catch_up() -> None:
 
 
 def call_on(loop: asyncio.AbstractEventLoop, act: Callable[[], None]) -> None:
-    """Call this in the loop's thread, before all that the caller does there later: at once, if the caller is there."""
+    """Run `act` in the loop's thread, before anything that the caller schedules later. In that thread, at once."""
     if asyncio._get_running_loop() is loop:  # noqa: SLF001 - asyncio exports it; None is no error here
         act()
     else:
@@ -32,7 +32,7 @@ def call_on(loop: asyncio.AbstractEventLoop, act: Callable[[], None]) -> None:
 
 
 def is_called_by(package: str) -> bool:
-    """Return whether code of this package is on the caller's stack, as it is below a signal handler, too."""
+    """Return whether code of this package is on the stack. In a signal handler, that includes the interrupted code."""
     frames = traceback.walk_stack(sys._getframe())  # noqa: SLF001 - it is documented
     return any(f"{frame.f_globals.get('__name__')}.".startswith(f"{package}.") for frame, _ in frames)
 
@@ -40,7 +40,7 @@ def is_called_by(package: str) -> bool:
 async def end_tasks(tasks: Iterable["asyncio.Task[None]"]) -> None:
     """Cancel the tasks and wait until they have ended, even if the caller is cancelled meanwhile.
 
-    So closing goes on to its end. Whoever begins to close does it within `cancelled_afterwards`.
+    So a `close` always completes. It runs within `cancelled_afterwards`, which raises the cancellation at the end.
     """
     waiting = [task for task in tasks if task is not asyncio.current_task()]  # a listener may close the client
     for task in waiting:
@@ -55,7 +55,7 @@ async def end_tasks(tasks: Iterable["asyncio.Task[None]"]) -> None:
 
 @contextlib.contextmanager
 def cancelled_afterwards() -> Iterator[None]:
-    """Raise a cancellation of this task at the end if `end_tasks` went on in spite of it: it must not get lost."""
+    """At the end of the block, raise a cancellation of this task that `end_tasks` has suppressed."""
     task = asyncio.current_task()
     before = 0 if task is None else task.cancelling()
     yield
@@ -64,9 +64,9 @@ def cancelled_afterwards() -> Iterator[None]:
 
 
 class TaskRestarter:
-    """A supervisor that starts a client's tasks again that were cancelled from outside, once the client needs them.
+    """A supervisor that restarts a client's tasks after they were cancelled from outside, once the client needs them.
 
-    asyncio.run cancels all tasks at its end, and so do many handlers of SIGTERM. Flushing and committing come later.
+    asyncio.run and many SIGTERM handlers cancel all tasks, but the client must still flush and commit afterwards.
     """
 
     def __init__(self) -> None:
@@ -101,7 +101,7 @@ class TaskRestarter:
 
 
 class LoopShutdownTask(asyncio.Task[None]):
-    """A task that waits for the end of its event loop, and then for all other tasks, and then does the last work.
+    """A task that runs `work` when its event loop shuts down, after all other tasks have ended.
 
     If tasks are cancelled while the loop is not running, the loop is about to be closed, as by asyncio.run. The caller
     then waits for this task too. Inside the running loop, it is cancelled like any other task.
@@ -117,7 +117,7 @@ class LoopShutdownTask(asyncio.Task[None]):
         return self._others.done() and not self._others.cancelled()
 
     def cancel(self, msg: Any = None) -> bool:
-        """Cancel the task. If the loop does not run, do the last work first."""
+        """Cancel the task. If the loop is not running, it is shutting down: then let the task run `work` instead."""
         loop = self.get_loop()
         if loop.is_running() or self._others.done():
             return super().cancel(msg)

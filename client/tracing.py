@@ -1,8 +1,8 @@
-"""Spans of OpenTelemetry: one for each record that is sent, and one for each call of a handler of process().
+"""The client's OpenTelemetry spans: one for each record that is sent, and one for each handler call of process().
 
-Names and attributes follow its conventions for messaging. The context of the sending span travels in the headers of the
-record, by default as `traceparent` of W3C Trace Context. Clients use this module only if they are asked for spans and
-the program has configured a provider for them.
+Names and attributes follow OpenTelemetry's conventions for messaging. The context of the sending span travels in the
+record's headers, by default as `traceparent` of W3C Trace Context. Clients use this module only if tracing is on and
+the program has configured a tracer provider.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence

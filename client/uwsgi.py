@@ -1,9 +1,9 @@
 """Delivers the records of open producers when uWSGI ends a worker, or warns at once that it cannot.
 
-uWSGI's own handler of SIGINT and SIGTERM exits on the spot, and skips Python's exit if a request is under way. So the
+uWSGI's own handler of SIGINT and SIGTERM exits at once, and skips Python's exit hooks if a request is under way. So the
 signal is held back until the producers have flushed. A handler in Python cannot do that: an idle worker never runs it.
 So this module uses the handler of `faulthandler`, which is written in C. That writes into a pipe, on which a thread
-waits, and restores the former handler.
+waits. The thread flushes, restores uWSGI's handler, and raises the signal again.
 """
 
 import faulthandler
@@ -36,23 +36,23 @@ def is_worker() -> bool:
 
 
 def watch() -> None:
-    """Call this whenever a producer is used: a worker that loads the application itself sets its handlers later."""
+    """Hold the signals back. Call this at each use of a producer: a worker may set its handlers only later."""
     if _held or not is_worker():
         return
-    with log_relay.diverted(), _lock:  # a handler of the warning may use a producer
+    with log_relay.diverted(), _lock:  # a logging handler may itself use a producer
         is_due = _prepare(os.getpid())
         for number in STOPS:
             if is_due(number):
                 exits.hold_back(number, _stop)
                 _held.add(number)
-                forks.in_child(partial(faulthandler.unregister, number))  # else a signal there would stop this process
+                forks.in_child(partial(faulthandler.unregister, number))  # else a child's signal would stop us too
 
 
 @cache
 def _prepare(_pid: int) -> Callable[[int], bool]:
     """Return a function that says whether a signal has uWSGI's handler, and can be held back."""
     _uwsgi.atexit = partial(_worker_ends, getattr(_uwsgi, "atexit", None))
-    if "gevent" in _uwsgi.opt:  # that loop calls `atexit` at each end
+    if "gevent" in _uwsgi.opt:  # with gevent, uWSGI always calls `atexit`
         return lambda _: False
     ending = _system.function_address("end_me")
     if (hindrance := _hindrance() or (None if ending else "in this version")) is not None:
@@ -85,7 +85,7 @@ def _stop(number: int) -> None:
     try:
         before = _work()
         exits.flush_all()
-        if before[0] != "idle" or _work() != before:  # else they stay open for the application's atexit handlers
+        if before[0] != "idle" or _work() != before:  # an idle worker's producers stay open for atexit handlers
             exits.close_all(exits.TERMINATED_S)
     finally:
         faulthandler.unregister(number)

@@ -68,7 +68,7 @@ _LOG = logging.getLogger("penstock.client")
 
 
 class ClusterGoneError(UnavailableError):
-    """The client has started afresh. What was begun for the former cluster is not sent to the next one."""
+    """The client has started afresh. A call that was begun for the former cluster is not sent to the next one."""
 
 
 def is_wrong_addressee(error: PenstockError) -> bool:
@@ -93,7 +93,7 @@ class ClusterIdentityGuard:
         self.address_of = address_of
         self.cluster_id = ""
         self.cluster_uuid = ""
-        """The cluster's UUID. It is empty, UPGRADED, or a complete UUID."""
+        """The cluster's UUID. It is empty, complete, or only the prefix UPGRADED (a cluster founded before 0.8)."""
         self.addresses: tuple[str, ...] = ()
         """The addresses of the cluster's nodes, in the last metadata."""
         self.named: CallMetadata = ((CLUSTER_UUID_KEY, ASKING),)
@@ -106,7 +106,7 @@ class ClusterIdentityGuard:
         self._went_back = False  # whether a rollback caused the last fresh start
         self._successors: set[str] = set()
         self._strangers: dict[str, tuple[float, float]] = {}
-        """How long and until when each address led to another cluster, since this one last answered anywhere."""
+        """For each address: how long and until when another cluster has answered there, since ours last answered."""
 
     @property
     def is_missed(self) -> bool:
@@ -138,7 +138,7 @@ class ClusterIdentityGuard:
         self._strangers.clear()
 
     def is_not_at(self, address: str, now_s: float) -> None:
-        """Note that another cluster has answered there."""
+        """Note that another cluster has answered at this address."""
         seen_s, last_s = self._strangers.get(address, (0.0, now_s))
         self._strangers[address] = (seen_s + (now_s - last_s if now_s - last_s <= LONGEST_GAP_S else 0), now_s)
 
@@ -173,7 +173,7 @@ class ClusterIdentityGuard:
             self._start_afresh()
 
     def follow(self, successor: str) -> None:
-        """Start afresh, once, with the cluster that a forced recovery has made of this one."""
+        """Start afresh, once, with the cluster that a forced recovery has made of this one. `successor` is its UUID."""
         if successor not in self._successors:
             self._successors.add(successor)
             if self.may_start_afresh:

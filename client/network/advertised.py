@@ -1,4 +1,4 @@
-"""Diagnoses why a broker does not answer at its advertised address: it is down, or the address is wrong. Pure.
+"""Diagnoses why a broker does not answer at its advertised address: it is down, or the address is wrong.
 
 Clients get the addresses of all leaders from the cluster. Behind NAT, a tunnel or in a container, such an address may
 be unreachable for them. But the address is blamed only if it has never answered, while a working cluster says that the
@@ -15,7 +15,7 @@ from penstock.protocol.reasons import Reason
 SAY_AFTER_S = 2.0
 """A warning is logged when an address has not been reached for this long. A broker that restarts may be faster."""
 PATIENCE = 5
-"""Where the addresses of other nodes work, one is blamed in the log only after this many times SAY_AFTER_S. More likely
+"""If other nodes' addresses work, an address is blamed in the log only after this many times SAY_AFTER_S. More likely
 its node has just died, and a cluster that has lost its controller needs some seconds to notice."""
 
 SHARED_ADDRESS = (
@@ -42,7 +42,7 @@ class AdvertisedBroker(NamedTuple):
 
 
 def outage(address: str, node: AdvertisedBroker, *, was_reached: bool, others_answer: bool) -> UnavailableError | None:
-    """Make the error of a node that is down, or return None if nothing says so and the address may be the cause."""
+    """Make the error for a node that is down. Return None if nothing shows that, so the address may be the cause."""
     if was_reached or node.is_fenced:
         state = "is down"
     elif not others_answer:

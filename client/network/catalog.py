@@ -1,4 +1,4 @@
-"""What the client knows about the cluster: topics, leaders and addresses. Pure.
+"""The client's metadata cache: the cluster's topics, leaders and addresses. It does no IO.
 
 It learns from metadata and from the hints in NOT_LEADER errors. Invariants: metadata with a lower version than seen
 before is ignored. A lower leader epoch never replaces a higher one of the same topic id (rule 12). A topic that was
@@ -39,7 +39,7 @@ class CachedTopicMetadata(NamedTuple):
 
 
 class MetadataCatalog:
-    """The client's copy of the cluster's metadata. `changes` grows with each change, so that a shell notices it."""
+    """The client's copy of the cluster's metadata. `changes` grows with each change, so that its users notice it."""
 
     def __init__(self, address_of: NodeAddressOf = as_advertised) -> None:
         self.address_of = address_of
@@ -76,7 +76,7 @@ class MetadataCatalog:
     def is_contradicted_by(self, metadata: cluster_service_pb2.ClusterMetadata) -> bool:
         """Whether metadata that is no older shows another history, because the cluster was rolled back and went on.
 
-        It has a lower leader epoch, or a registration at a version at which this client saw none.
+        Such metadata has a lower leader epoch, or a broker registration at a version at which this client saw none.
         """
         known = {broker.node_id: broker.node_epoch for broker in self._last.brokers}
         is_rewritten = any(
@@ -89,7 +89,7 @@ class MetadataCatalog:
         return metadata.metadata_version >= self.version and (is_rewritten or is_lower)
 
     def learn(self, metadata: cluster_service_pb2.ClusterMetadata, names: Iterable[str] | None) -> bool:
-        """Take the metadata of the topics in `names`, or of all topics for None. Return False if it is outdated."""
+        """Store the metadata of the topics in `names`, or of all topics for None. Return False if it is outdated."""
         if metadata.metadata_version < self.version:
             return False
         self.version, self._last = metadata.metadata_version, metadata
@@ -115,7 +115,7 @@ class MetadataCatalog:
         return True
 
     def learn_leader(self, topic_id: bytes, partition: int, metadata: Mapping[str, str]) -> bool:
-        """Take the hint in the metadata of a NOT_LEADER error. Return whether it was new.
+        """Store the leader hint from the metadata of a NOT_LEADER error. Return whether it was new.
 
         The hint has `leader` and `leader_epoch`, and perhaps `host` and `port`.
         """
@@ -153,7 +153,7 @@ class MetadataCatalog:
         return [self.brokers[node_id] for node_id in near if self.addressee_at(self.brokers[node_id]) == node_id]
 
     def one_address_error(self) -> InvalidRequestError | None:
-        """Return the error of a client that needs each node, if they all advertise the same address."""
+        """Return an error if all nodes advertise the same address, for a client that must reach each node."""
         if len(self.live) < 2 or len(set(self.brokers.values())) > 1:
             return None
         return only_one_address(self.live[0], len(self.brokers))

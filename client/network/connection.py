@@ -110,7 +110,7 @@ class BrokerConnection:
         self.wrong_nodes = 0
         """How many of this channel's predecessors have reached the wrong node, each soon after the one before."""
         self.way = way
-        """How the channel was made."""
+        """The address, proxy and TLS settings with which the channel was made."""
         self.addressed = channel
         self.channel = cast("grpc.aio.Channel", channel)
         """The same channel, as the type that stubs take."""
@@ -140,7 +140,7 @@ class BrokerConnection:
 
     @property
     def is_due_to_leave(self) -> bool:
-        """Whether the channel has reached the wrong node, and the name may be resolved again."""
+        """Whether the channel has reached the wrong node, and is old enough to be replaced."""
         return self.addressed.is_misled and asyncio.get_running_loop().time() >= self.made_at_s + REPLACE_MISLED_AFTER_S
 
     async def ready(self) -> None:
@@ -203,11 +203,11 @@ class BrokerConnection:
         try:
             await self.cluster.GetMetadata(_BROKERS_ONLY, timeout=CONNECT_TIMEOUT_MS / 1000)
         except UnavailableError:
-            pass  # it is of another cluster
+            pass  # a broker of another cluster has answered
         except grpc.aio.AioRpcError as failure:
             if failure.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
                 return failure.details() or "no answer"
-        return None  # a broker's answer
+        return None  # a broker has answered
 
 
 class _ClusterIdInterceptor(grpc.UnaryUnaryClientInterceptor):
@@ -244,7 +244,7 @@ class BrokerConnectionPool:
         self.client_id = ""
         """The application's name, for the brokers. gRPC sends it with each call, if it is printable ASCII."""
         self.needs_each_node = True
-        """The client has streams to leaders or coordinators. A detour for its other calls would only hide a fault."""
+        """Whether the client has streams to leaders or coordinators. If so, forwarding its calls would hide a fault."""
         self._waits_for_start = waits_for_start
         self._was_reached = False
         """Some broker has accepted a connection."""
@@ -258,7 +258,7 @@ class BrokerConnectionPool:
         """Since when each advertised address has been unreachable. The value is infinite once that was logged."""
 
     def gives_up(self, error: RefusedError) -> bool:
-        """Whether calls fail soon when all brokers refuse connections like this.
+        """Whether calls should fail fast, instead of waiting, when all brokers refuse connections with this error.
 
         A cluster that was reached before is probably restarting, so calls wait for it.
         """
@@ -306,7 +306,7 @@ class BrokerConnectionPool:
         return fresh
 
     async def _close_later(self, connection: BrokerConnection) -> None:
-        """Close a replaced connection later. That is soon if it never connected, or has reached the wrong node."""
+        """Close a replaced connection after a delay, which is short if it never connected or reached the wrong node."""
         is_misled = connection.addressed.is_misled
         await asyncio.sleep(2 * CONNECT_TIMEOUT_MS / 1000 if connection.is_in_doubt or is_misled else LAST_CALLS_S)
         if is_misled:

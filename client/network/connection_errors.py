@@ -1,4 +1,4 @@
-"""Explains why a connection to a broker fails: a proxy in between, TLS, or no listener."""
+"""Explains why a client's connection to a broker fails: a proxy in between, TLS, or no listener."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from ipaddress import ip_address, ip_network
@@ -15,11 +15,11 @@ from penstock.protocol.address import Address, host_of
 from penstock.protocol.errors import PenstockError
 from penstock.protocol.reasons import Reason
 
-# ---- HTTP proxies between a client and its brokers: whether gRPC uses one, and the words of an error that names it.
+# ---- HTTP proxies between a client and its brokers: whether gRPC uses one, and the error message that names it.
 #
 # gRPC takes the proxy from the environment, and this module reads the same variables in the same way
-# (`http_proxy_mapper.cc` in gRPC's source). One rule is ours: brokers on this machine are always reached directly. This
-# section does no IO.
+# (`http_proxy_mapper.cc` in gRPC's source). Penstock adds one rule: brokers on this machine are always reached
+# directly. This section does no IO.
 
 VARIABLES = ("grpc_proxy", "https_proxy", "http_proxy")
 """The variables that name a proxy. The first that is set counts; if it is empty, there is no proxy."""
@@ -103,7 +103,7 @@ def refused(addresses: Sequence[str]) -> RefusedError:
 
 
 def is_explained(error: PenstockError) -> bool:
-    """Whether a refusal says more than that nobody listens there."""
+    """Whether the error names a proxy or TLS as the cause of a refused connection."""
     return not error.metadata.keys().isdisjoint(("proxy", "tls"))
 
 

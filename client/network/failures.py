@@ -24,7 +24,7 @@ _BREAKS = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.
 """Codes that, without a reason from the server, mean a broken connection or a server that is stopping."""
 T = TypeVar("T")
 STATUS_TIMEOUT_S = 1.0
-"""How long a failed read waits for the status, which usually is there before."""
+"""How long a failed read waits for the stream's status. Usually the status has arrived already."""
 
 
 class UnknownCallError(PenstockError):
@@ -32,7 +32,7 @@ class UnknownCallError(PenstockError):
 
 
 def fault_of_stream(failure: grpc.aio.AioRpcError) -> PenstockError | None:
-    """Make the error of a failed stream if the next one would probably fail too, or None if the connection broke."""
+    """Return a failed stream's error if a new stream would probably fail too, or None if it is worth a retry."""
     status = status_of(failure)
     if status is not None and status.details:
         error = error_of(status)
@@ -68,7 +68,7 @@ def error_of_call(failure: grpc.aio.AioRpcError | grpc.Call, *, write: bool) -> 
 class StreamEndStatus:
     """The status with which a server ended a stream. Make it before the first write to the stream.
 
-    gRPC for Python forgets it when a write fails because the stream has ended: it raises INTERNAL then, for the write
+    gRPC for Python loses the status when a write fails because the stream has ended: it raises INTERNAL, for the write
     and for every later read. So a client that was writing would not learn that it was refused, and why.
     """
 
@@ -88,7 +88,7 @@ class StreamEndStatus:
         return self._status or failure
 
     def _keep(self, call: Any) -> None:
-        """Called by gRPC when the status arrives. It may be gone when another task runs."""
+        """Save the status. gRPC calls this when the status arrives, and may have lost it when another task runs."""
         self._status = failure_of(call) or self._status
         self._ended.set()
 

@@ -60,7 +60,7 @@ def in_child(hook: Callable[[], object]) -> None:
 
 
 def notice() -> None:
-    """Run the fork hooks after a fork that Python was not told of, as uWSGI makes them."""
+    """Run the fork hooks if the process was forked without Python's knowledge, as by uWSGI."""
     if _process.pid != os.getpid():
         with _noticing:
             if _process.pid != os.getpid():
@@ -70,10 +70,10 @@ def notice() -> None:
 
 @contextmanager
 def starting_grpc() -> Iterator[None]:
-    """Make channels in this context. If gRPC starts here, then without its own fork handlers.
+    """Enclose the creation of channels, so that gRPC starts without its own fork handlers.
 
-    They start some of gRPC's threads in each child process. While a client is open, these threads crash about every
-    fifth child, even one that uses no client. If the user has set the option, that setting is kept.
+    Those handlers start gRPC threads in each child process. While a client is open, these threads crash about every
+    fifth child, even one that uses no client. If the user has set FORK_SUPPORT, that setting is kept.
     """
     _process.uses_grpc = True
     is_unset = FORK_SUPPORT not in os.environ
@@ -140,11 +140,11 @@ def prepare() -> None:
     if not _process.uses_grpc:
         return
     if not _process.sessions and _process.has_closed and _is_grpc_running():
-        gc.collect()  # gRPC ends with its last channel, and a closed one may be waiting for this
+        gc.collect()  # gRPC ends with its last channel, and a closed channel may be waiting for collection
         until_s = real_monotonic_s() + END_S
         while _is_grpc_running() and real_monotonic_s() < until_s:
             time.sleep(0.001)
-    _process.has_closed = False  # if gRPC still runs, then for another library: the next fork need not wait
+    _process.has_closed = False  # if gRPC still runs, another library uses it, and the next fork need not wait
     _process.ran_grpc = _is_grpc_running()
 
 

@@ -1,8 +1,8 @@
-"""Sends heartbeats from a thread while the application blocks the event loop.
+"""Sends a group member's heartbeats from a thread while the application blocks the event loop.
 
 The thread wakes a few times in each heartbeat interval. If the loop has not run for more than an interval, the thread
-sends a heartbeat on its own channel. It does not change `polls`: a member that blocks the loop for longer than
-max_poll_interval still loses its partitions. The threads exchange one immutable value in each direction.
+sends a heartbeat on its own channel. It does not raise the request's count of polls: a member that blocks the loop for
+longer than max_poll_interval still loses its partitions. The threads exchange one immutable value in each direction.
 """
 
 import threading
@@ -80,14 +80,13 @@ class HeartbeatThread:
         """Send a heartbeat. Return the address for the next one."""
         try:
             stub = group_service_pb2_grpc.GroupServiceStub(self._channel_to(address))
-            timeout_s = None if is_set() else CALL_TIMEOUT_S  # then the keepalive ends a call that gets no answer
+            timeout_s = None if is_set() else CALL_TIMEOUT_S  # on a replaced clock, the keepalive ends the call
             stub.Heartbeat(pb.HeartbeatRequest.FromString(beat.request), timeout=timeout_s)
         except grpc.RpcError as failure:
-            error = error_of_call(
-                cast(grpc.Call, failure), write=False
-            )  # anything else is found out by the loop when it runs again
+            # The event loop deals with all other errors when it runs again.
+            error = error_of_call(cast(grpc.Call, failure), write=False)
             if error.reason in {Reason.NOT_SERVING, Reason.NOT_COORDINATOR}:
-                self._close()  # so that the next one uses the present certificates, and looks the name up again
+                self._close()  # so that the next channel uses the present certificates, and looks the name up again
             if error.reason is Reason.NOT_COORDINATOR and error.metadata.get("host"):
                 return address_text(error.metadata["host"], error.metadata.get("port", ""))
             return address

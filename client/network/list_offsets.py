@@ -194,7 +194,7 @@ async def find_places(
     isolation: str,
     timeout_ms: int,
 ) -> dict[TopicPartition, PartitionOffset]:
-    """Return the offset of each position, even of BeforeEnd, which leaders do not know. Raises as `list_offsets`."""
+    """Like `list_offsets`, but also for BeforeEnd, which the client computes from the log's start and end."""
     deadline = session.clock.monotonic_ms() + timeout_ms
     ask: dict[TopicPartition, Literal["earliest", "latest"] | Timestamp] = {
         partition: "latest" if isinstance(at, BeforeEnd) else at for partition, at in wanted.items()

@@ -1,4 +1,4 @@
-"""Keeps the MetadataCatalog up to date, by a watch on one broker, and by asking others when it seems outdated.
+"""Keeps a client's metadata up to date, by a WatchMetadata stream to one broker, and by refreshes when it seems stale.
 
 Owns two tasks, which `close` ends. Listeners are called on the event loop after each change.
 """
@@ -63,7 +63,7 @@ class MetadataUpdater:
         self._user = ""
         """The client's user name. It is fetched when access to a topic is denied."""
         self.refusal: PenstockError | None = None
-        """Why the cluster tells this client nothing, if it has refused at least two refreshes in a row."""
+        """The error with which the cluster refuses this client, if it has refused at least two refreshes in a row."""
         self._bootstrap = tuple(bootstrap)
         self._connections = connections
         self._clock = clock
@@ -94,8 +94,8 @@ class MetadataUpdater:
     def addresses(self) -> tuple[str, ...]:
         """Return the brokers to ask: the live ones, then the bootstrap addresses. Each call begins with another one.
 
-        After another cluster has answered, all other nodes follow. An admin has none in its catalog. Addresses that
-        have never worked come last: the client may reach only a load balancer.
+        If another cluster has answered, all other known nodes follow, since an admin client's catalog lists none.
+        Addresses that have never worked come last: the client may reach only a load balancer.
         """
         self._turn += 1
         known = self.catalog.live
@@ -122,7 +122,7 @@ class MetadataUpdater:
             self._watch_call.cancel()
 
     def _controller_first(self) -> tuple[str, ...]:
-        """Return the same addresses, and the controller's before them if it is known."""
+        """Return `addresses()`, with the controller's address first if it is known."""
         controller = self.catalog.brokers.get(-1 if self.catalog.controller is None else self.catalog.controller)
         others = self.addresses()
         return others if controller is None else tuple(dict.fromkeys((controller, *others)))
@@ -132,7 +132,7 @@ class MetadataUpdater:
         self._stale.set()
 
     def learn_leader(self, topic_id: bytes, partition: int, hint: Mapping[str, str]) -> None:
-        """Take the hint in a NOT_LEADER error. If it says nothing new, refresh."""
+        """Apply the leader hint in a NOT_LEADER error. If it says nothing new, refresh."""
         if self.catalog.learn_leader(topic_id, partition, hint):
             self._notify()
         else:
@@ -159,13 +159,13 @@ class MetadataUpdater:
             if known is not None:
                 return known
             await self.refresh(max(1, deadline - self._clock.monotonic_ms()), at_controller=attempt > 0)
-            if attempt and name in self.catalog.denied:  # the controller knows each right that was confirmed, too
+            if attempt and name in self.catalog.denied:  # the controller also knows every confirmed ACL
                 break
             if name not in self.catalog.topics:
                 await self._clock.sleep_ms(backoff.next_ms())
         known = self.catalog.topics.get(name)
         if known is None:
-            if is_new or name not in self.catalog.denied:  # a right that was taken away may come back
+            if is_new or name not in self.catalog.denied:  # a revoked permission may be granted again
                 self._wanted.pop(name, None)
             raise self.missing(name, "does not exist")
         return known
@@ -179,7 +179,7 @@ class MetadataUpdater:
         return self.denial(name) or UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {name!r} {why}", {"topic": name})
 
     async def newest_topic(self, name: str, timeout_ms: int) -> CachedTopicMetadata:
-        """Return a topic as the controller knows it: another broker did not know it, or one of its partitions.
+        """Return a topic as the controller knows it. Use it when another broker lacks the topic or a partition.
 
         Keeps it up to date from now on. Raises UnknownTopicError.
         """
@@ -190,7 +190,7 @@ class MetadataUpdater:
         return await self.topic(name, timeout_ms)
 
     async def refresh(self, timeout_ms: int, *, at_controller: bool = False) -> None:
-        """Get the metadata of the topics in use from a broker: if possible from the controller, if that is wanted."""
+        """Fetch the metadata of the topics in use. With `at_controller`, the controller is asked first."""
         names = tuple(self._wanted)
         request = pb.GetMetadataRequest(
             topics=pb.TopicSelection(names=names), min_metadata_version=self.catalog.version
@@ -227,7 +227,7 @@ class MetadataUpdater:
             asked = self._stale.is_set()
             self._stale.clear()
             former, last = last, await self._refusal_of_refresh()
-            self.refusal = last if former is not None else None  # once may be an old token, and the new one is there
+            self.refusal = last if former is not None else None  # a single refusal may be due to a token just replaced
             if asked:
                 await self._clock.sleep_ms(backoff.next_ms())
             else:

@@ -77,7 +77,7 @@ class CallRetryPolicy:
 
 
 class _ConnectionRefusalTimer:
-    """The time since which all brokers refuse connections."""
+    """A timer for how long all brokers have refused connections."""
 
     def __init__(self) -> None:
         self._since_ms: float | None = None
@@ -188,8 +188,8 @@ class RetryingCaller:
         """Make a call that the node with this id and address must answer, once. Raises PenstockError.
 
         If the address is that of several nodes, or leads to another one, the node that is reached passes the call on.
-        If it has never led anywhere, the call goes to the load balancer or tunnel by which the client has come.
-        Before a detour, `on_detour` is told what is wrong with the address.
+        If the address was never reachable, the call goes to the load balancer or tunnel that the client is using.
+        Before the call is retried in such a way, `on_detour` gets the error of the address.
         """
         (node_id, address), connections = node, self._connections
         rpc = for_node(node_id, rpc)
@@ -220,7 +220,7 @@ class RetryingCaller:
             task = asyncio.current_task()
             if self._connections.is_closed and task is not None and not task.cancelling():
                 raise ClientClosedError(Reason.NOT_SERVING, "the client was closed during the call") from None
-            raise  # also if the application has cancelled the task: gRPC raises the same when the channel is closed
+            raise  # also if the application has cancelled the task, which looks like a closed channel
         if not isinstance(answer, returns):
             raise UnavailableError(Reason.NOT_SERVING, f"{address} answered with a {type(answer).__name__}")
         return answer
@@ -266,7 +266,7 @@ def _given_up(
 
 
 def _why(last: PenstockError | None, errors: Mapping[str, PenstockError]) -> str:
-    """Name the problem of each broker: one that cannot be reached says nothing about one that refuses."""
+    """Name the problem of each broker, since the last error alone may hide a more useful one."""
     if len(errors) < 2:
         return f"last error: {last or 'no broker was tried'}"
     each = [

@@ -1,4 +1,4 @@
-"""What each client has: connections, metadata, and a way to call any broker."""
+"""The state that every kind of client has while it is open: connections, metadata, and a way to call any broker."""
 
 import asyncio
 from collections.abc import Mapping, Sequence

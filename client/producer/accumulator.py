@@ -1,4 +1,6 @@
-"""Collects records into batches, within a limit of memory. Each partition has at most one open batch. Pure.
+"""Collects a producer's records into batches, within a memory limit. It does no IO.
+
+A "lane" is the queue of one partition's unsent batches. It has at most one open batch.
 
 Invariants: the records of a partition keep their order. The memory in use never exceeds `buffer_bytes`. Only a batch of
 one record may be larger than `batch_bytes`. A batch is due when its linger time is over or it is flushed. An open batch
@@ -116,7 +118,7 @@ class PendingBatch(BatchColumns):
 
 
 class PartitionBatchQueue:
-    """A *lane*: the unsent batches of one partition. The closed ones, in order, and at most one open batch."""
+    """A lane: the unsent batches of one partition. It has the closed ones, in order, and at most one open batch."""
 
     def __init__(self, topic_id: bytes, topic: str, partition: int) -> None:
         self.topic_id = topic_id
@@ -224,7 +226,7 @@ class RecordAccumulator(BufferMemory):
         timestamp_ms: int,
         size: int,
     ) -> tuple[PendingBatch, bytes | None, bytes | None]:
-        """Check a record that differs from the one before it. Return its batch, its key and its value."""
+        """Validate a record that `BatchColumns.add` did not take. Return its batch, its key and its value."""
         batch = lane.open
         if batch is not None and size > batch.room:
             batch = None
@@ -302,7 +304,7 @@ class RecordAccumulator(BufferMemory):
             self.used_bytes -= batch.memory_bytes
 
     def has_room(self) -> bool:
-        """Return whether a quarter of the memory is free. So a waiting producer does not stop again at each record."""
+        """Return whether a quarter of the memory is free. This margin keeps senders from waiting at each record."""
         return self.used_bytes <= self.limits.buffer_bytes * 3 // 4
 
     def _roll(self, lane: PartitionBatchQueue, timestamp_ms: int) -> PendingBatch:
@@ -330,7 +332,7 @@ class RecordAccumulator(BufferMemory):
 
 def _size_of(headers: Headers) -> int:
     """Return the most bytes that the headers need on the wire."""
-    size = HEADER_OVERHEAD * len(headers)  # an iterator has no length: it would be empty when the headers are encoded
+    size = HEADER_OVERHEAD * len(headers)  # fails for an iterator, which the loop below would exhaust
     for name, content in headers:
         size += 4 * len(name) + (len(content) if content else 0)
     return size

@@ -1,4 +1,4 @@
-"""The records of an open batch as columns, and the memory that all batches share.
+"""The producer's hot path: the records of an open batch, stored as columns, and the memory that all batches share.
 
 `add` runs for each record that is sent. So both classes also exist in C (compiled_collected.c), with the same behavior,
 and the accumulator uses those if they were built. Neither has a constructor: the caller sets all attributes.
@@ -36,12 +36,12 @@ class BatchColumns:
     keys: list[bytes | None] | None
     """None as long as no record has a key."""
     waiters: list[Any]
-    """One for each record, in order."""
+    """For each record, in order: the future or callback that gets its result, or None."""
     has_waiters: bool
     """At least one waiter is not None."""
 
     def add(self, key: bytes | None, value: bytes | None, timestamp_ms: int, waiter: object, /) -> bool:
-        """Add a record if there is room and it is like the one before it. Return whether it was added."""
+        """Add a record if it fits and needs no further checks: plain bytes, same timestamp. Return whether it did."""
         keys, memory = self.keys, self.memory
         if type(value) is not bytes or timestamp_ms != self.timestamp_ms or type(timestamp_ms) is not int:
             return False

@@ -1,4 +1,4 @@
-"""Reports the results of batches to batch callbacks, record callbacks and futures.
+"""Reports the results of a producer's batches to the application's batch callbacks, record callbacks and futures.
 
 A failure without a callback or future is kept for the next flush (see UnreportedFailures). An exception in a callback
 is logged, and stops nothing here. SystemExit and KeyboardInterrupt are raised afterwards, by the event loop.
@@ -21,7 +21,7 @@ from penstock.v1 import producer_service_pb2 as pb
 WARN_AFTER_S = 10.0
 """How long the application has to look at a failure. So an outage gives a warning at most this often."""
 MAX_FUTURES = 100_000
-"""The most failed futures that are kept. Beyond that, those that nobody has asked yet count as never asked."""
+"""The most failed futures that are kept. Beyond that, those not yet checked by the application count as ignored."""
 CLOSED = "the producer is closed"
 _LOG = logging.getLogger("penstock.client")
 _DURABILITY = {
@@ -36,7 +36,7 @@ _NOT_ANSWERED = pb.BatchAppended(base_offset=NO_OFFSET, leader_epoch=NO_LEADER_E
 
 
 class ObservableDeliveryFuture(Protocol):
-    """The future of a blocking producer's record, which knows whether the application has asked it."""
+    """The future of a blocking producer's record. `is_asked` says whether the application has checked its result."""
 
     is_asked: bool
 
@@ -44,8 +44,8 @@ class ObservableDeliveryFuture(Protocol):
 class UnreportedFailures:
     """A producer's failures that were not reported to the application, and their warnings. Used from one event loop.
 
-    The application has heard of a failure if a callback got it, if it asked the record's future, or if `flush` or
-    `close` raised it. Each other record is counted in exactly one warning: when the producer closes, or after
+    A failure counts as reported if a callback got it, if the application checked the record's future, or if `flush` or
+    `close` raised it. Each other failed record is counted in exactly one warning: when the producer closes, or after
     WARN_AFTER_S.
     """
 

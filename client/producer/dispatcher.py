@@ -1,7 +1,10 @@
-"""Connects the producer's parts: passes batches to the streams of their leaders, and the answers back.
+"""The producer's sender: passes batches to the streams of their leaders, and passes the answers back.
 
-Owns the routes, the streams, the producer id, the timer and all their tasks. Everything runs on one event loop. There
-is no `await` between a check and the action that depends on it.
+A "lane" is one partition's queue of batches, and a "route" is a topic's partitioner with its lanes. "Held" records
+wait for their topic's metadata. To "settle" a batch is to report its final result.
+
+The dispatcher owns the routes, the streams, the producer id, the timer and all their tasks. Everything runs on one
+event loop. There is no `await` between a check and the action that depends on it.
 """
 
 import asyncio
@@ -93,7 +96,7 @@ class ProducerIdRequester:
                     CallRetryPolicy(PRODUCER_ID_TIMEOUT_MS),
                 )
             except ClientClosedError:
-                return  # another attempt would fail at once, and so on: the event loop would never get its turn again
+                return  # retries would fail at once, in a loop that never yields to the event loop
             except PenstockError as error:
                 self.is_denied = isinstance(error, AccessDeniedError)
                 if not (is_retriable(error) or is_unknown(error)):
@@ -170,16 +173,16 @@ class BatchDispatcher:
         self.fatal: PenstockError | None = None
         """Why the producer cannot send any more: it was fenced, or the cluster refuses it."""
         self.wants_turn = False
-        """A batch was filled, so the event loop should run. The producer clears the flag."""
+        """A batch was filled, so the sending code should yield to the event loop. The producer clears the flag."""
         self.transaction: OngoingTransaction | None = None
         """With a transactional id: the transaction that records belong to now."""
         self.waiting_sends = WaitingSends(
             self.is_window_full, session.clock.monotonic_ms, lambda error: self.refuse(None, error)
         )
         self._windows: dict[str, SendWindow] = {}
-        """The send window of each broker, by address like the streams."""
+        """By broker address: the limit on buffered bytes that applies while the broker throttles the producer."""
         self._full_at_bytes = sys.maxsize
-        """With more than this in the buffer, a window is full. Estimated at each review."""
+        """With more than this in the buffer, a send window is full. `_review_windows` estimates it."""
         self._config = config
         self._session = session
         self._clock = session.clock
@@ -204,7 +207,7 @@ class BatchDispatcher:
     # -- called by the producer
 
     def start(self) -> None:
-        """Follow the metadata and get a producer id. A transaction brings its own."""
+        """Follow the metadata, and get a producer id unless the transaction manager supplies it."""
         self._session.metadata.listeners.append(self._metadata_changed)
         self._session.connections.cluster.on_gone.append(self._start_afresh)
         self._session.restarts.are_needed = lambda: self.unsettled_records() > 0
@@ -231,7 +234,7 @@ class BatchDispatcher:
             self._arm(self._next_expiry_ms)
 
     def append(self, route: TopicPartitioner, record: Held) -> PartitionSendQueue:
-        """Add a record to its lane, and return that. Raises the errors of `lane_of` and `append_record`."""
+        """Add a record to its lane, and return the lane. Raises the errors of `lane_of` and `append_record`."""
         value, key, headers, timestamp_ms, partition, waiter = record
         lane = route.lane_of(key, partition, value)
         if lane.open is None:
@@ -261,7 +264,7 @@ class BatchDispatcher:
             self._flush_lanes([route.lane_of(key, None, None)])
 
     def is_window_full(self) -> bool:
-        """Whether a node that throttles the producer has more waiting for it than it will answer soon. Thread-safe."""
+        """Whether more is buffered for a throttling broker than it will acknowledge soon. Thread-safe."""
         return self._accumulator.used_bytes > self._full_at_bytes
 
     def wait_for_window(self, take: Callable[[], None]) -> "asyncio.Future[None]":
@@ -293,7 +296,7 @@ class BatchDispatcher:
         await self._waits.results(self._accumulator.live)
 
     def give_up(self, error: PenstockError) -> None:
-        """Send nothing more of what was taken so far: the transaction is aborted. Records without a result fail."""
+        """Drop all records accepted so far, because the transaction is aborted. Those without a result fail."""
         self.held.refuse_all(error)
         for lane in dict.fromkeys(batch.lane for batch in self._accumulator.live):
             if isinstance(lane, PartitionSendQueue):
@@ -376,7 +379,7 @@ class BatchDispatcher:
     def lost(self, lanes: Iterable[PartitionSendQueue], error: PenstockError, last_read: int | None) -> None:
         """See ProduceStreamListener.
 
-        A leader that refuses the client is asked once more: a new token may be there already.
+        If a leader refuses the client, the batches are retried once, since the token may have been renewed.
         """
         self._session.metadata.refresh_soon()
         for lane in lanes:
@@ -455,7 +458,7 @@ class BatchDispatcher:
             self._fail(fenced)
 
     def _callback_raised(self, error: BaseException) -> None:
-        """Handle a callback's exception. In a transaction it counts like one in the block: a record may be unsent."""
+        """Fail the open transaction, if any: the callback that raised may have left a record unsent."""
         if self.transaction is not None:
             self.transaction.fail(callback_failure(error))
 
@@ -526,7 +529,7 @@ class BatchDispatcher:
             self._next_expiry_ms = now_ms + EXPIRY_INTERVAL_MS
             self._expire(now_ms)
             self._review_windows(now_ms)
-            if self.waiting_sends:  # no record joins the batches that linger, and they may fill the window
+            if self.waiting_sends:  # no record can join the lingering batches, and they may fill the window
                 self._flush_lanes(list(self._accumulator.lingering))
         if self._accumulator.live:
             self._arm(self._next_expiry_ms)
@@ -537,7 +540,7 @@ class BatchDispatcher:
             self._arm(lane.window.retry_at_ms)
 
     def _review_windows(self, now_ms: float) -> None:
-        """Let the buffer grow by what the fullest window has left. What waits for other nodes does not count."""
+        """Let the buffer grow only by the room left in the fullest send window, which counts its own node's batches."""
         sizes = ((address, window.review(now_ms)) for address, window in self._windows.items())
         left = {address: size for address, size in sizes if size is not None}
         for batch in self._accumulator.live if left else ():
@@ -601,9 +604,9 @@ class BatchDispatcher:
                 self._lead(route, known.partitions)
 
     def _refuse_unsent(self, route: TopicPartitioner, denial: PenstockError) -> None:
-        """Give up what the leaders cannot answer. The route stays: its sequence numbers count if the right comes back.
+        """Fail the lanes with nothing in flight. The route stays: its sequence numbers are needed if access returns.
 
-        The leaders refuse what is under way and what is sent later, so it is certain that it was not appended.
+        The leaders refuse batches in flight and later ones, which makes it certain that those were not appended.
         """
         for lane in route.lanes:
             if not lane.window.under_way:
@@ -668,7 +671,7 @@ class BatchDispatcher:
         stream.interrupted()
 
     def _without_id(self, error: PenstockError) -> None:
-        """Handle the refusal of a producer id. A user who may write to no topic yet gets one with the first ACL."""
+        """Handle the refusal of a producer id. A denial is not fatal: the user gets an id once an ACL allows writes."""
         if not self._ids.is_denied:
             self._fail(error)
             return

@@ -1,6 +1,7 @@
-"""Holds records until the client knows their topics. Keeps their order and limits their memory.
+"""Holds a producer's records until the metadata of their topics is known. Keeps their order and limits their memory.
 
-Owns one task for each topic that is being looked up. Each record is either passed on, or its waiter gets an error.
+Owns one task for each topic that is being looked up. Each record is either passed on to its topic's "route" (a
+TopicPartitioner), or its "waiter" (its future or callback) gets an error.
 """
 
 import asyncio
@@ -28,10 +29,10 @@ Held: TypeAlias = tuple[bytes | None, bytes | None, Headers, int, int | None, Wa
 
 
 class MetadataWaitQueueOwner(Protocol):
-    """The producer's parts that take the records."""
+    """The methods by which the queue passes records on. The producer's BatchDispatcher implements them."""
 
     def begin_route(self, known: CachedTopicMetadata) -> TopicPartitioner:
-        """Make the route of a topic. Only `put` uses it for now."""
+        """Make the route of a topic. Until `open_route`, only `put` uses it."""
 
     def put(self, route: TopicPartitioner, record: Held, deadline_ms: int) -> None:
         """Add a record, which fails at `deadline_ms` at the latest. Raises BufferFullError and other PenstockErrors."""
@@ -46,7 +47,7 @@ class MetadataWaitQueueOwner(Protocol):
         """Report the failure of a record."""
 
     async def wait_for_memory(self) -> None:
-        """Return when more memory is free than now. What is held here does not count: it waits for that memory."""
+        """Return when the accumulator has freed memory. Held records do not count: they wait for that memory."""
 
     def memory_freed(self) -> None:
         """Note that `bytes_held` has decreased."""
@@ -104,7 +105,7 @@ class MetadataWaitQueue:
         self._tasks[topic].add_done_callback(partial(self._ended, topic))
 
     def _ended(self, topic: str, task: "asyncio.Task[None]") -> None:
-        """Go on after a task that somebody else has cancelled, as asyncio.run does at its end."""
+        """Restart a lookup whose task was cancelled from outside, as asyncio.run does at its end."""
         if self._tasks.get(topic) is task:  # it was cancelled before it began
             del self._tasks[topic]
         if self._records.get(topic) and topic not in self._tasks and not self.is_closed:

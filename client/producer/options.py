@@ -1,4 +1,4 @@
-"""The settings of producers, and their checks. The names contain the units. Pure."""
+"""The producer's settings and their validation. A setting's name contains its unit."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

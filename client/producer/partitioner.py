@@ -1,6 +1,7 @@
 """Chooses the partition of a record: by the murmur2 hash of its key, as Kafka's clients do.
 
-Records without a key stay with one partition until its batch is closed, so that they fill whole batches.
+Records without a key stick to one partition until its batch is closed, so that they fill whole batches. A "lane" is
+the queue of one partition's unsent batches.
 """
 
 import random
@@ -27,7 +28,7 @@ def partition_of_key(key: bytes, partitions: int) -> int:
 def next_sticky(rng: random.Random, partitions: int, present: int | None) -> int:
     """Choose the next partition for records without a key: not the `present` one, if the topic has others.
 
-    All that may be chosen have the same chance. If `present` is None, no partition is left out.
+    The choice is uniform. If `present` is None, no partition is left out.
     """
     if partitions < 2:
         return 0
@@ -38,7 +39,7 @@ def next_sticky(rng: random.Random, partitions: int, present: int | None) -> int
 
 
 class TopicPartitioner:
-    """The route of a topic: the lanes of its partitions, and the choice among them.
+    """The partitioner of one topic, also called its "route": it has the partitions' lanes, and chooses among them.
 
     A topic that was deleted and created again has another id and another route.
     """

@@ -1,7 +1,8 @@
-"""The Produce stream to one broker. Batches that are ready during a write are sent together in the next request.
+"""A producer's Produce stream to one broker. Batches that get ready during a write go together in the next request.
 
-Owns the stream's task and the unanswered attempts on the stream. Each attempt ends either with an answer or as `lost`,
-when the stream broke or the server was silent for too long. Attempts are sent only on a connected channel.
+Owns the stream's task and its unanswered "attempts". An attempt is one transmission of a batch. It ends either with an
+answer or as `lost`, when the stream broke or the server was silent for too long. Attempts are sent only on a connected
+channel. A "lane" is one partition's queue of batches.
 """
 
 import asyncio
@@ -32,7 +33,7 @@ _BATCHES = b"\x1a"  # tag of ProduceRequest.batches
 _BATCH = b"2"  # tag of PartitionBatch.batch
 NOTHING_READ = -1
 MAX_REQUEST_BYTES = 2 * 1024 * 1024
-"""A request takes no more batches at this size."""
+"""A request of this size takes no more batches."""
 HOLD_MS = 50
 """The longest time that a request waits for the answer to the one before it. Meanwhile its batches take more records.
 
@@ -65,7 +66,7 @@ class ProduceRequestBuilder:
         self._parts = [settings]
 
     def add_batch(self, place: pb.PartitionBatch, sealed: EncodedBatch, stamp: ProducerStamp) -> None:
-        """Add a batch with this stamp. `place` is its PartitionBatch without the batch."""
+        """Add a batch. `stamp` has its producer id, epoch and sequence. `place` is its PartitionBatch, still empty."""
         head = serialized_head(sealed.header.stamped(stamp), sealed.records)
         batch_size = len(head) + len(sealed.records)
         placed = place.SerializeToString() + _BATCH + varint(batch_size) + head
@@ -92,7 +93,7 @@ def last_read(error: PenstockError, *, was_served: bool) -> int | None:
         number = error.metadata.get("last_batch", "")  # older nodes do not say it
         return int(number) if number.isdecimal() else NOTHING_READ if number == "none" else None
     is_refusal = not (was_served or is_unknown(error) or error.reason is Reason.OVERLOADED)
-    return NOTHING_READ if is_refusal else None  # OVERLOADED: gRPC also says so of a message that is too large
+    return NOTHING_READ if is_refusal else None  # gRPC also reports an oversized message as OVERLOADED
 
 
 class PartitionSendQueue(PartitionBatchQueue):
@@ -173,7 +174,7 @@ class LeaderProduceStream:
         self._finished.set()
 
     def mark(self, lane: PartitionSendQueue) -> None:
-        """Check soon what this lane can send."""
+        """Wake the writer, so that it sends what this lane has ready."""
         self._dirty[lane] = None
         self._wake.set()
 
@@ -184,7 +185,7 @@ class LeaderProduceStream:
             self._take(attempt)
 
     def oldest_attempt_ms(self) -> float | None:
-        """Return when the oldest unanswered attempt was sent, or could be read first."""
+        """Return when the oldest unanswered attempt was sent, or when the throttling pause ends, if that is later."""
         for _, sent_ms, _ in self._attempts.values():
             return max(sent_ms, self._reads_on_ms)
         return None
@@ -242,7 +243,7 @@ class LeaderProduceStream:
             await self._wake.wait()
             try:
                 connection = await connections.ready(self.address)
-                if not self._acked:  # nothing would tell that the stream is refused before batches count as written
+                if not self._acked:  # without acks, a refused stream would go unnoticed, so ask first
                     await connection.greet(connections.addressee_at(self.address))
             except PenstockError as trouble:
                 self.trouble = trouble
@@ -300,7 +301,7 @@ class LeaderProduceStream:
                 self._owner.told_to_wait(self.address, max(response.queue_time_ms, response.throttle_time_ms))
             if response.throttle_time_ms:
                 self._quota = response.quota or _SOME_QUOTA
-                if self._reads_on_ms == -math.inf:  # once: a producer may stay at its limit for good
+                if self._reads_on_ms == -math.inf:  # warn only once: a producer may be throttled all the time
                     _LOG.warning(_LIMITED, self._quota)
                 self._reads_on_ms = self._clock.monotonic_ms() + response.throttle_time_ms
             for result in response.results:

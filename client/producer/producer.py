@@ -1,9 +1,9 @@
-"""The asyncio producer.
+"""The asyncio producer: its settings, opening and closing. RecordSender has the methods that send.
 
-A shell around the accumulator, the partitioner and sequencing (which are pure), and one LeaderProduceStream for each
-broker. It has no task for each record: one for each stream, two for the metadata, one for the producer id, and one for
-the first use of a topic. `close` waits for all of them. One timer serves linger, retries and timeouts. With a
-transactional id, records are sent only by its transactions.
+The accumulator, the partitioner and the sequencing do no IO. One LeaderProduceStream for each broker does. There is no
+task per record: one for each stream, two for the metadata, one for the producer id, and one for the first use of a
+topic. `close` waits for all of them. One timer serves linger, retries and timeouts. With a transactional id, records
+are sent only within transactions.
 
 Each record gets exactly one result. Its future, its callback or the batch callback gets it. The next `flush` or `close`
 raises the first failure that none of them got. Failures that are never reported are counted in a warning (see
@@ -138,7 +138,7 @@ class Producer(RecordSender[V, K]):
         self._routes = {}
         self._transactional_id: TransactionManager | None = None
         self._held: exits.ProducerExitHooks | None = None
-        """The exit hooks, which are set until the warning was given. None in a blocking producer, which has its own."""
+        """The hooks that run at the process's exit. None in a blocking producer, which has its own."""
         self._loop_end: LoopShutdownTask | None = None
 
     async def __aenter__(self) -> Self:
@@ -292,7 +292,7 @@ class Producer(RecordSender[V, K]):
         """Close without waiting for deliveries. Records without a result fail as in `close`, with a warning."""
         await self._close(None, "the producer was abandoned")
 
-    # -- closing. The blocking producer calls the steps itself: it has records of its own in between.
+    # -- closing. The blocking producer calls these steps itself, since it has its own queue of records to handle.
 
     async def _close(self, timeout_s: float | None, occasion: str, *, raises: bool = False) -> None:
         """Close, without a flush if `timeout_s` is None. A failure without a future is raised if `raises`."""
@@ -303,7 +303,7 @@ class Producer(RecordSender[V, K]):
         try:
             occasion = await self._flush_and_end(timeout_s, occasion)
             if dispatcher.deliveries.losses.has_futures:
-                await asyncio.sleep(0)  # tasks that wait for them get their errors
+                await asyncio.sleep(0)  # lets the tasks that await those futures get their errors
             if raises:
                 dispatcher.raise_unobserved()
         finally:
@@ -312,7 +312,7 @@ class Producer(RecordSender[V, K]):
                 exits.closed(held)
 
     async def _flush_and_end(self, timeout_s: float | None, occasion: str, spent_s: float = 0.0) -> str:
-        """Flush and end. Return the occasion, and why records were left. `spent_s` of the timeout are already used."""
+        """Flush and end. Return `occasion`, plus why records were left. `spent_s` of the timeout are already used."""
         if timeout_s is not None and self._transactional_id is None:
             self._dispatcher.waiting_sends.take_all()
         self._refuse_more()
@@ -352,7 +352,7 @@ class Producer(RecordSender[V, K]):
         if self._transactional_id is not None and self._transactional_id.open is not None:
             warn_of_abort(self._transactional_id.open, self._dispatcher, why)
 
-    # -- ends that the application does not announce
+    # -- closing without a call of `close`: at the end of the process or the event loop, or after a fork
 
     def _watch_exit(self) -> None:
         self._held = exits.ProducerExitHooks(
@@ -375,7 +375,7 @@ class Producer(RecordSender[V, K]):
     async def _flush_at_exit(self) -> None:
         if self._is_open and self._transactional_id is None:
             await self._dispatcher.flush()
-        if self._is_open:  # else closing says why
+        if self._is_open:  # otherwise `_close` logs the warning, with its reason
             self._dispatcher.deliveries.losses.warn()
 
     def _is_busy(self) -> bool:
@@ -393,7 +393,7 @@ class Producer(RecordSender[V, K]):
             self._warn_of_transaction(why)
 
     def _drop_orphan(self) -> None:
-        """Give up what was opened in an event loop that has ended. Raises ClientClosedError if that runs elsewhere."""
+        """Drop the state of an `open` in an event loop that has ended. Raises ClientClosedError if that still runs."""
         if self._is_open and self._session.is_orphaned:
             self._give_up("its event loop ended while the producer was open")
             if self._held is not None:
@@ -426,8 +426,8 @@ class Producer(RecordSender[V, K]):
 async def publish(session: ClientSession, request: pb.PublishRequest, timeout_ms: int) -> pb.PublishResponse:
     """Publish records with one call, which any broker takes. The request has a partition and a request id.
 
-    A broker may not know a topic or a partition that was made a moment ago. The controller does. So only what it does
-    not know either is refused, and otherwise the call is repeated. Raises PenstockError.
+    A broker may not know a topic or partition that was just created, but the controller does. So the call fails only if
+    the controller does not know it either, and is repeated otherwise. Raises PenstockError.
     """
     deadline = session.clock.monotonic_ms() + timeout_ms
     backoff = Backoff(session.rng)

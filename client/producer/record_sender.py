@@ -1,6 +1,6 @@
-"""The methods that take records, which Producer and Transaction share.
+"""`send`, `flush` and the other methods for sending records, which Producer and Transaction share.
 
-A shell around the accumulator and the routes, which are pure. The dispatcher does the rest.
+They put records into the accumulator's batches, and the dispatcher sends those. A "route" is a topic's partitioner.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class RecordSender(Generic[V, K]):
-    """The base of Producer and Transaction: their methods that take records. They set the attributes."""
+    """The base class of Producer and Transaction, with the methods that send. The subclasses set the attributes."""
 
     _accumulator: RecordAccumulator
     _dispatcher: BatchDispatcher
@@ -36,12 +36,12 @@ class RecordSender(Generic[V, K]):
     _refusal: PenstockError | None
     """The error with which further records are refused."""
     _writing: RecordSerializer | None = None
-    """Makes bytes of keys and values that have schemas. Then `_routes` is always empty, so that records without schemas
-    need no check."""
+    """The serializer for keys and values with schemas. If it is set, `_routes` stays empty, so that the fast path of
+    producers without schemas needs no check for it."""
     _tracing: RecordTracer | None = None
 
     def trace_with(self, tracing: RecordTracer | None) -> None:
-        """Make a span for each record. Without it, nothing is checked for each record."""
+        """Make a span for each record. It wraps `send_nowait`, so that producers without tracing pay nothing."""
         if tracing is not None and self._tracing is None:
             self._tracing = tracing
             self.send_nowait = partial(send_traced, tracing, self.send_nowait)  # type: ignore[method-assign]  # see above
@@ -178,11 +178,11 @@ class RecordSender(Generic[V, K]):
         return self._refusal is None and self._dispatcher.is_window_full()
 
     async def _wait_as_send_does(self) -> None:
-        """Wait until `must_wait` is over, or has lasted too long. For the blocking producer."""
+        """Wait until `must_wait` is False, or has been True for too long. The blocking producer calls this."""
         await self._dispatcher.wait_for_window(lambda: None)
 
     async def wait_for_room(self) -> None:
-        """Wait until a part of the memory is free, and `must_wait` is over. Lets the event loop run in any case."""
+        """Wait until some memory is free, and `must_wait` is False. Yields to the event loop in any case."""
         self._open_loop()
         if self._writing is not None:
             await self._writing.wait()
@@ -241,9 +241,9 @@ def send_traced(
     on_delivery: Any = None,
     **fields: Any,
 ) -> None:
-    """Call `send`, which is `Producer.send_nowait`, within a span. It ends with the delivery, if somebody waits for it.
+    """Call `send`, which is `Producer.send_nowait`, within a span. With `on_delivery`, the span lasts until delivery.
 
-    The span of a record for which there is no room never ends, so nobody sees it. The next attempt has another.
+    If the buffer is full, the span is never ended, and so never exported. The next attempt gets a new span.
     """
     check_record(topic, None, None, headers)
     span, headers = tracing.begin_sending(topic, headers)
@@ -276,5 +276,5 @@ def _settled(tracing: RecordTracer, span: "Span", future: "asyncio.Future[Delive
     if future.cancelled():
         tracing.end_sending(span, None, None)
         return
-    error = future._exception  # noqa: SLF001  with exception(), asyncio would not tell that nobody else looked at it
+    error = future._exception  # noqa: SLF001  exception() would silence asyncio's log of an unretrieved error
     tracing.end_sending(span, None if error else future.result(), error)

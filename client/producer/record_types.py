@@ -1,4 +1,4 @@
-"""Finds the fields of a record that have the wrong type, with advice, and builds the errors for its waiter. Pure."""
+"""Checks the types of the fields of a record that a producer is given, and makes errors that say how to fix them."""
 
 from collections.abc import Iterator, Mapping
 from typing import SupportsIndex
@@ -32,7 +32,7 @@ def wrong_type(
 
 
 def refusal_of(error: Exception) -> PenstockError:
-    """Return what the waiter of a record gets if taking the record raised this."""
+    """Return the error for a record's future or callback, if accepting the record raised `error`."""
     if isinstance(error, PenstockError):
         return error
     return InvalidRequestError(Reason.INVALID_ARGUMENT, f"the record cannot be sent: {error!r}")

@@ -14,7 +14,7 @@ TIMEOUT_SHARE = 8
 LEAST_BYTES = 512 * 1024
 """The smallest window. It keeps batches large, and lets the window grow from nothing."""
 MEMORY_MS = 10_000
-"""The window applies for this long after a node last asked for a wait, so that the buffer does not fill between two."""
+"""The window applies for this long after a node last asked for a wait, so the buffer does not fill between waits."""
 
 
 class SendWindow:

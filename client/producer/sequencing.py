@@ -1,5 +1,6 @@
-"""The window of one partition: the batches that were sent and have no result yet. It keeps their order and prevents
-duplicates. Pure.
+"""The idempotent producer's logic for one partition: sequence numbers, retries and order. It does no IO.
+
+The "window" has the batches that were sent and have no result yet ("flights"). An "attempt" is one send of a batch.
 
 The problem: a leader may refuse a batch, its answer may get lost, or the leader may change, while later batches of the
 partition are already sent. And a request that the client gave up may still reach a leader later.

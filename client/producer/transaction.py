@@ -1,4 +1,8 @@
-"""One transaction, as the application uses it."""
+"""A producer's transaction as the application uses it: the object of `async with producer.transaction() as tx`.
+
+To "stage" offsets is to add them to the transaction, like Kafka's sendOffsetsToTransaction. A consumer's "part" is its
+TransactionOffsets, and the "scope" is the state of the open transaction.
+"""
 
 import asyncio
 import contextlib
@@ -55,7 +59,7 @@ class Transaction(RecordSender[V, K]):
         self._own: list[TransactionOffsets] = []
         """The parts of `consumers`, whose offsets are staged at the end of the block."""
         self._named: list[TransactionOffsets] = []
-        """The parts for which the application has named offsets. Nothing else is staged for them."""
+        """The parts for which the application gave explicit offsets. Nothing else is staged for them."""
         self._staged: list[TransactionOffsets] = []
         """The consumers that take part."""
         self._scope: OngoingTransaction | None = None
@@ -95,7 +99,8 @@ class Transaction(RecordSender[V, K]):
                 part.go_back()
             return
         if kind is not None:
-            if isinstance(kind, type) and not issubclass(kind, Exception) and self._id.open is scope:  # else it is said
+            # If the transaction is no longer open, closing the producer has already logged the warning.
+            if isinstance(kind, type) and not issubclass(kind, Exception) and self._id.open is scope:
                 warn_of_abort(scope, self._dispatcher, f"{kind.__name__} ended its block")
             self._abort()
         else:
@@ -122,7 +127,7 @@ class Transaction(RecordSender[V, K]):
             self._open_loop()  # raises
             return
         joined = len(self._staged)
-        part = self._part_of(consumer)  # also after a failure: then the consumer must go back, too
+        part = self._part_of(consumer)  # even after a failure, since the abort must rewind this consumer too
         self._open_loop()
         if len(self._staged) > joined and self._id.rewinds.is_due(part):
             text = "the consumer had records of an aborted transaction; it is back at its committed offsets"
@@ -139,7 +144,7 @@ class Transaction(RecordSender[V, K]):
         if task is not None:
             await asyncio.wait([task])
 
-    # -- inside
+    # -- internals
 
     def _part_of(self, consumer: TransactionalConsumer) -> TransactionOffsets:
         if not hasattr(consumer, "staged_offsets"):
@@ -202,7 +207,7 @@ class Transaction(RecordSender[V, K]):
         try:
             for part in self._own:
                 if scope.failure is None:
-                    with contextlib.suppress(PenstockError):  # the scope has it
+                    with contextlib.suppress(PenstockError):  # `_stage` has recorded it in the scope
                         await self._stage(scope, part, {} if part in self._named else None)
         finally:
             with cancelled_afterwards():
@@ -231,7 +236,7 @@ class Transaction(RecordSender[V, K]):
         """Take no more records: the transaction can only be aborted."""
         if not failed.cancelled() and self._refusal is None:
             self._routes, self._refusal = {}, after_failure(failed.result())
-            self._dispatcher.give_up(failed.result())  # nobody must wait for what is not sent any more
+            self._dispatcher.give_up(failed.result())  # fails the unsent records, so that nobody waits for them
 
 
 def warn_of_abort(scope: OngoingTransaction, dispatcher: BatchDispatcher, why: str) -> None:

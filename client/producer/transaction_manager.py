@@ -1,4 +1,4 @@
-"""The transactional id of one producer: acquires it at the start, and ends its transactions at their coordinator.
+"""Manages a producer's transactional id: acquires it at the start, and commits or aborts at the coordinator.
 
 Invariants: at most one transaction is open. The next one begins only after the end of the former one was answered, with
 the producer id and epoch in that answer. The request to end a transaction is repeated unchanged until it is answered: a
@@ -57,18 +57,16 @@ class OngoingTransaction:
         self.records = 0
         """How many of its records were acknowledged."""
         self.partitions: dict[tuple[bytes, int], str] = {}
-        """Topic ids and numbers of the partitions to which something was sent, with the topics' names.
-
-        They are named at the end."""
+        """The topic id and number of each partition that was written to, with the topic's name, for EndTransaction."""
         self.groups: dict[str, None] = {}
-        """The groups whose offsets were staged. They are named too."""
+        """The groups whose offsets were added to the transaction. EndTransaction names them too."""
         self.failed: asyncio.Future[PenstockError] = asyncio.get_running_loop().create_future()
         """The first failure. After it the transaction can only be aborted."""
 
     def leave_out(self, error: PenstockError) -> bool:
-        """Name no partition or group that the user may not use any more. Return False if the error has another cause.
+        """Drop the partitions or group to which `error` denies access. Return False if there are none.
 
-        They find out by themselves, a moment later, that the transaction was aborted.
+        EndTransaction then does not name them. They learn of the abort by themselves, a moment later.
         """
         name = error.metadata.get("resource") if isinstance(error, AccessDeniedError) else None
         partitions = {
@@ -106,7 +104,7 @@ class TransactionManager:
         self._coordinator = -1
         """The node that answered last, or -1 if none has."""
         self._identity: ProducerIdAndEpoch | None = None
-        """The identity of the next transaction, or None if it must be requested."""
+        """The producer id and epoch of the next transaction, or None if they must be requested."""
         self._to_abort: OngoingTransaction | None = None
         """A transaction whose abort was not answered yet."""
         self._stopped: PenstockError | None = None
@@ -117,14 +115,14 @@ class TransactionManager:
         self._pauses = Backoff(session.rng)
         """The pauses between attempts to abort."""
         self.cluster = session.connections.cluster
-        self.cluster.may_start_afresh = False  # another cluster may have given its id to another producer
-        self.cluster.on_gone.append(self._stop)  # so only a rolled-back cluster calls this
+        self.cluster.may_start_afresh = False  # another cluster may have given this producer id to another producer
+        self.cluster.on_gone.append(self._stop)  # so this is called only if the cluster was rolled back
 
     def _stop(self, why: PenstockError) -> None:
         self._stopped = why
 
     async def take_over(self) -> None:
-        """Take the id from the instance that had it. Returns when that one's transaction has ended everywhere."""
+        """Take the id from the instance that had it. Returns when that instance's transaction has ended everywhere."""
         while True:
             try:
                 await self._init()
@@ -168,7 +166,7 @@ class TransactionManager:
             raise commit_unknown(closed) from None
 
     def abort(self, parts: Sequence[TransactionOffsets]) -> "asyncio.Task[None] | None":
-        """Abort the open transaction. Nobody will see it. Return the task that tells the coordinator, if it must."""
+        """Abort the open transaction, and rewind its consumers. Return the task that tells the coordinator, if any."""
         scope, self.open = self.open, None
         for part in parts:
             part.go_back()
@@ -221,7 +219,7 @@ class TransactionManager:
         self._learn(answer)
 
     async def _ask_again(self) -> None:
-        """Ask for the next identity without taking the id from a later instance."""
+        """Ask for the next producer id and epoch, without taking the transactional id from a newer instance."""
         self._request.ClearField("takeover")
         try:
             await self._init()
@@ -265,12 +263,12 @@ class TransactionManager:
                     part.go_back()
                 self.rewinds.aborted(parts)
                 raise aborted(error.message, error) from None
-            if isinstance(error, AccessDeniedError):  # a right was taken away during the transaction
+            if isinstance(error, AccessDeniedError):  # a permission was revoked during the transaction
                 for part in parts:
                     part.go_back()
                 self.rewinds.aborted(parts)
                 self._to_abort = scope
-                with suppress(PenstockError):  # then it is repeated
+                with suppress(PenstockError):  # if this fails, `_tried` repeats the abort
                     await self._abort(scope)
                 raise after_failure(error) from None
             self._stopped = commit_unknown(error) if is_retriable(error) or is_unknown(error) else error
@@ -317,9 +315,9 @@ class TransactionManager:
         return self._ending
 
     def _tried(self, task: "asyncio.Task[None]") -> None:
-        """Repeat an abort that was not answered: until it is, readers of committed records wait.
+        """Repeat an abort that was not answered, since read_committed consumers are blocked until it succeeds.
 
-        Also looks at the exception, which nobody else may do: the application's wait may have been cancelled.
+        Also retrieves the task's exception, which nobody else may do: the application's wait may have been cancelled.
         """
         if task.cancelled():
             return

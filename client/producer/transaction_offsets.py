@@ -1,4 +1,7 @@
-"""The interface through which a transaction gets and commits a consumer's offsets. Both consumers implement it."""
+"""The interface through which a transaction gets and commits a consumer's offsets. Both consumers implement it.
+
+To "stage" offsets is to add them to the transaction, like Kafka's sendOffsetsToTransaction.
+"""
 
 from collections.abc import Iterable, Mapping
 from typing import Protocol, TypeAlias
@@ -45,7 +48,7 @@ class TransactionOffsets(Protocol):
         """Note that the transaction was committed."""
 
     def go_back(self) -> None:
-        """Read on from the committed offsets: the transaction was aborted."""
+        """Rewind to the committed offsets, because the transaction was aborted."""
 
 
 class TransactionalConsumer(Protocol):
@@ -56,11 +59,11 @@ class TransactionalConsumer(Protocol):
 
 
 class ConsumerRewindTracker:
-    """A producer's record of which consumers may still have records of an aborted transaction in hand.
+    """A producer's record of which consumers may have read records for an aborted transaction without being rewound.
 
-    An abort rewinds the consumers that take part. One that would have joined later, by `commit_offsets`, is not known
-    then: the block has failed before. It must not go on from where it stands, or the next transaction would commit the
-    offsets of records whose results were aborted.
+    An abort rewinds the consumers that take part. But the block may fail before a consumer joins by `commit_offsets`.
+    That consumer must not go on from its position, or the next transaction would commit the offsets of records whose
+    results were aborted.
     """
 
     def __init__(self) -> None:

@@ -31,7 +31,7 @@ class ProducerIdAndEpoch(NamedTuple):
 
 
 def after_failure(failure: PenstockError, cause: str = "") -> PenstockError:
-    """Return the application's error for a transaction aborted after this failure. `cause` is the coordinator's."""
+    """Return the error to raise for a transaction aborted after `failure`. `cause` is the coordinator's reason."""
     if isinstance(failure, TransactionAbortedError):
         return failure
     why = cause or failure.message

@@ -1,7 +1,7 @@
-"""The calls of `send` that wait because nodes ask the producer to slow down. Used from one event loop.
+"""Queues the calls of a producer's `send` that wait because brokers throttle it. Used from one event loop.
 
-Invariant: their records are accepted in the order of the calls. This module accepts them itself, before each caller
-resumes. Otherwise later calls would overtake them, or would have to queue behind each other for ever.
+Invariant: their records are accepted ("taken") in the order of the calls. This module takes them itself, before each
+caller resumes. Otherwise later calls would overtake them, or would have to queue behind each other for ever.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from typing import Any
 from penstock.client.errors import BufferFullError
 
 PATIENCE_MS = 10_000
-"""After this long a record is taken anyway, because calls that never wait may keep the window full."""
+"""After this long a record is taken anyway, because `send_nowait` may keep the send window (see SendWindow) full."""
 
 
 class _PendingSend(asyncio.Future[None]):
@@ -31,7 +31,7 @@ class _PendingSend(asyncio.Future[None]):
 
 
 class WaitingSends(OrderedDict[_PendingSend, tuple[Callable[[], None], float]]):
-    """The queue of waiting calls. It is the dictionary itself, so that asking whether any waits costs no call."""
+    """The queue of waiting calls. It subclasses the dictionary, so that testing for emptiness costs no Python call."""
 
     def __init__(
         self, is_full: Callable[[], bool], now_ms: Callable[[], int], lose: Callable[[BufferFullError], None]
@@ -67,7 +67,7 @@ class WaitingSends(OrderedDict[_PendingSend, tuple[Callable[[], None], float]]):
     def _withdraw(self, taken: _PendingSend) -> None:
         if not self._is_left_behind(taken):
             self.pop(taken, None)
-        while taken in self:  # before its caller runs again, which may send a last record
+        while taken in self:  # do it before the caller resumes, since it may send a last record
             self._take_first()
 
     def _is_left_behind(self, taken: _PendingSend) -> bool:
@@ -85,12 +85,12 @@ class WaitingSends(OrderedDict[_PendingSend, tuple[Callable[[], None], float]]):
                 with suppress(Exception):  # the call would have raised it
                     try:
                         take()
-                    except BufferFullError as error:  # it would have gone on waiting
+                    except BufferFullError as error:  # the call would have gone on waiting
                         self._lose(error)
             return
         try:
             take()
-        except Exception as error:  # noqa: BLE001  it is the caller's
+        except Exception as error:  # noqa: BLE001  the caller gets it from the future
             taken.set_exception(error)
         else:
             taken.set_result(None)

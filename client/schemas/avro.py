@@ -1,4 +1,4 @@
-"""Avro: encodes with the application's schema, and reads with the writer's schema and its own."""
+"""The client's Avro codec. It encodes with the application's schema, and resolves the writer's schema when it reads."""
 
 import contextlib
 import json
@@ -13,7 +13,7 @@ from penstock.protocol.reasons import Reason
 from penstock.protocol.schemas import avro_types as types
 from penstock.protocol.schemas.avro_parsing import AvroSchemaParser, FieldDefaultChecker
 
-# ---- Gives fastavro a schema as it was written, also one that the registry accepts and fastavro's parser does not.
+# ---- Parses schemas for fastavro, including those that the registry accepts and fastavro's own parser rejects.
 
 _RECORDS = ("record", "error")
 _INSIDE = {"array": "items", "map": "values"}
@@ -49,7 +49,7 @@ def _texts(schema: SchemaText) -> Iterator[str]:
 
 
 def _check(schema: Any) -> None:
-    """Raise the registry's error unless fastavro accepts the schema: a consumer's schema is never registered."""
+    """Validate a schema, since a consumer never registers its own. Either fastavro or the registry must accept it."""
     parser, fastavro = AvroSchemaParser(), library("fastavro", "Avro")
     try:
         fastavro.parse_schema(schema)
@@ -98,7 +98,7 @@ class _FastavroForm:
         return form
 
     def convert_defaults(self) -> None:
-        """Make Python's values of the defaults, such as a datetime of a number. A wrong default stays as it is."""
+        """Convert the defaults to Python values, such as a number to a datetime. An invalid default stays as it is."""
         values = []
         for field in [one for form in self._named.values() if form["type"] in _RECORDS for one in form["fields"]]:
             with contextlib.suppress(*_WRONG_SHAPE, RecursionError):
@@ -134,7 +134,7 @@ class _FastavroForm:
                 found = self._value(branch, value, must_fit=True)
                 if self._is_reader and branch is not union[0] and union[0] is not _UNCHANGED:
                     union.insert(0, _UNCHANGED)
-                # Producers have always written a text as a string, even if the union has bytes first.
+                # For writing, a text default is a string, even if the union has bytes first.
                 return value if has_string and isinstance(found, bytes) and not self._is_reader else found
         return self._value(union[0], value, must_fit)
 

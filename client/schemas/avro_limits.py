@@ -1,4 +1,4 @@
-"""Checks an Avro value before fastavro reads it. Pure.
+"""Protects the client from hostile Avro data: checks a value's depth and size before fastavro reads it.
 
 fastavro has no limits. Its compiled reader overflows the stack of the process on a deeply nested value, and a few bytes
 can ask it for billions of nulls. Few schemas allow such values, and only their values need the check.
@@ -46,7 +46,7 @@ def checked_end(parsed: Any, data: bytes, start: int = 0) -> int:
 
 
 class _Walk:
-    """One pass over the bytes of a value, which builds nothing."""
+    """One pass over the bytes of a value, which skips them without decoding."""
 
     def __init__(self, named: Mapping[str, Any], data: bytes, start: int) -> None:
         self._named, self._data, self.at = named, data, start

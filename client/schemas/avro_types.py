@@ -1,4 +1,4 @@
-"""Python types in Avro: the schema of a type, and how its values are converted. Pure.
+"""Maps Python types to Avro: derives the schema of a type, and converts its values to fastavro's form and back.
 
 bool, int, float, str, bytes          boolean, long, double, string, bytes
 datetime, date, time, Decimal, UUID   timestamp-micros, date, time-micros, decimal, uuid
@@ -64,7 +64,7 @@ def is_pydantic(kind: Any) -> bool:
 
 def fields_of(model: type) -> list[ModelField]:
     """Return the fields in their order. Raises TypeError if the name of a type cannot be found."""
-    if hasattr(model, "__pydantic_fields__"):  # also of pydantic's dataclasses
+    if hasattr(model, "__pydantic_fields__"):  # pydantic's dataclasses have it too
         return list(_of_pydantic(model.__pydantic_fields__))
     try:
         hints = typing.get_type_hints(model, include_extras=True)
@@ -97,7 +97,7 @@ def _of_pydantic(fields: Mapping[str, Any]) -> Iterator[ModelField]:
 
 
 def _default(default: Any, factory: Any, missing: Any) -> Any:
-    """Return the default that all objects share. A new id or time for each object does not count as one."""
+    """Return the default that all objects share. A factory of differing values, such as ids, gives none."""
     if default is not missing:
         return default
     if factory is missing or factory is None:
@@ -272,7 +272,7 @@ def lookup(known: Mapping[Any, Any], what: str) -> Convert:
 
 
 def instant(value: Any) -> Any:
-    """Refuse a time without a time zone: readers elsewhere would take it for another one."""
+    """Refuse a datetime without a time zone: a reader in another zone would take it for another instant."""
     if isinstance(value, datetime) and value.tzinfo is None:
         raise MismatchError(f"{value!r} has no time zone, so it is no certain time: use datetime.now(timezone.utc)")
     return value
@@ -292,7 +292,7 @@ def short_decimal(value: Decimal) -> Decimal:
 
 
 def default_of(schema: Any, value: Any, named: Mapping[str, Any]) -> Any:
-    """Return a default value as it stands in a schema. `value` is fastavro's. Raises ValueError if there is no form."""
+    """Return a default as a schema's JSON writes it. `value` is fastavro's. Raises ValueError if that is impossible."""
     if isinstance(schema, list):
         return default_of(schema[0], value, named)
     if isinstance(schema, str):
@@ -386,7 +386,7 @@ def mapped(kind: Any, namespace: str | None = None) -> AvroTypeMapping:
 
 
 class _AvroTypeMapper:
-    """The mapper of the types of one schema. A named type is defined where it comes first, and named after that."""
+    """The mapper of one schema's types. A named type is defined at its first use, and referred to by name later."""
 
     def __init__(self, namespace: str | None) -> None:
         self._namespace = namespace
@@ -520,7 +520,7 @@ class _AvroTypeMapper:
             return schema
         if schema["type"] == "record":
             return str(schema["name"])
-        return "string" if schema["type"] == "enum" else str(schema["type"])  # readers have text for both
+        return "string" if schema["type"] == "enum" else str(schema["type"])  # fastavro reads both as str
 
 
 def _beginning_with_each(schema: Any) -> list[Any]:

@@ -1,4 +1,4 @@
-"""What the codecs of all formats share: their interface, the frame around their bytes, and optional libraries.
+"""What the client's Avro, JSON and Protobuf codecs share: their interface, the wire format, and optional imports.
 
 A codec converts between objects and bytes. It does not write the schema's id: the serializer does.
 """
@@ -40,7 +40,7 @@ class SchemaCodec(Protocol):
         """The schema that is registered."""
 
     def encode(self, value: Any) -> bytes:
-        """Return what comes after the id. Raises EncodingError."""
+        """Return the bytes that follow the schema id. Raises EncodingError."""
 
     def decoder(self, written: SchemaText) -> Decode:
         """Return a function that reads data written with this schema. Raises ValueError if that is impossible."""
@@ -92,7 +92,7 @@ class NotFramedError(ValueError):
 
 
 def head_of(schema_id: int) -> bytes:
-    """Return what comes before data of this schema."""
+    """Return the prefix for data of this schema: the magic byte and the schema id."""
     return schema_id.to_bytes(HEAD_BYTES, "big")  # the highest byte is the magic byte 0
 
 
@@ -108,7 +108,7 @@ def id_of(data: bytes) -> int:
 
 
 def encode_path(steps: Sequence[int]) -> bytes:
-    """Return the path to a message type: its index in the file, and then in each type around it."""
+    """Encode the path to a message type: its outermost type's index in the file, then the index at each inner level."""
     if list(steps) == [0]:
         return b"\0"
     return b"".join(_varint(step << 1) for step in (len(steps), *steps))

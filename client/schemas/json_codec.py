@@ -75,13 +75,13 @@ class JsonModelCodec:
 
 
 def _generator() -> Any:
-    """Make the generator of schemas. A field whose default JSON cannot hold has none in the schema."""
+    """Make pydantic's schema generator. It leaves out defaults that JSON cannot represent."""
     base = library("pydantic.json_schema", "JSON").GenerateJsonSchema
 
     def encode_default(self: Any, default: Any) -> Any:
         try:
             return base.encode_default(self, default)
-        except UnicodeDecodeError as error:  # bytes; pydantic before 2.14 lets this pass
+        except UnicodeDecodeError as error:  # a default of bytes; pydantic before 2.14 does not catch this
             raise library("pydantic_core", "JSON").PydanticSerializationError(str(error)) from error
 
     members = {"ignored_warning_kinds": {"non-serializable-default"}, "encode_default": encode_default}
@@ -135,7 +135,7 @@ def _texts(uses: Mapping[str, SchemaText]) -> dict[str, Any]:
 
 
 def _closed(schema: Any) -> Any:
-    """Allow no further properties where the model has named all of them. So later versions may add some."""
+    """Forbid additional properties in objects that list theirs, so that later versions can add some compatibly."""
     if isinstance(schema, list):
         return [_closed(part) for part in schema]
     if not isinstance(schema, dict):

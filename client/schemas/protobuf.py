@@ -1,4 +1,4 @@
-"""Protobuf: messages of generated classes. The registry gets the class's file as Confluent's serializer sends it."""
+"""The client's Protobuf codec. It registers the .proto file of a generated class as Confluent's serializer does."""
 
 import base64
 import re
@@ -45,7 +45,7 @@ class ProtobufCodec:
             raise EncodingError(Reason.INVALID_ARGUMENT, f"it cannot be serialized: {error}") from error
 
     def decoder(self, written: SchemaText) -> Decode:
-        """See SchemaCodec. The writer's schema tells which type a message has. Protobuf needs no more of it."""
+        """See SchemaCodec. The writer's schema is needed only to find out which type a message has."""
         if written.format != "protobuf":
             raise ValueError(f"it was written with {written.format.upper()}, and the consumer's class is PROTOBUF")
         file = _file(written.text)
@@ -65,7 +65,7 @@ class ProtobufCodec:
 
 
 def path_to(kind: Any) -> list[int]:
-    """Return the index of a message type in its file, and before that those of the types around it."""
+    """Return the path to a message type in its file: the indexes of the types around it, and then its own."""
     around = kind.containing_type
     if around is None:
         return [list(kind.file.message_types_by_name).index(kind.name)]
@@ -123,7 +123,7 @@ def _add(
             used = _file(uses[name].text)
             used.name = name
             _add(pool, used, uses[name].uses)
-        elif name == OPTIONS or name.endswith("_features.proto"):  # options, which nobody needs to read messages
+        elif name == OPTIONS or name.endswith("_features.proto"):  # they only define options
             _add(pool, descriptor_pb2.FileDescriptorProto(name=name), {})
         elif name in _CONFLUENT:
             _add(pool, text_format.Parse(_CONFLUENT[name], descriptor_pb2.FileDescriptorProto(name=name)), {})

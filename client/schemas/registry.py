@@ -1,4 +1,4 @@
-"""Asks the cluster's registry: for the ids of schemas, and for schemas by their id."""
+"""The calls of producers and consumers to the cluster's schema registry: register, look up and fetch schemas."""
 
 from penstock.client.errors import IncompatibleSchemaError, UnknownSchemaError
 from penstock.client.network.retry import CallRetryPolicy
@@ -36,7 +36,7 @@ class SchemaRegistryClient:
         return await self._fetch(pb.GetSchemaRequest(id=schema_id, include_deleted=True, serialized=True), 0)
 
     async def message(self, schema: SchemaText, *, register: bool) -> pb.Schema:
-        """Return a schema as the API has it. With `register`, what it uses is registered too, else it must be."""
+        """Return a schema as a protobuf message. The schemas it refers to must be registered, or `register` does it."""
         message = pb.Schema(type=TYPES[schema.format], text=schema.text)
         for name, used in schema.uses.items():
             found = await self._version(name, used, register=register)  # as Confluent's serializers name it

@@ -1,4 +1,4 @@
-"""What applications give as a schema: a class, or the text of a schema."""
+"""`Schema`, by which applications say how keys and values are serialized: from a class, a schema's text or a file."""
 
 import json
 from collections.abc import Callable, Mapping, Sequence
@@ -26,7 +26,7 @@ from penstock.protocol import text_files
 from penstock.protocol.reasons import Reason
 from penstock.protocol.text_files import FileError
 
-# ---- Schemas in files, as people save them.
+# ---- Schema files.
 
 ENDINGS: dict[str, Format] = {".avsc": "avro", ".json": "json", ".proto": "protobuf"}
 
@@ -65,11 +65,11 @@ _AVRO_TYPES = frozenset(("null", "boolean", "int", "long", "float", "double", "b
 
 
 class Schema(Generic[V]):
-    """How keys or values are written and read, with settings. Without settings the class alone is enough.
+    """The schema of keys or values, with settings. With default settings, a client also takes the class itself.
 
     `of` is a dataclass, a pydantic model, another type such as `str` or `list[Order]`, or a generated protobuf class.
-    Or it is a schema of Avro or JSON Schema: a dictionary, a text, or the path of a file. Keys and values are then what
-    `json` would make of text; Avro also has bytes, datetime, Decimal and others.
+    Or it is a schema of Avro or JSON Schema: a dictionary, a text, or the path of a file. Keys and values are then
+    dictionaries, lists and scalars, as from `json.loads`; Avro also has bytes, datetime, Decimal and others.
 
     - `format`: "avro" or "json". Default: "avro" for classes; for schemas, what they look like.
     - `register`: register the schema with the first record of a topic. If False, it must be registered already.
@@ -216,7 +216,7 @@ def _json_of_type(kind: Any) -> SchemaCodec:
 
 
 def text_of(of: Any, wanted: Format | None) -> SchemaText:
-    """Return the text of a plain schema, and its format. A text that can be no schema is the path of a file."""
+    """Return the text and format of a schema that is not a class. A string that cannot be a schema is a file's path."""
     if isinstance(of, str) and any(sign in of for sign in _SIGNS_OF_PROTO) and not of.lstrip().startswith(_JSON_BEGINS):
         return SchemaText(wanted or "protobuf", of)
     if isinstance(of, str) and (of.lstrip().startswith(_JSON_BEGINS) or of in _AVRO_TYPES):
@@ -233,7 +233,7 @@ def _loaded(text: str) -> Any:
     try:
         return json.loads(text)
     except ValueError:
-        return None  # the codec raises it
+        return None  # the codec reports the error
 
 
 def _format_of_schema(schema: Any) -> Format:

@@ -28,16 +28,16 @@ from penstock.protocol.errors import PenstockError
 from penstock.protocol.printable import printable
 from penstock.protocol.reasons import Reason
 
-# ---- Makes the bytes of a producer's keys and values.
+# ---- Serializes a producer's keys and values.
 #
-# The schemas are registered with the first record of a topic, under `<topic>-value` and `<topic>-key`. Many first
-# records at the same time make one call. Until the ids are known, records are refused as if the memory was full: the
-# caller waits for room, and tries again.
+# The schemas are registered with the first record of a topic, under `<topic>-value` and `<topic>-key`. Concurrent first
+# records share one registration. Until the ids are known, records are refused as if the buffer were full: the caller
+# waits for room, and tries again.
 
 MAX_TOPICS = 10_000
 """At most this many topics are remembered."""
 FAILURE_MS = 1_000
-"""How long records of a topic get the error of the last attempt, before there is another one."""
+"""How long a topic's records get the error of a failed registration, before it is tried again."""
 
 
 class _SchemaIdPrefixes(NamedTuple):
@@ -72,7 +72,7 @@ class RecordSerializer:
     def open(self, session: ClientSession, timeout_ms: int) -> None:
         """Use this session. `timeout_ms` applies to the registration of a schema."""
         self._registry = SchemaRegistryClient(session, timeout_ms)
-        session.connections.cluster.may_start_afresh = False  # records that wait have its schema ids in them
+        session.connections.cluster.may_start_afresh = False  # buffered records contain this cluster's schema ids
         self._failed.clear()
         self._running.clear()  # tasks of the parent process, after a fork
 
@@ -184,7 +184,7 @@ def _encoded(codec: SchemaCodec | None, topic: str, part: str, value: Any) -> by
         raise EncodingError(error.reason, f"the {part} for topic {topic!r} cannot be sent: {error.message}") from error
 
 
-# ---- Makes objects of the bytes of a consumer's keys and values.
+# ---- Deserializes a consumer's keys and values.
 #
 # Each record names the schema with which it was written. A schema is fetched once, when its first record comes. Until
 # then its records wait, and other partitions go on.
@@ -225,7 +225,7 @@ class RecordDeserializer:
     def __init__(self, settings: DeserializerSettings, session: ClientSession, timeout_ms: int) -> None:
         self.on_undecodable = settings.on_undecodable
         self.is_off = False
-        """Records are given out as they are: process() decodes them one by one."""
+        """If True, the consumer hands out records undecoded, because process() decodes them one by one."""
         parts = ("key", settings.key), ("value", settings.value)
         self._parts = [_KeyOrValueDeserializer(*part, is_raw=self.on_undecodable == "raw") for part in parts]
         self._registry = SchemaRegistryClient(session, timeout_ms)
@@ -276,7 +276,7 @@ class RecordDeserializer:
         return task
 
     async def _fetch(self, schema_id: int) -> None:
-        """Fetch a schema. While no broker answers, try again: the consumer cannot read without one either."""
+        """Fetch a schema. Retry while no broker answers, since the consumer cannot read without brokers anyway."""
         session = self._registry.session
         backoff = Backoff(session.rng)
         while True:
@@ -308,7 +308,7 @@ class _KeyOrValueDeserializer:
         """The ids of the schemas of which data has stayed bytes. None stands for data without a schema."""
 
     def decode(self, data: bytes | None) -> Any:
-        """Return the object. What has no schema here stays as it is."""
+        """Return the decoded object, or the data itself if the consumer has no schema for this field."""
         if data is None or self._schema is None:
             return data
         try:
@@ -328,7 +328,7 @@ class _KeyOrValueDeserializer:
         raise MissingSchemaError(schema_id)
 
     def _tell(self, schema_id: int | None, error: Exception) -> None:
-        """Say why data stays bytes, once for each schema. Plain keys are usual beside values with a schema."""
+        """Log why data is left undecoded, once for each schema. Keys without a schema are common, and not logged."""
         is_usual = schema_id is None and self._name == "key" and not self._is_raw
         if not is_usual and schema_id not in self._told and len(self._told) < MAX_SCHEMAS:
             self._told.add(schema_id)
@@ -337,7 +337,7 @@ class _KeyOrValueDeserializer:
             _LOG.warning("a %s %s stays bytes, and further ones are not told: %.500s", self._name, which, why)
 
     def learn(self, schema_id: int, written: Any) -> None:
-        """Take a schema from the registry."""
+        """Make the decoder for a schema that was fetched from the registry."""
         if self._schema is None:
             return
         try:
@@ -346,7 +346,7 @@ class _KeyOrValueDeserializer:
             self.refuse(schema_id, error)
 
     def start_afresh(self, _: PenstockError) -> None:
-        """Forget the schemas: the next cluster has other ones under their ids."""
+        """Forget the schemas when the client switches clusters: the same ids mean other schemas there."""
         self._known.clear()
         self._told.clear()
 

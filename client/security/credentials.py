@@ -1,4 +1,4 @@
-"""gRPC's credentials from files in PEM, and a token in the metadata of each call.
+"""Makes a client's gRPC credentials: TLS from PEM files, and a bearer token in the metadata of each call.
 
 Invariant: a problem with a file is reported when the credentials are created, not later when a connection fails.
 """
@@ -101,7 +101,7 @@ class FileCredentials(grpc.ChannelCredentials):
         self._settings = settings
         self._stamps = _stamps(settings)
         made, self.presented = _load(settings)
-        self.__dict__.update(vars(made))  # what gRPC keeps in its credentials, which have no other way to derive some
+        self.__dict__.update(vars(made))  # gRPC has no other way to subclass its credentials
 
     def renewed(self) -> Self:
         """Return credentials from the present files, or these if nothing has changed or a file cannot be used."""
@@ -109,7 +109,7 @@ class FileCredentials(grpc.ChannelCredentials):
             return self
         try:
             return type(self)(self._settings)
-        except PenstockError as error:  # it may be half written, or soon be there again
+        except PenstockError as error:  # a file may be half written, or missing for a moment
             _LOG.warning("new certificates are not used yet: %s", error.message)
             return self
 
@@ -202,18 +202,18 @@ def _check_pair(certificate: str, key: str, certificate_pem: bytes, key_pem: byt
         raise invalid(f"{certificate} {problem}")
     try:
         with _system.private_file(certificate_pem) as chain, _system.private_file(key_pem) as private:
-            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(chain, private, password="")  # or it would ask
+            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(chain, private, password="")  # no password prompt
     except ssl.SSLError as error:
         if problem := problem_of_strength(error) or problem_of_order(certificate_pem):
             raise invalid(f"{certificate} {problem}") from error
-        if error.reason in {"KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"}:  # the latter: it is of another kind
+        if error.reason in {"KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"}:  # the latter means another key type
             raise invalid(f"{key} is not the key of the certificate {certificate}") from error
         text = f"{certificate} has no certificate, or {key} no private key, in the format PEM"
         raise invalid(text) from error
 
 
 def _stamps(settings: CredentialSettings) -> tuple[tuple[int, int, int] | None, ...]:
-    """Return what changes with the contents of the files."""
+    """Return the inode, modification time and size of each file, by which changes are detected."""
     paths = [path for path in (settings.ca, settings.certificate, settings.key) if path and path != SYSTEM]
     return tuple(map(_stamp, paths))
 

@@ -86,11 +86,11 @@ def _refused_broker(details: str, host: str, ca: str) -> str:
     return tls_reason(details) or f"TLS failed: {details.partition('ssl routines:')[2] or details}"
 
 
-# ---- Until when a certificate is valid, which Python's module ssl does not tell.
+# ---- A certificate's expiry, which Python's module ssl does not expose.
 
 
 def valid_until(pem: str) -> str:
-    """Return the day on which the first certificate of a text in PEM expires, as in 2027-01-31. It is well formed."""
+    """Return the day on which the first certificate in `pem` expires, as in 2027-01-31. `pem` must be well formed."""
     return f"{read(first_of_pem(pem.encode())).ends:%Y-%m-%d}"
 
 

@@ -19,7 +19,7 @@ NOBODY_LISTENS = re.compile("connection refused|unreachable|no route to host|can
 async def uses_tls(address: str) -> bool:
     """Return whether "host:port" answers with TLS. Nothing else is sent, so the peer's identity does not matter.
 
-    It leaves before the handshake's end, or the broker would log a client without a certificate.
+    It disconnects before the handshake ends. Otherwise the broker would log a client without a certificate.
     """
     host, _, port = address.rpartition(":")
     host, hello, context = host.strip("[]"), ssl.MemoryBIO(), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -38,7 +38,8 @@ async def uses_tls(address: str) -> bool:
 async def failure_where_it_listens(address: str, credentials: grpc.ChannelCredentials | None) -> str:
     """Return gRPC's error for the host's first address that has a listener, or "" if it works or there is none.
 
-    Of a host with several addresses, gRPC tells only the last failure. `localhost` has two, and most brokers one.
+    For a host with several addresses, gRPC reports only the last failure. `localhost` has two, and most brokers listen
+    on only one of them.
     """
     host, port = Address.parse(address)
     options = [

@@ -55,7 +55,7 @@ def settings_from(environment: Mapping[str, str]) -> CredentialSettings | None:
 
 
 def check_token(token: str, name: str) -> str:
-    """Return a token without the line's end. Raises InvalidRequestError, which never has the token in it."""
+    """Return a token without surrounding whitespace. Raises InvalidRequestError, which never shows the token."""
     token = token.strip()
     if not token or not token.isascii() or not token.isprintable() or " " in token:
         raise invalid(f"{name} is empty, or has characters that no token has")

@@ -1,4 +1,4 @@
-"""Topics as Arrow tables: the extra `tables` (docs/tables.md).
+"""Reads topics as Arrow tables. It needs the optional dependencies `tables` (docs/tables.md).
 
 Applications import `read_table`, `read_pieces`, `concat_pieces` and `TablePiece` from `penstock.client`. All modules
 of this package are internal.
@@ -7,6 +7,6 @@ of this package are internal.
 - `options` checks their settings.
 - `scan` reads the records of a range, and `latest` keeps the last one of each key.
 - `rows` makes a table of records, with the decoders in `avro`, `json_values` and `protobuf`.
-- `arrow_types` says which type holds two others, and converts to it.
+- `arrow_types` finds the common type of two Arrow types, and converts to it.
 - `parquet` writes pieces into one file.
 """

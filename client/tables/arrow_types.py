@@ -1,4 +1,4 @@
-"""Finds an Arrow type that can hold the values of two other types, and converts arrays to it. Pure.
+"""Unifies Arrow types when a topic's records differ in schema: finds a common type, and converts arrays to it.
 
 Types only widen: null to any type, integers to larger ones and to floats, structs to the fields of both, and whatever
 has no common type to text. Nested values become JSON in such text.
@@ -97,7 +97,7 @@ def _widened_scalar(one: pa.DataType, other: pa.DataType) -> pa.DataType:
 
 
 def converted(array: pa.Array, to: pa.DataType) -> pa.Array:
-    """Return the array with a type that `widened` has made of its own."""
+    """Convert an array to the type `to`, which `widened` has made from the array's type."""
     if array.type == to:
         return array
     if array.null_count == len(array):
@@ -129,7 +129,7 @@ def common_schema(schemas: Sequence[pa.Schema]) -> pa.Schema:
 
 
 def with_schema(table: pa.Table, schema: pa.Schema) -> pa.Table:
-    """Return the table with a schema that `common_schema` has made of its own."""
+    """Convert a table to a schema that `common_schema` has made from the table's schema."""
     if table.schema == schema:
         return table
     rows = pa.struct(schema)

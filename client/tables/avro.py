@@ -1,4 +1,4 @@
-"""Decodes many Avro values of one schema into an Arrow array, with one call of fastavro.
+"""Decodes many Avro values of one schema into an Arrow array, with one call of fastavro, for topics read as tables.
 
 fastavro gets a rewritten schema that reads the same bytes, but yields values that Arrow accepts without conversion:
 times stay numbers, and each branch of a union is a record with one field.

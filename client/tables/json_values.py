@@ -143,7 +143,7 @@ def _inferred_struct(objects: list[dict[str, Any]], declared: pa.DataType, depth
 
 
 def _bounded(kind: pa.DataType, declared: pa.DataType) -> tuple[pa.DataType, int]:
-    """Return the type with text in the place of objects that have too many inferred fields, and their number."""
+    """Replace objects with too many inferred fields by text. Return the type, and its number of inferred fields."""
     if types.is_list(kind):
         item, count = _bounded(kind.value_type, _NULL if declared == _NULL else declared.value_type)
         return pa.list_(item), count
@@ -155,7 +155,7 @@ def _bounded(kind: pa.DataType, declared: pa.DataType) -> tuple[pa.DataType, int
     known = {} if declared == _NULL else fields_of(declared)
     fields = {field.name: _bounded(field.type, known.get(field.name, _NULL)) for field in kind}
     count = sum(count for _, count in fields.values())
-    for name, (_, own) in sorted(fields.items(), key=lambda one: -one[1][1]):  # the largest fields give way first
+    for name, (_, own) in sorted(fields.items(), key=lambda one: -one[1][1]):  # the largest become text first
         if count > MAX_INFERRED_FIELDS and own > 1:
             fields[name], count = (TEXT, 1), count - own + 1
     return (

@@ -1,4 +1,4 @@
-"""Keeps the last record of each key.
+"""Keeps the last record of each key, for `read_table(latest=True)`.
 
 Within a partition, the last record is the one with the highest offset, as in compaction. A key can be in several
 partitions, for example after partitions were added: among their last records, the one with the latest timestamp wins.

@@ -1,4 +1,4 @@
-"""The settings for reading a table, checked. `read_table` explains them."""
+"""The settings of `read_table` and `read_pieces`, and their validation. `read_table` explains them."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -18,7 +18,7 @@ Bound: TypeAlias = Position | datetime | Mapping[int, int | CommitPoint]
 ParsedBound: TypeAlias = FoundPlace | CommitPoint | dict[int, CommitPoint]
 MAX_PIECE_ROWS = 10_000_000
 MAX_PIECE_BYTES = 256 * 1024 * 1024
-"""This keeps a column of a piece below the 2 GiB that Arrow's strings can have."""
+"""The limit for a "piece" (one table of `read_pieces`). It keeps a column below the 2 GiB of Arrow's strings."""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -76,7 +76,7 @@ class TableConfig:
 
 def _parsed(name: str, bound: object, now_ms: int) -> ParsedBound:
     if isinstance(bound, Mapping):
-        # JSON makes a list of a CommitPoint, and a text of a partition's number.
+        # Offsets that were saved as JSON have lists for CommitPoints, and strings for partition numbers.
         points = {int(partition): CommitPoint(*at) if isinstance(at, list) else at for partition, at in bound.items()}
         return {partition: commit_point(at) for partition, at in points.items()}
     if isinstance(bound, datetime):

@@ -1,6 +1,6 @@
 """Writes tables into one Parquet file, which appears under its name only when it is whole and durable.
 
-A Parquet file has one schema, and a later piece may have a wider one. So each run of pieces with the same schema goes
+A Parquet file has one schema, and a later table may have a wider one. So each run of tables with the same schema goes
 into a temporary file. Usually there is one, and it is renamed; otherwise they are copied into one.
 """
 
@@ -20,7 +20,7 @@ COMPRESSION = "zstd"
 
 
 def write_parquet(tables: Iterable[pa.Table], path: Path) -> None:
-    """Write at least one table, with one in memory at a time. After any exception `path` is as it was before."""
+    """Write one or more tables, holding one in memory at a time. After any exception `path` is as it was before."""
     # The temporary files do not end in .parquet, so no search finds them if the process is killed.
     with TemporaryDirectory(".partial", ".penstock-", path.parent) as folder:
         runs: dict[Path, pa.Schema] = {}

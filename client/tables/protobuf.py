@@ -1,4 +1,4 @@
-"""Decodes many Protobuf messages of one type into an Arrow array.
+"""Decodes many Protobuf messages of one type into an Arrow array, for topics that are read as tables.
 
 The library parses the messages. Then each field is read from all of them at once.
 """
@@ -55,7 +55,7 @@ class ProtobufDecoder:
     """The decoder for one message type of a schema."""
 
     def __init__(self, schema: SchemaText, path: bytes) -> None:
-        """`path` names the type in its file, as it stands in a record. Raises NotFramedError and ValueError."""
+        """`path` is the type's encoded path, as in a record's prefix. Raises NotFramedError and ValueError."""
         decode = written_decoder(schema)
         try:
             empty = decode(head_of(0) + path)

@@ -23,7 +23,7 @@ class TablePiece:
 
     table: "pa.Table"
     offsets: Mapping[int, CommitPoint]
-    """Where each partition goes on after this piece and those before it. Give it as `since` to continue."""
+    """The next offset of each partition, after this piece and those before it. Pass it as `since` to continue."""
     topic_id: bytes
     """The topic that the offsets belong to. A topic that is deleted and created again has another id."""
 

@@ -1,4 +1,4 @@
-"""Makes a table of records: one row for each, in their order.
+"""Makes an Arrow table of records, for `read_table`: one row for each record, in their order.
 
 Keys and values are grouped by their schema, and each group is decoded in one call. A key or value that cannot be
 decoded is kept as bytes, with the reason. The columns start as the union of all registered schema versions, and then
@@ -42,7 +42,7 @@ _Part: TypeAlias = tuple[list[int], pa.Array]
 
 
 class Decoder(Protocol):
-    """A decoder for the keys or values of one schema. It gets them without their frames."""
+    """A decoder for the keys or values of one schema. It gets them without their frames (the schema id prefix)."""
 
     type: pa.DataType
 
@@ -273,7 +273,7 @@ def _sparse(cells: Mapping[int, Any], count: int, kind: pa.DataType) -> pa.Array
 
 
 class TableBuilder:
-    """The maker of the pieces of one topic."""
+    """The builder of the Arrow tables (pieces) in which one topic is read."""
 
     def __init__(
         self,

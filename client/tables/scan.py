@@ -1,4 +1,4 @@
-"""Reads the committed records of a range of a topic, in chunks of bounded size, and fetches their schemas.
+"""Scans a range of a topic for `read_table`: reads committed records in bounded chunks, and fetches their schemas.
 
 The end offsets are fixed when the scan opens. Each chunk carries offsets that lie after its last record and before the
 next chunk's first one, so a scan that starts from them misses no record and repeats none.
@@ -88,7 +88,7 @@ class _ScanConsumer(Consumer):
         self._run(add())
 
     def poll_until(self, ends: Mapping[TopicPartition, int]) -> tuple[list[FetchedBatch], int]:
-        """Return the next batches, and how many partitions are not at their ends yet. The others are dropped."""
+        """Return the next batches, and how many partitions are not at their ends yet. The others are paused."""
 
         async def poll() -> tuple[list[FetchedBatch], int]:
             runtime = self._runtime
@@ -129,7 +129,7 @@ class TopicScan:
         self.topic_id = consumer.topic_id(self._topic)
         self.starts = consumer.offsets_at(partitions, self._since, "earliest")
         self._check_starts(consumer.end_offsets(partitions, "read_uncommitted"))
-        # A record before `until` may follow any later one, so a time does not end the scan.
+        # Timestamps may be out of order, so a scan with a time as `until` must read to the end.
         stops = consumer.offsets_at(
             partitions, "latest" if isinstance(self._until, Timestamp) else self._until, "latest"
         )
@@ -187,7 +187,7 @@ class TopicScan:
                 raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, f"{text}; see `penstock cluster health`")
 
     def schema_ids(self) -> dict[str, list[int]]:
-        """Return the ids of the versions of the subjects that begin like the topic's, oldest first."""
+        """Return the schema ids of each subject whose name begins with `TOPIC-`, oldest version first."""
         config = self._config
         with Admin(
             self._bootstrap,
