@@ -1,9 +1,9 @@
-"""One node, composed of store, writer, consensus, session, controller, replicas, and the two servers.
+"""A broker node: wires together its store, Raft, controller, replicas, coordinators and listeners, and runs them.
 
-Owns only the order in which they start and stop. At the start, the durable state is opened first, then consensus, then
-the services on the listeners. Nothing is served before the session allows it. At the stop, leaderships move away, then
-the listeners close, then the writer finishes its queue. If the disk fails, the process ends at once, because nobody
-knows then what is durable.
+Owns only the order in which they start and stop. At the start, the durable state is opened first, then Raft, then the
+services on the listeners. Nothing is served until the node's session (its registration with the controller) allows it.
+At the stop, leaderships move away, then the listeners close, then the store's writer finishes its queue. If the disk
+fails, the process ends at once, because nobody knows then what is durable.
 """
 
 import asyncio
@@ -110,7 +110,7 @@ class Broker:
         self._outage = Outage()
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
-        self._first_served_s: float | None = None  # since the start; the metadata was current at that time
+        self._first_served_s: float | None = None  # when the node first served, with current metadata
         self._to_compact = False
         self._is_writing = False
         self.clock_trust = ClockSkewDetector()
@@ -184,7 +184,7 @@ class Broker:
         """Return the credentials for a new channel to another node, or None without TLS."""
         return None if self._peer_tls is None else self._peer_tls.channel()
 
-    # ---- what is durable
+    # ---- the store and its writer
 
     async def _open_store(self, stack: contextlib.AsyncExitStack) -> None:
         config, platform = self.config, self._platform
@@ -210,7 +210,7 @@ class Broker:
         self._is_writing = False
 
     def _on_outcomes(self, outcomes: Sequence[Outcome]) -> None:
-        if not self._is_writing:  # those of the last commits come when the store is closed
+        if not self._is_writing:  # the last commits' outcomes arrive after the store is closed
             return
         self._replicas.on_outcomes(outcomes)
         self._compactor.on_outcomes(outcomes)
@@ -416,7 +416,7 @@ class Broker:
     def _new_channels(self, stack: contextlib.AsyncExitStack, overrides: ChannelOptions) -> PeerChannelPool:
         """Return new connections to the other nodes.
 
-        Records of clients have connections of their own: on a slow network, small calls would wait behind them.
+        Clients' records get connections of their own: on a slow network, small calls would wait behind them.
         """
         open_channel = partial(self._platform.channel, overrides=overrides)
         channels = PeerChannelPool(self._find_peer, self._raft.addressee, open_channel, self._peer_credentials)
@@ -432,7 +432,7 @@ class Broker:
         self._spawn(self._send_unreachable(node_id))
 
     async def _send_unreachable(self, node_id: int) -> None:
-        """Tell the controller. If the message is lost, the controller finds out by itself."""
+        """Report an unreachable node to the controller. If the message is lost, the controller finds out by itself."""
         with contextlib.suppress(PenstockError):
             await self._own_client.report_unreachable(node_id, REPORT_TIMEOUT_S)
 
@@ -536,7 +536,7 @@ class Broker:
 
     def _open_access(self, stack: contextlib.AsyncExitStack) -> AccessControlSubsystem:
         try:
-            # A wrong clock of another node must not end tokens.
+            # Tokens expire by this machine's own clock, so that another node's wrong clock cannot expire them.
             own = self._wall._replace(now_ms=machine_ms)
             access = AccessControlSubsystem(self.config, self._view, self._client, self._others, own)
         except OSError as error:
@@ -601,13 +601,13 @@ class Broker:
         self._spawn(self._health.report(serving=is_ready))
 
     async def _end_waits(self) -> None:
-        """End waiting calls, or Kafka clients would keep waiting here. This node may never learn the next leader."""
+        """End waiting requests after the session is lost, or Kafka clients would wait here for a former leader."""
         await asyncio.sleep(LAST_APPENDS_S)
         if not self._session.serving:
             self._replicas.end_waits()
 
     def _log_strays(self) -> None:
-        """Keep logs that no topic claims, and tell the operator about them (rule 28)."""
+        """Warn of logs whose topics the cluster does not know. They are kept (rule 28)."""
         strays = self._replicas.strays()
         if strays:
             names = ", ".join(str(key) for key in strays[:10])

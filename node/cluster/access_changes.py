@@ -1,4 +1,4 @@
-"""Submits changes of users, their quotas and ACLs, and waits until they hold on every node."""
+"""Submits changes of users, quotas and ACLs to the controller, and waits until every node has applied them."""
 
 import asyncio
 import contextlib
@@ -43,7 +43,7 @@ _REASONS = {metadata.REFUSAL_LIMIT: Reason.ACCESS_LIMIT, metadata.REFUSAL_MALFOR
 class AccessChangeSubmitter:
     """The submitter of changes of users, ACLs and quotas. Every method raises PenstockError, and may be repeated.
 
-    When it returns, a new right works at every node, and what was revoked works at none.
+    When a method returns, a new permission works at every node, and a revoked one at none.
     """
 
     def __init__(self, view: MetadataCache, controller: AccessControllerClient, others: PropagationBarrier) -> None:

@@ -1,4 +1,4 @@
-"""Decides whether this node's wall clock may be trusted to delete records by time (rule 30). A pure core.
+"""Decides whether this node's wall clock may be trusted to delete records by time (rule 30). It does no IO.
 
 The clock is not trusted while it differs by more than the tolerance from what most nodes' clocks say, as reported by
 the controller. Nor is it trusted after it has moved against the monotonic clock, because it was set or the machine
@@ -20,7 +20,7 @@ SETTLE_MS = 600_000
 
 
 class ClockSkewDetector:
-    """A detector of skew and jumps of the wall clock. It gets times in ms, from ticks and answers to heartbeats."""
+    """A detector of skew and jumps of the wall clock. It gets times in ms, from ticks and heartbeat responses."""
 
     def __init__(self, tolerance_ms: int = TOLERANCE_MS, settle_ms: int = SETTLE_MS) -> None:
         self._tolerance_ms = tolerance_ms
@@ -58,7 +58,7 @@ class ClockSkewDetector:
     def on_cluster_time(
         self, cluster_ms: int, monotonic_ms: int, is_disputed: bool = False, is_alone: bool = False
     ) -> None:
-        """The controller reports what most nodes' clocks said at this monotonic time, or 0 if it does not know.
+        """Record the cluster's time (most nodes' clocks) at this monotonic time. 0 means the controller lacks it.
 
         `is_alone` means that the cluster has no other node yet. Its single clock must not count as an agreed time that
         would outweigh a second clock.
@@ -69,7 +69,7 @@ class ClockSkewDetector:
                 self._agreed = None if is_alone else self._cluster
 
     def corrected(self, wall_ms: int, monotonic_ms: int) -> int:
-        """Return the time to stamp with, from both clocks as read at the same moment."""
+        """Return the time to use for timestamps, from both clocks as read at the same moment."""
         offset = self._cluster if self._agreed is None else self._agreed
         if offset is not None and wall_ms < offset + monotonic_ms - self._tolerance_ms:
             return offset + monotonic_ms

@@ -1,4 +1,7 @@
-"""Checks whether a node, or all nodes of a machine, may be taken offline for a while. Pure."""
+"""Checks whether a node, or all nodes of a machine, may be taken offline for a while, as in a rolling restart.
+
+An "objection" is a sentence for the operator that says why not. This module does no IO.
+"""
 
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
@@ -16,7 +19,8 @@ class KnownFaults(NamedTuple):
     links: frozenset[frozenset[int]] = frozenset()
     """Pairs of nodes of which one cannot connect to the other."""
     unfit: frozenset[int] = frozenset()
-    damaged: frozenset[tuple[str, str]] = frozenset()  # replicas that lack records, as `topic/index` and node id
+    """Nodes that report that they cannot work, because of a slow disk or lagging metadata."""
+    damaged: frozenset[tuple[str, str]] = frozenset()  # damaged replicas, as `topic/index` and node id
 
     @classmethod
     def of(cls, table: LinkTable, now_ms: int) -> "KnownFaults":
@@ -40,7 +44,7 @@ NO_FAULTS = KnownFaults()
 
 
 def all_objections(image: MetadataImage, node_ids: Collection[int], faults: KnownFaults) -> list[str]:
-    """Return `objections`, and what else makes an operator wait: a loss of the quorum, and partitions that move."""
+    """Return `objections`, and the other reasons to wait: a loss of the quorum, and partitions being reassigned."""
     partitions = (info for topic in image.topics.values() for info in topic.partitions)
     moving = sum(bool(info.target) and any(one in node_ids for one in info.replicas) for info in partitions)
     waits = [f"{moving} partitions of {subject_of(node_ids)} are moving, and would wait for it"] if moving else []

@@ -1,4 +1,4 @@
-"""The one way to call a leader, a coordinator or the controller: connects, keeps the deadline, and retries (ADR 62).
+"""The only way for a node to call an "owner" (a leader, a coordinator or the controller), with retries (ADR 62).
 
 Invariant: after an attempt that may have had an effect, a call fails only with an unknown outcome. If a later attempt
 is refused, that proves nothing: the effect of the earlier one may be the cause. Loop thread only.
@@ -74,7 +74,7 @@ def leader_of(topic: TopicInfo, info: PartitionInfo, image: Callable[[], Metadat
 
 
 def coordinator_of(find: Callable[[], Result]) -> Result | Owner:
-    """Return the coordinator that `find` finds on this node, or the node that its NOT_COORDINATOR names."""
+    """Return the result of `find` if this node coordinates, or else the node that its NOT_COORDINATOR error names."""
 
     def is_current() -> bool:
         try:
@@ -111,9 +111,9 @@ def after_write(*, may_have_written: bool) -> Iterator[None]:
 
 
 class Forwarder:
-    """Calls owners over one set of channels. Deadlines are on the loop's clock; errors are PenstockErrors.
+    """The caller of owners on other nodes, over one set of channels. Deadlines are on the loop's clock.
 
-    `on_image` must be told of new metadata, and `recheck` of a new controller.
+    It raises PenstockError. Call `on_image` when the metadata changes, and `recheck` when the controller does.
     """
 
     def __init__(
@@ -128,7 +128,7 @@ class Forwarder:
         self._news = asyncio.Event()
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:
-        """The metadata changed."""
+        """Check the owners again if topics or nodes have changed."""
         if old.topics is not new.topics or old.nodes is not new.nodes:
             self.recheck()
 
@@ -194,7 +194,7 @@ class Forwarder:
             self._attempts[task], is_sent = (owner, LAST_ANSWER_S if effect is Effect.UNREPEATABLE else 0.0), True
             return await answer_of(send(channel, max(0.001, deadline_s - loop_s())))
         except asyncio.CancelledError:
-            if task in self._attempts or task.uncancel():  # the caller has left
+            if task in self._attempts or task.uncancel():  # the caller was cancelled, not just this attempt
                 raise
             is_harmless = not is_sent or effect is Effect.NONE
             raise self._error(owner, "was replaced before it answered", is_harmless=is_harmless) from None

@@ -1,4 +1,7 @@
-"""Restores the users, ACLs, quotas and schemas of a backup into this cluster. See `raft.metadata.recreation`."""
+"""Restores the users, ACLs, quotas and schemas of a backup into this cluster, by submitting them to the controller.
+
+Each "entry" of a backup is a serialized metadata command. `raft.metadata.recreation` adapts it to the present metadata.
+"""
 
 from collections.abc import Iterable
 from typing import Protocol
@@ -38,7 +41,7 @@ class RestoreControllerClient(Protocol):
 
 
 class SchemaInUseError(Exception):
-    """A version cannot be deleted, because another one refers to it."""
+    """A schema version cannot be deleted, because another one refers to it."""
 
 
 class MetadataRestorer:
@@ -49,7 +52,7 @@ class MetadataRestorer:
         self._controller = controller
 
     async def restore(self, entries: Iterable[bytes], timeout_s: float, *, validate_only: bool) -> list[str]:
-        """Apply the entries in order. Return what exists already, and differs. `timeout_s` is for each entry."""
+        """Apply the entries in order, each within `timeout_s`. Return what was kept although it differs from them."""
         kept: list[str] = []
         waiting = [_parsed(entry) for entry in entries]
         while True:  # backups before version 0.12 may delete a schema before those that refer to it

@@ -1,7 +1,7 @@
-"""Multiplexes unary calls between two nodes on one stream.
+"""Multiplexes the unary calls that one node forwards to another on a single gRPC stream.
 
-So more calls may wait than a connection has streams, and calls that are made at the same time share a message. A call
-whose caller leaves is cancelled at the other node, and so are all calls of a stream that breaks. Loop thread only.
+So more calls may wait than an HTTP/2 connection has streams, and simultaneous calls share a message. A call that its
+caller cancels is cancelled at the other node, and so are all calls of a stream that breaks. Loop thread only.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ MESSAGE_BYTES = 1024 * 1024
 MAX_CALLS = 200_000
 """The maximum number of unanswered calls on one stream. Further ones are refused."""
 MAX_TIMEOUT_MS = 2**32 - 1
-"""The longest timeout that a message can say."""
+"""The longest timeout that fits into a message."""
 _BROKEN = "the connection to the other node has broken"
 
 MultiplexedHandler: TypeAlias = Callable[[bytes, float], Awaitable[bytes]]
@@ -186,7 +186,7 @@ class MultiplexClient:
         return stream.call(method, request, timeout_s, on_late)
 
     def close(self) -> None:
-        """The node stops."""
+        """Abort all streams, because this node stops."""
         self._is_closed = True
         for stream in self._streams.values():
             stream.abort("the calling node stops")

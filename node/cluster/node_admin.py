@@ -68,7 +68,7 @@ async def reserve_downtime(
     faults: KnownFaults,
     timeout_s: float,
 ) -> v1.CheckDowntimeResponse:
-    """Let the controller check the nodes again, and reserve (rule 83). Return what that adds to this node's answer."""
+    """Have the controller check again, and reserve the restart (rule 83). Return what to add to this node's answer."""
     damaged = [controller.DamagedReplica(replica=replica, node_id=node) for replica, node in sorted(faults.damaged)]
     check_request_id(asked.request_id)
     request = controller.ReserveRestartRequest(
@@ -97,7 +97,7 @@ async def reserve_downtime(
 async def retire(
     client: ControllerClient, image: MetadataImage, request: v1.RetireBrokerRequest, timeout_s: float
 ) -> int:
-    """Take the node's leaderships, or forget it. Return the metadata version with it. Raises INVALID_ARGUMENT."""
+    """Drain or unregister a node. Return the metadata version that has the change. Raises INVALID_ARGUMENT."""
     asked = controller.RetireNodeRequest(node_id=request.node_id, unregister=request.unregister)
     if request.validate_only:
         if request.unregister:
@@ -110,7 +110,7 @@ async def retire(
 async def change_voters(
     client: ControllerClient, image: MetadataImage, request: v1.ChangeVotersRequest, timeout_s: float
 ) -> int:
-    """Begin to make a node a voter, or an observer. Return the metadata version with it. Raises INVALID_ARGUMENT."""
+    """Begin to make a node a voter, or an observer. Return the change's metadata version. Raises INVALID_ARGUMENT."""
     asked = controller.ChangeVotersRequest(node_id=request.node_id, voter=request.voter)
     if request.validate_only:
         check_level(image, VOTERS_LEVEL)

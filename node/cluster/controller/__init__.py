@@ -1,9 +1,10 @@
 """The controller: fences nodes, elects leaders, places replicas. Also the client that reaches it from any node.
 
-Pure: `core` decides about nodes and leaders, with `heartbeats`, `election` and `reassignments`. `topics`, `placement`
-and `registrations` plan what users and nodes ask for. `voter_changes` decides who votes; `event_log` writes the log
-messages. Shells: `shell` runs the core and answers calls while this node leads consensus, `voter_reconciler` changes
-the voters, `handover` passes the role to a better node, `calls` carries calls from any node to the current controller.
+These modules do no IO: `core` decides about nodes and leaders, with `heartbeats`, `election` and `reassignments`.
+`topics`, `placement` and `registrations` plan what users and nodes ask for. `voter_changes` decides who votes, and
+`event_log` words the log messages. These do IO: `shell` runs the core and answers calls while this node is the Raft
+leader, `voter_reconciler` changes the voters, `handover` passes the role to a healthier node, and `calls` carries calls
+from any node to the current controller.
 """
 
 from penstock.node.cluster.controller.calls import ControllerClient, controller_service

@@ -100,7 +100,7 @@ class ControllerClient:
 
     Loop thread only. Every method raises PenstockError; timeouts are in seconds.
 
-    `leader` returns the node that leads consensus, as far as this node knows. Add `on_leadership` to the callbacks of
+    `leader` returns the Raft leader, as far as this node knows. Add `on_leadership` to the callbacks of
     the RaftNode, so that calls follow a new controller.
     """
 
@@ -162,10 +162,10 @@ class ControllerClient:
         self._forwarder = forwarder
         self._new_id = new_id
         self.until_usable: Callable[[bytes, int, float], Awaitable[None]] = _at_once
-        """Called with a topic that has new partitions, the metadata version that has them, and the seconds left."""
+        """Waits until new partitions are usable. It gets the topic id, the metadata version and the seconds left."""
 
     def on_leadership(self, leader: int | None, term: int) -> None:
-        """Another node leads consensus, or none."""
+        """Redirect the calls in progress, because the Raft leader has changed."""
         del leader, term
         self._forwarder.recheck()
 

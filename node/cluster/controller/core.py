@@ -1,9 +1,10 @@
-"""The controller's decisions, made while this node leads consensus. A pure core, one instance for each term.
+"""The controller's decisions: which nodes to fence, and which leaders to elect. It does no IO; `shell` runs it.
 
-Owns the time of each node's last heartbeat, which nodes want to stop, and which addresses to probe. All of this is lost
-when the term ends. It proposes one round of commands at a time. Each command is decided on an image that was applied,
-never on an expected one, and is valid only for that image. Whatever happens to it, the next round is decided on a newer
-image. Without unclean elections, safety does not depend on this module.
+There is one instance for each Raft term that this node leads. It owns the time of each node's last heartbeat, which
+nodes want to stop, and which addresses to probe. All of this is lost when the term ends. It proposes one round of
+commands at a time. Each command is decided on a metadata image that was applied, never on an expected one, and is valid
+only for that image. Whatever happens to it, the next round is decided on a newer image. Without unclean elections,
+safety does not depend on this module.
 """
 
 from collections.abc import Collection
@@ -49,7 +50,7 @@ class ControllerTimeouts:
 
 @dataclass(frozen=True, slots=True)
 class ControllerDecision:
-    """Commands to submit, in order, and nodes to probe: does their address refuse connections?"""
+    """The commands to submit, in order, and the nodes to probe for whether their address refuses connections."""
 
     commands: list[pb.MetadataCommand] = field(default_factory=list)
     probes: list[int] = field(default_factory=list)
@@ -72,7 +73,7 @@ class ControllerCore:
             timing.preferred_leader_delay_ms, STALL_SESSIONS * timing.session_timeout_ms
         )
         self.suspects = NO_SUSPECTS
-        """The nodes suspected of bad links. The shell keeps this current."""
+        """The nodes that should not lead, because of broken network links or a slow disk. The shell updates this."""
         self.may_follow_outage = True
         """Whether all nodes may have just started. The shell sets this."""
         self.skips_producer_ids = image.feature_level > 0
@@ -85,7 +86,7 @@ class ControllerCore:
         self._stopping: dict[int, int] = {}
         """The node_epoch of nodes that want to stop."""
         self._probing: dict[int, NodeSession] = {}
-        """The session that each running probe is about. A registration and a heartbeat begin another one."""
+        """The session that each running probe is about. A registration or a heartbeat begins a new session."""
         self._probe_due_ms: dict[int, int] = {}
         self._node_epochs: dict[int, int] = {}
         """The registration that each session belongs to. Silence of an earlier registration does not count."""
@@ -102,7 +103,7 @@ class ControllerCore:
         self._leaders.update(image, now_ms, self.suspects)
         self._reassignments.update(image)
         fences = [self._fence(node) for node in self._overdue(image, now_ms)]
-        if fences:  # elections wait for the image that has them: a node may register just before it is fenced
+        if fences:  # elections wait until these are applied: a node may register again just before it is fenced
             return ControllerDecision(fences)
         store_state_commands = self._reports.store_state_commands(image)
         if store_state_commands:
@@ -165,7 +166,7 @@ class ControllerCore:
     def check_started(self, image: MetadataImage, running: Collection[int], now_ms: int) -> None:
         """Raise NO_CONTROLLER while nodes are about to register: new partitions would be refused, or lack replicas.
 
-        `running` has the voters that this node has a stream with, and those that have never registered.
+        `running` has the voters that this node has a Raft stream with, and those that have never registered.
         """
         live = {node.node_id for node in image.nodes.values() if not node.fenced}
         is_early = self._is_starting(now_ms) and now_ms < self._registrations_end_ms
@@ -175,16 +176,16 @@ class ControllerCore:
     def is_replacing(self, image: MetadataImage, registration: pb.Registration, now_ms: int) -> bool:
         """Return whether a new process registers before its predecessor timed out. It may run on an old disk copy.
 
-        If all nodes have just started, no log is more trusted than another.
+        This is False if all nodes have just started, because no log is more trusted than another then.
         """
         known = image.nodes.get(registration.node_id)
         is_new = known is not None and not known.fenced and registration.start_ids[-1:] != [known.start_id]
         return is_new and not self._is_starting(now_ms)
 
     def replace_former(self, image: MetadataImage, node_id: int) -> list[pb.MetadataCommand]:
-        """Return commands that remove such a node as leader, and from the ISRs that can do without it (rule 27).
+        """Return commands that remove a restarted node as leader, and from the ISRs that can do without it (rule 27).
 
-        It gets them back by showing its log to the leaders.
+        It rejoins the ISRs once the leaders have checked its log.
         """
         by_leader: dict[int, list[pb.IsrChange]] = {}
         for change in departures(image, node_id):
@@ -194,22 +195,22 @@ class ControllerCore:
         return _elect(list(successions(image, node_id, self.suspects))) + shrink
 
     def on_registered(self, image: MetadataImage, node_id: int, now_ms: int, wall_ms: int = 0) -> None:
-        """A registration that this controller received was applied. `wall_ms`: the node's clock, as it reported it."""
+        """Start a node's session after its registration was applied. `wall_ms` is its clock, as it reported it."""
         self._follow_nodes(image, now_ms)
         self._reports.heard_clock(node_id, image.nodes[node_id].node_epoch, wall_ms, now_ms)
         self._sessions.heard(node_id, now_ms)
         self._stopping.pop(node_id, None)
 
     def on_pause(self, pause_ms: int) -> None:
-        """This process was suspended for `pause_ms`: heartbeats that are still unread do not count as missing."""
+        """Extend the sessions after this process was suspended: unread heartbeats must not count as missing."""
         self._sessions.postpone(pause_ms)
 
     def on_streams(self, unconnected: frozenset[int]) -> None:
-        """Note the nodes that have no open stream with this node."""
+        """Note the nodes that have no open Raft stream with this node."""
         self._sessions.unconnected = unconnected
 
     def on_probed(self, node_id: int, now_ms: int, *, refused: bool) -> None:
-        """The probe of a node's address has ended. It says nothing about a node that was heard since it began."""
+        """Record the result of a probe. It is ignored if the node has been heard from since the probe began."""
         probed = self._probing.pop(node_id, None)
         if probed is None or self._sessions.find(node_id) is not probed:
             return
@@ -225,7 +226,7 @@ class ControllerCore:
         self._probing[node_id] = session
         return True
 
-    # ---- inside
+    # ---- internals
 
     def _is_starting(self, now_ms: int) -> bool:
         return self.may_follow_outage and now_ms < self._first_sessions_end_ms

@@ -1,18 +1,19 @@
-"""Leader elections: which partitions need one, and who wins it (rule 9, KIP-966). Pure; the controller proposes them.
+"""Leader elections: which partitions need one, and who wins it (rule 9, KIP-966). The controller proposes them.
 
 The first match in this order leads; within each group, the first in the list of replicas:
 
 1. a live ISR member that is not stopping and not leaving by a reassignment
 2. any live ISR member
-3. a live ELR member
+3. a live member of the ELR (the eligible leader replicas)
 4. if the topic allows unclean elections: any live replica that was not just added by a reassignment. It may lack
 acknowledged records.
 
-In each group, nodes with a full store come last, and before them the suspects of `links.table`. If the new leader has
-room, nodes with a full store are left out of the ISR, since they would only block appends.
+A "suspect" is a node with broken network links or a slow disk (see `links.table`). In each group, nodes with a full
+store come last, and suspects just before them. If the new leader has room, nodes with a full store are left out of the
+ISR, since they would only block appends.
 
-A live leader is replaced if it cannot lead (rule 70): it is a suspect, or its partition stays below the minimum though
-enough replicas live.
+A live leader is replaced if it cannot lead (rule 70): it is a suspect, or its partition is "stalled", that is, stays
+below the minimum ISR though enough replicas live. Electing an ELR member for a stalled partition is a "rescue".
 """
 
 from collections import defaultdict
@@ -29,7 +30,7 @@ from penstock.raft.metadata.isr import is_full, is_live
 from penstock.v1 import common_pb2 as common
 
 Suspects = Mapping[int, int]
-"""See `LinkTable.doubted`. A node with weight 0 keeps its leaderships, but gets none back."""
+"""The suspects' weights by node id: the higher, the worse. At weight 0, a node keeps leaderships, but regains none."""
 NO_SUSPECTS: Suspects = MappingProxyType({})
 
 
@@ -124,7 +125,7 @@ def rescuer(
 # identity, since images share what a command did not change.
 
 ELECTIONS_PER_COMMAND = 1_000
-"""Nodes act on a command without a pause, so a larger one would keep them from their heartbeats."""
+"""Nodes apply a command without yielding, so a larger one would delay their heartbeats."""
 
 PREFERRED_AT_ONCE = 50
 """The number of leaderships that return to preferred leaders in one step. Clients must look up each again."""
@@ -137,7 +138,8 @@ MOST_RESCUE_DOUBLINGS = 6
 MOST_DOUBLINGS = 9
 """The maximum number of doublings of the delay after which a preferred leader leads again."""
 STALL_RELAPSES = 4
-"""A stall that no probe explains counts as this many relapses: only another stall shows if the fault persists."""
+"""A stall that no probe explains counts as this many relapses (failures soon after a node regained leaderships),
+because only another stall can show whether the fault persists."""
 FORGIVEN_DELAYS = 30
 """A node's relapses are forgotten once it has led for this many such delays."""
 
@@ -162,7 +164,7 @@ class PendingElectionTracker:
         self._short_since: dict[Key, int] = {}
         """Partitions that have an ELR, and since which version of the metadata."""
         self._started: dict[int, int] = {}
-        """The first registration of each node's present process, if that was in this term."""
+        """The first node_epoch of each node's present process, if the process started in this controller's term."""
         self._relapses: defaultdict[int, Relapses] = defaultdict(
             lambda: Relapses(FORGIVEN_DELAYS * preferred_leader_delay_ms)
         )
@@ -170,9 +172,9 @@ class PendingElectionTracker:
         self._giving_way: set[int] = set()
         """Nodes that should not lead: they are about to stop, or their store is full."""
         self._fit: set[int] = set()
-        """The live nodes that need not give way."""
+        """The live nodes that may keep leading: they are not stopping, full or suspect."""
         self._standings: set[tuple[int, bool, bool, bool, int]] = set()
-        """Each node with all that `needs_leader` and `better_leader` read of it."""
+        """For each node, the properties that `needs_leader` and `better_leader` read, to detect changes."""
         self._returned_ms = -PREFERRED_PAUSE_MS
         """When leaderships last returned to preferred leaders."""
 
@@ -204,7 +206,7 @@ class PendingElectionTracker:
         return sum(self._info(key).leader == node_id for key in self._movable)
 
     def due(self, now_ms: int) -> list[pb.Election]:
-        """Return the elections to hold now, at most one for a partition. Those that nobody can lead are left out."""
+        """Return the elections to hold now, at most one for a partition. Partitions without a candidate get none."""
         rescued = {key for key in self._stalled if self._rescue_due_ms(key) <= now_ms}
         moves = sorted(key for key in self._movable if self._gives_way(key)) + self._returning(now_ms)
         elections = [self._elect(key) for key in sorted(self._leaderless)]
@@ -226,7 +228,7 @@ class PendingElectionTracker:
             if nodes[node].start_id != old[node].start_id:
                 self._started[node] = nodes[node].node_epoch
         for node in was_fit & nodes.keys():
-            if nodes[node].draining:  # an operator is at work
+            if nodes[node].draining:  # a planned stop is no failure
                 self._relapses.pop(node, None)
             elif node not in self._fit or nodes[node].node_epoch != old[node].node_epoch:
                 self._relapses[node].on_failed(now_ms)
@@ -260,8 +262,8 @@ class PendingElectionTracker:
     def _look_for_stall(self, key: Key, info: PartitionInfo, now_ms: int) -> None:
         """Check whether a partition is stalled. Only a partition below its minimum ISR has an ELR.
 
-        A member that has restarted since may run on an old copy of its disk, which would make it slow to catch up. So
-        it replaces only a leader that is known to be in a worse state.
+        An ELR member that has restarted since the ISR shrank may run on an old copy of its disk, which would make it
+        slow to catch up. So it replaces only a leader that is known to be in a worse state.
         """
         since_ms, epoch, _ = self._stalled.pop(key, (now_ms, info.leader_epoch, 0))
         if not info.elr:
@@ -316,7 +318,7 @@ class PendingElectionTracker:
         return election(key[0], info, LeaderChoice(leader, initial_isr(leader, info.isr, nodes)), nodes)
 
     def _rescue(self, key: Key, now_ms: int) -> pb.Election:
-        """The former members of the ISR enter the ELR, as if they had been fenced (rule 9)."""
+        """Elect an ELR member as the only ISR member. The former ISR enters the ELR, as if it were fenced (rule 9)."""
         info, leader = self._info(key), self._stalled[key][2]
         if not self._is_outranked(key, leader):
             self._rescues[key] = self._rescues.get(key, 0) + 1
@@ -340,7 +342,7 @@ def election(topic_id: bytes, info: PartitionInfo, choice: LeaderChoice, nodes: 
 
 
 def successions(image: MetadataImage, node_id: int, suspects: Suspects = NO_SUSPECTS) -> Iterator[pb.Election]:
-    """Yield an election for each partition that a restarted node leads, and another in-sync replica could (rule 27)."""
+    """Yield an election for each partition that a restarted node leads, if another ISR member can lead (rule 27)."""
     nodes = image.nodes
     for topic in image.topics.values():
         for info in (info for info in topic.partitions if info.leader == node_id):
@@ -368,7 +370,7 @@ def departures(image: MetadataImage, node_id: int) -> Iterator[pb.IsrChange]:
 def _isr_without(node_id: int, topic: TopicInfo, info: PartitionInfo) -> tuple[int, ...]:
     """Return the other ISR members, or nothing if the node is not a member or records may depend on it.
 
-    The others may be dead or have lost a disk, and nobody knows it yet. Then an unclean election could pass it over.
+    The others may be dead or have lost a disk, unnoticed so far. An unclean election could then skip this node.
     """
     others = tuple(member for member in info.isr if member != node_id)
     is_spare = info.copies(others) >= max(2, topic.config.min_insync_replicas)
@@ -404,10 +406,10 @@ def _obstacle(info: PartitionInfo, nodes: Mapping[int, NodeInfo], preferred: int
 
 
 def resignation(image: MetadataImage, asked: controller.Resignation) -> pb.Election | pb.ChangeResult:
-    """Return the election that follows a resignation, or why there is none.
+    """Return the election that follows a leader's resignation, or why there is none.
 
-    Another in-sync replica leads. If there is none, the same node leads in a new leader epoch (rule 26). If it leaves
-    the ISR, a member of the ELR leads then (rule 76), or no node.
+    Another in-sync replica leads. If there is none, the same node leads in a new leader epoch (rule 26). But if that
+    node asks to leave the ISR, a member of the ELR leads instead (rule 76), or no node does.
     """
     info = image.partition(asked.topic_id, asked.partition)
     if info is None:

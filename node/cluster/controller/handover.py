@@ -1,6 +1,7 @@
-"""Reports suspect nodes to the controller, and makes a suspect controller hand over its role (rule 70).
+"""Passes the suspect nodes to the controller's core, and makes a suspect controller hand over its role (rule 70).
 
-Otherwise that controller would fence good nodes.
+A "suspect" is a node with broken network links or a slow disk (see `links.table`). A controller with broken links would
+fence healthy nodes, so it transfers the Raft leadership to a better voter.
 """
 
 import asyncio
@@ -34,7 +35,7 @@ def successors(node_id: int, voters: Collection[int], suspects: Suspects, tries:
 async def follow_links(
     links: LinkTable, core: ControllerCore, raft: RaftMembershipClient, wake: asyncio.Event, clock: Callable[[], int]
 ) -> None:
-    """Run until the term ends. `wake` makes the core decide again."""
+    """Update the core's suspects until the term ends, and hand over if this node is one. `wake` wakes the core."""
     due_ms = tries = 0
     while True:
         now_ms = clock()

@@ -1,4 +1,4 @@
-"""What the controller knows from the nodes' heartbeats: who is alive, how full their stores are, their clocks. Pure.
+"""What the controller knows from the nodes' heartbeats: who is alive, how full their stores are, and their clocks.
 
 None of it is replicated: it ends with the controller's term.
 """
@@ -18,8 +18,7 @@ from penstock.v1 import common_pb2 as common
 
 # ---- When the controller last heard from each node. Fencing is based on this table. Times are monotonic ms.
 #
-# The table ends with this controller. A new one starts with an empty table and gives every node a new session
-# (`grant`).
+# The table ends with this controller. A new one starts with an empty table, and `grant`s every node a new session.
 
 
 @dataclass(slots=True)
@@ -43,7 +42,7 @@ class NodeSessionTable:
     session_timeout_ms: int
     heartbeat_interval_ms: int
     unconnected: frozenset[int] = frozenset()
-    """Nodes without any stream to this one. Each process keeps some open, so these have probably ended."""
+    """Nodes without a Raft stream to this one. A running node keeps some open, so these have probably ended."""
     _nodes: dict[int, NodeSession] = field(default_factory=dict)
 
     def grant(self, node_id: int, now_ms: int) -> None:
@@ -117,7 +116,7 @@ class NodeSessionTable:
         return now_ms >= session.deadline_ms
 
     def rest_ms(self, now_ms: int) -> int:
-        """Return how long no node can become late or overdue, or 0 if one already is."""
+        """Return the time until a node can become late or overdue, or 0 if one already is."""
         if any(session.heard_ms is None or session.refused_ms is not None for session in self._nodes.values()):
             return 0
         if not self.unconnected.isdisjoint(self._nodes):
@@ -153,9 +152,9 @@ class ClusterWallTime(NamedTuple):
     is_disputed: bool = False
     """No majority is close to the median, as with two clocks that differ. It then does not show whose clock is off."""
     median_high_ms: int = 0
-    """The higher of two middle values: a timestamp that is too old loses records, one that is too new does not.
+    """The high median of the clocks: a timestamp that is too old loses records, and one that is too new does not.
 
-    Known as soon as two clocks are, also while the others are silent.
+    It is known as soon as two clocks are, even while the other nodes are silent.
     """
 
 
@@ -220,8 +219,8 @@ class HeartbeatReports:
 def full_members(image: MetadataImage) -> frozenset[int]:
     """Return the nodes with a full store that are in the ISR of a leader with space.
 
-    New partitions start that way if too few nodes have space. When their state is noted again, these nodes leave, as
-    they have left other partitions, and may lead if the last one with space is lost (rule 9).
+    New partitions start that way if too few nodes have space. Recording such a node's store state again removes it from
+    these ISRs, as from others before. It may still lead if the last replica with space is lost (rule 9).
     """
     full = frozenset(node_id for node_id in image.nodes if is_full(image.nodes, node_id))
     if not full:

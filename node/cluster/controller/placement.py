@@ -52,18 +52,18 @@ class ReplicaCountsByNode:
             self.successors[replicas[0], replicas[1]] += 1
 
     def add_all(self, placed: Sequence[Sequence[int]], change: _CounterChange = Counter.update) -> None:
-        """Count the replicas of many partitions, faster than one by one. With `Counter.subtract`, they are gone."""
+        """Count the replicas of many partitions, faster than one by one. `Counter.subtract` uncounts them instead."""
         change(self.leaders, [replicas[0] for replicas in placed])
         change(self.replicas, chain.from_iterable(placed))
         change(self.successors, [(replicas[0], replicas[1]) for replicas in placed if len(replicas) > 1])
 
     def copy(self) -> "ReplicaCountsByNode":
-        """Return a load that can be changed by itself."""
+        """Return an independent copy."""
         return ReplicaCountsByNode(self.leaders.copy(), self.replicas.copy(), self.successors.copy())
 
 
 class ReplicaCountCache:
-    """A cache of the load of the topics that it was asked about last. Only those that differ are counted again.
+    """A cache of the replica counts (the "load") of the topics. Only topics that have changed are counted again.
 
     So creating a topic costs the same however many there are. Images share what a command did not change.
     """
@@ -123,7 +123,7 @@ class _ReplicaPlacer:
 
     racks: Mapping[int, str]
     absent: Mapping[int, str]
-    """Nodes for the replicas that do not fit on those of `racks`, with their racks."""
+    """The nodes that are down or stopping, with their racks. They get the replicas that do not fit on the others."""
     seed: int
     topic: ReplicaCountsByNode
     cluster: ReplicaCountsByNode
@@ -155,7 +155,7 @@ class _ReplicaPlacer:
         return tuple(chosen)
 
     def _nodes(self, index: int, replication_factor: int) -> list[int]:
-        """Return the nodes to choose from: all live ones, and an absent one for each machine that is lacking."""
+        """Return the nodes to choose from: all live ones, and an absent one for each replica beyond their machines."""
         nodes = _rotated(list(self.racks), self.seed + index)
         free = _rotated(list(self.absent), self.seed + index)
         for _ in range(self._live_machines, replication_factor):

@@ -1,6 +1,6 @@
-"""Creates the commands for reassignments, and finds those that can be completed (KIP-455). Pure.
+"""Creates the controller's commands for partition reassignments, and finds those that can be completed (KIP-455).
 
-A reassignment is part of the image, so it continues under the next controller. It is completed when all replicas of its
+A reassignment is in the metadata, so it continues under the next controller. It is completed when all replicas of its
 target are in sync, so the number of copies never drops. A cancelled one is completed when enough replicas are in sync.
 Only topics that changed are checked again; they are compared by identity.
 """
@@ -14,7 +14,7 @@ from penstock.node.cluster.controller.election import choose_leader
 from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, PartitionInfo, TopicInfo
 
 COMPLETIONS_PER_COMMAND = 5_000
-"""Keeps a command well below the size limit of consensus."""
+"""This keeps a command well below the size limit of a Raft entry."""
 
 Key = tuple[bytes, int]
 
@@ -22,7 +22,7 @@ Key = tuple[bytes, int]
 def reassignment(image: MetadataImage, asked: controller.PartitionTarget) -> pb.Reassignment:
     """Return the request as part of a command, valid for the current partition_epoch.
 
-    `apply` refuses unknown partitions.
+    An unknown partition is refused later, when the command is applied.
     """
     info = image.partition(asked.topic_id, asked.partition)
     return pb.Reassignment(

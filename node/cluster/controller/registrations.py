@@ -1,4 +1,4 @@
-"""Plans the commands by which nodes join the cluster or its voters, and leave them. Pure."""
+"""Plans the controller's commands by which nodes register, become Raft voters, or leave. It does no IO."""
 
 from collections import deque
 from collections.abc import Collection
@@ -14,9 +14,9 @@ from penstock.raft.metadata.state import apply
 
 # ---- Creates the command for a node's registration, unless the request is late (rule 27).
 #
-# A request names the node's previous registration. So a request of a former process, or a second copy of one, cannot
+# A request names the node's previous registration. So a delayed request of a former process, or a duplicate, cannot
 # undo what has happened since: it names an earlier registration than the present one. Nodes of version 0.1 name none.
-# Their requests count as late if the sender's start id is known to be a former one.
+# Their requests count as late if the sender's start id (a random id of each process) is known to be a former one.
 
 REMEMBERED_STARTS = 100
 """The number of former start ids that are remembered for each node."""
@@ -29,7 +29,7 @@ class FormerIncarnationIds:
         self._ids: dict[int, deque[bytes]] = {}
 
     def note(self, registration: pb.Registration) -> None:
-        """A request has arrived. Its last start id is that of its process, and the others are of earlier ones."""
+        """Remember a request's former start ids. The last id is that of its own process, and the others are earlier."""
         known = self._ids.setdefault(registration.node_id, deque(maxlen=REMEMBERED_STARTS))
         former = [start_id for start_id in registration.start_ids if start_id != registration.start_ids[-1]]
         known.extend(start_id for start_id in former if start_id not in known)
@@ -68,7 +68,7 @@ def registration_command(
 
 
 def level_for(image: MetadataImage, registration: pb.Registration) -> int:
-    """Return the highest feature level that all nodes support and that stores part of a registration, or 0."""
+    """Return the highest feature level that is needed to store a registration and that all nodes support, or 0."""
     needs = {MACHINE_LEVEL: registration.machine, LISTENERS_LEVEL: registration.listeners}
     levels = [level for level, kept in needs.items() if kept and all_support(image, level)]
     return max(levels, default=0) if registration.cluster_id == image.cluster_id else 0
@@ -83,7 +83,7 @@ def follows(request: controller.RegisterRequest, present: int) -> bool:
 
 
 def retirement(image: MetadataImage, request: controller.RetireNodeRequest) -> pb.MetadataCommand:
-    """Return the command, valid for the node's present registration. Raises INVALID_ARGUMENT for an unknown node."""
+    """Return the command that drains a node, or unregisters it. Raises INVALID_ARGUMENT for an unknown node."""
     node = image.nodes.get(request.node_id)
     if node is None:
         text = f"no node {request.node_id} is registered, only {sorted(image.nodes)}"
@@ -100,7 +100,7 @@ def voter_change(request: controller.ChangeVotersRequest) -> pb.MetadataCommand:
 
 
 def check_retired(result: pb.MetadataResult) -> None:
-    """Raise an error if the metadata has refused the command."""
+    """Raise an error if the metadata state machine has refused a command that retires a node or changes voters."""
     if result.refusal == pb.REFUSAL_STALE:
         raise PenstockError(Reason.OVERLOADED, f"{result.detail}; try again")
     if result.refusal != pb.REFUSAL_UNSPECIFIED:
@@ -108,6 +108,6 @@ def check_retired(result: pb.MetadataResult) -> None:
 
 
 def rehearse(image: MetadataImage, command: pb.MetadataCommand) -> None:
-    """Raise the error that applying the command would cause, as a dry run. The feature level may still be too low."""
+    """Do a dry run: raise the error that applying the command would cause. A too low feature level is ignored."""
     raised = replace(image, feature_level=SUPPORTED_LEVEL)
     check_retired(apply(raised, image.version + 1, encode(command)).result)

@@ -1,4 +1,4 @@
-"""The reservation to restart a node that a successful `restart-check` makes (rule 83): who has it, and how long.
+"""Keeps rolling restarts apart: a successful `restart-check` reserves the right to restart for its nodes (rule 83).
 
 The metadata holds at most one reservation, without a timestamp. Each node measures the reservation's age on its own
 monotonic clock, from the moment at which it applied it. So clocks need not agree, and a new controller goes on
@@ -34,7 +34,7 @@ def older_nodes(image: MetadataImage) -> list[int]:
 
 
 def _is_done(image: MetadataImage, node_id: int, start_id: bytes) -> bool:
-    """Return whether another process of the node is in sync, or the node is gone and nothing needs it."""
+    """Return whether the node has restarted and is in sync, or is gone and nothing needs it."""
     node = image.nodes.get(node_id)
     if node is None:
         return True
@@ -45,7 +45,7 @@ def _is_done(image: MetadataImage, node_id: int, start_id: bytes) -> bool:
 
 
 class RestartReservations:
-    """This node's view of the reservation, and on the controller the only writer of it.
+    """This node's view of the restart reservation. On the controller, it also makes and releases reservations.
 
     Applying the command checks nothing, so each decision waits until the one before is applied. `submit` must fail
     unless this node is the active controller, which has applied all commands of earlier ones.
@@ -115,7 +115,7 @@ class RestartReservations:
             return is_held
 
     async def remove_if_over(self, timeout_s: float) -> None:
-        """Remove a reservation that has ended. A node that starts would mistake it for a new one."""
+        """Remove an ended reservation from the metadata. A node that starts would mistake it for a new one."""
         async with self._turn:
             if self._view.image.restart is not None and not self._holders():
                 await self._put((), timeout_s)

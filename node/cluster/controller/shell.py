@@ -1,9 +1,9 @@
-"""The controller of this node: while this node leads consensus, it runs the core and answers the calls of all nodes.
+"""Runs the controller while this node is the Raft leader: drives ControllerCore, and answers the calls of all nodes.
 
-Each term begins with a barrier, so that all decisions are based on an image with everything that was committed before.
-It ends with the leadership. One loop submits the core's decisions. Calls submit their own commands at the same time;
-compare-and-set prevents conflicts. A call is planned on the latest image. If another command was applied first, the
-plan is made again, a limited number of times. Loop thread only.
+Each term begins with a Raft barrier, so that all decisions are based on a metadata image with everything that was
+committed before. It ends with the leadership. One loop submits the core's decisions. Calls submit their own commands at
+the same time; compare-and-set prevents conflicts. A call is planned on the latest image. If another command was applied
+first, the plan is made again, a limited number of times. Loop thread only.
 """
 
 import asyncio
@@ -83,7 +83,7 @@ _requests_log = logging.getLogger("penstock.node.cluster.controller.requests")
 TICK_S = 0.05
 """Time between two decisions while something is due or late."""
 PROOF_S = 0.2
-"""Interval at which the event loop proves that it runs. Shorter pauses go unnoticed, and do no harm."""
+"""The interval of the timer that detects pauses of the event loop. Shorter pauses go unnoticed, and do no harm."""
 COMMAND_TIMEOUT_S = 5.0
 """The timeout for the controller's own commands and barriers."""
 VOTERS_INTERVAL_S = 1.0
@@ -96,7 +96,7 @@ MAX_GROUP_CHANGES = 10_000
 MAX_PRODUCER_IDS = 100_000
 """The maximum number of producer ids in one block."""
 ATTEMPTS = 10
-"""Plans made for one request before it fails as OVERLOADED."""
+"""How often a request is planned before it fails as OVERLOADED."""
 TOPIC_ID_BYTES = 16
 Planned = TypeVar("Planned")
 _OVERTAKEN = {metadata.REFUSAL_STALE, metadata.REFUSAL_UNKNOWN_NODE}
@@ -142,7 +142,7 @@ class ControllerTerm:
             task.cancel()
 
     async def tick(self) -> None:
-        """Prove regularly that the event loop runs."""
+        """Wake up regularly, to measure how long the event loop was blocked."""
         while True:
             await asyncio.sleep(PROOF_S)
             self._look()
@@ -259,7 +259,7 @@ class Controller:
         return self._term is not None and self._term.core is not None and self.raft.is_leader
 
     async def start(self) -> None:
-        """From now on, act as the controller whenever this node leads consensus."""
+        """From now on, act as the controller whenever this node is the Raft leader."""
         self.raft.on_leadership.append(self._on_leadership)
         self.raft.on_gone.append(lambda _: self.wake())
         self._unsubscribe = self.view.subscribe(lambda _old, _new: self.wake())
@@ -286,7 +286,7 @@ class Controller:
         term = self._term
         if term is None or term.core is None or not self.raft.is_leader:
             raise PenstockError(Reason.NO_CONTROLLER, "this node is not the controller")
-        if self.view.image.feature_level == 0:  # before the first command has founded it, no other one is valid
+        if self.view.image.feature_level == 0:  # no other command is valid before the one that founds the cluster
             raise PenstockError(Reason.NO_CONTROLLER, "the cluster is just being founded; try again")
         return term.core
 
@@ -322,7 +322,7 @@ class Controller:
     async def catch_up(self, timeout_s: float) -> None:
         """Return when the image has all that was committed before this call. Raises NO_CONTROLLER.
 
-        A controller that is cut off does not know yet that there is another one, and what that has changed.
+        A controller that is cut off does not know yet that it was replaced, or what its successor has changed.
         """
         if self._term is None:
             raise PenstockError(Reason.NO_CONTROLLER, "this node is no longer the controller")
@@ -363,7 +363,7 @@ class Controller:
         core = term.core = ControllerCore(
             self.raft.cluster_id, cluster_uuid, self._timing, self.view.image, self.clock()
         )
-        # If one of three voters is elected just after its start, others were down too. With fewer, that proves nothing.
+        # If one of three voters is elected just after its start, the others were down too. With fewer, that is unknown.
         is_telling = len(self.raft.voters) > 2 or len(self.view.image.nodes) < 2
         core.may_follow_outage = is_telling and not self.has_served()
         _log.info(
@@ -461,7 +461,7 @@ class Controller:
     # ---- calls: nodes
 
     async def register(self, request: pb.RegisterRequest, timeout_s: float) -> pb.RegisterResponse:
-        """Give a node its node_epoch. A request that is late has no effect, and is told the present registration."""
+        """Register a node, and give it its node_epoch. A stale request has no effect, and gets the present epoch."""
         registration = request.registration
         self.active_core().former_starts.note(registration)
         if level := level_for(self.view.image, registration):
@@ -477,7 +477,7 @@ class Controller:
             if is_replacing := self.active_core().is_replacing(self.view.image, registration, self.clock()):
                 await self._planned(plan, timeout_s)  # a request that is refused or late changes nothing
                 first = self.active_core().replace_former(self.view.image, registration.node_id)
-            # All at once, in this order. In between, an idle leader would take the former process in again.
+            # Submit all at once, in this order. In a gap, an idle leader would add the former process to the ISR again.
             *_, outcome = await asyncio.gather(
                 *(self.submit(command, timeout_s) for command in first), self._submit_planned(plan, timeout_s)
             )
@@ -502,7 +502,7 @@ class Controller:
             await asyncio.gather(*(self.submit(command, timeout_s) for command in commands))
 
     async def heartbeat(self, request: pb.HeartbeatRequest, timeout_s: float) -> pb.HeartbeatResponse:
-        """Record that a node is alive. Raises NO_CONTROLLER also if other voters may have replaced this one unseen."""
+        """Record that a node is alive. Also raises NO_CONTROLLER if Raft is stalled: this node may be replaced."""
         del timeout_s
         core, image = self.active_core(), self.view.image
         answer = core.on_heartbeat(image, request, self.clock())
@@ -522,7 +522,7 @@ class Controller:
         return pb.LeaveResponse()
 
     async def retire_node(self, request: pb.RetireNodeRequest, timeout_s: float) -> pb.RetireNodeResponse:
-        """Take the leaderships of a node that is to leave, or forget one that has left. Raises INVALID_ARGUMENT."""
+        """Move the leaderships off a node that is to leave, or unregister one that has. Raises INVALID_ARGUMENT."""
         self.active_core()
         if request.unregister:
             await self._reach_level(REMOVAL_LEVEL, timeout_s)
@@ -534,7 +534,7 @@ class Controller:
     async def change_voters(self, request: pb.ChangeVotersRequest, timeout_s: float) -> pb.ChangeVotersResponse:
         """Begin to make a node a voter, or an observer. It continues after the answer. Raises INVALID_ARGUMENT.
 
-        The first one in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
+        The first such call in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
         """
         self.active_core()
         await self._reach_level(VOTERS_LEVEL, timeout_s)
@@ -543,7 +543,7 @@ class Controller:
         return pb.ChangeVotersResponse(metadata_version=outcome.index)
 
     async def reserve_restart(self, request: pb.ReserveRestartRequest, timeout_s: float) -> pb.ReserveRestartResponse:
-        """Let nodes go offline if nothing objects, and no others until they are back (rule 83)."""
+        """Reserve a restart for nodes if that is safe. No others get one until these are back (rule 83)."""
         self.active_core()
         faults = NO_FAULTS if self.links is None else KnownFaults.of(self.links, self.clock())
         damaged = frozenset((one.replica, one.node_id) for one in request.damaged)
@@ -625,7 +625,7 @@ class Controller:
     ) -> pb.ReassignPartitionsResponse:
         """Start, change or cancel reassignments. Each has its own result. They continue after the answer.
 
-        The first one in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
+        The first such call in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
         """
         self.active_core()
         if len(request.targets) > MAX_CHANGES:
@@ -647,7 +647,7 @@ class Controller:
         return pb.ReassignPartitionsResponse(changes=changes, metadata_version=self.view.image.version)
 
     async def throttle_copies(self, request: pb.ThrottleCopiesRequest, timeout_s: float) -> pb.ThrottleCopiesResponse:
-        """Set or reset the throttle. Setting it raises the feature level, or UNSUPPORTED while a node is too old."""
+        """Set or reset the replica copy throttle. Setting it needs a feature level, else raises UNSUPPORTED."""
         self.active_core()
         if request.change.HasField("bytes_per_second"):
             await self._reach_level(THROTTLE_LEVEL, timeout_s)
@@ -656,7 +656,7 @@ class Controller:
         return pb.ThrottleCopiesResponse(metadata_version=outcome.index)
 
     async def require_level(self, request: pb.RequireLevelRequest, timeout_s: float) -> pb.RequireLevelResponse:
-        """Raise the feature level on request of a node, which is about to write what needs it."""
+        """Raise the feature level on request of a node that is about to write data in a newer format."""
         self.active_core()
         if request.feature_level > SUPPORTED_LEVEL:
             text = f"this controller supports feature level {SUPPORTED_LEVEL}, not {request.feature_level}: upgrade it"
@@ -691,7 +691,7 @@ class Controller:
     async def alter_groups(self, request: pb.AlterGroupsRequest, timeout_s: float) -> pb.AlterGroupsResponse:
         """Change groups on request of their coordinators. Each change has its own result and is tried once.
 
-        The first one in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
+        The first such call in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
         """
         self.active_core()
         if len(request.changes) > MAX_GROUP_CHANGES:
@@ -712,7 +712,7 @@ class Controller:
     async def alter_schemas(self, request: pb.AlterSchemasRequest, timeout_s: float) -> pb.AlterSchemasResponse:
         """Change the schema registry on request of the node that has checked the change. It is tried once.
 
-        The first one in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
+        The first such call in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
         """
         self.active_core()
         change = request.WhichOneof("change")
@@ -731,7 +731,7 @@ class Controller:
     async def alter_access(self, request: pb.AlterAccessRequest, timeout_s: float) -> pb.AlterAccessResponse:
         """Change users, ACLs or quotas on request of the node that has checked who may do so.
 
-        The first one in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
+        The first such call in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
         """
         self.active_core()
         if request.WhichOneof("change") == "users":
@@ -749,7 +749,7 @@ class Controller:
     async def change_queue(self, request: pb.ChangeQueueRequest, timeout_s: float) -> pb.ChangeQueueResponse:
         """Create, change or delete a queue on request of the node that has checked the change. It is tried once.
 
-        The first one in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
+        The first such call in a cluster raises the feature level. Raises UNSUPPORTED while a node is too old for that.
         """
         self.active_core()
         await self._reach_level(QUEUE_LEVEL, timeout_s)
@@ -757,7 +757,7 @@ class Controller:
         return pb.ChangeQueueResponse(result=outcome.result, metadata_version=outcome.index)
 
     async def change_tiers(self, request: pb.ChangeTiersRequest, timeout_s: float) -> pb.ChangeTiersResponse:
-        """Replace pointers of tiers on request of their partitions' leader. It is tried once."""
+        """Update the metadata's pointers to tiered storage, on request of the partitions' leader. It is tried once."""
         self.active_core()
         outcome = await self.submit(metadata.MetadataCommand(set_tiers=request.change), timeout_s)
         raise_refusal(outcome)
@@ -865,10 +865,10 @@ class Controller:
         timeout_s: float,
         is_answer: Callable[[Planned], bool] = lambda _: False,
     ) -> Planned:
-        """Return a plan to submit, or one that is the answer itself, or raise the plan's refusal.
+        """Return the plan for the present image, or raise its refusal. `is_answer` marks plans that submit nothing.
 
-        A command that is submitted fails if there is another controller by now. But answers and refusals come from the
-        image alone, so they are planned once more, on an image that is certainly the latest.
+        A deposed controller cannot submit a command. But it could answer or refuse from a stale image. So in those
+        cases, the plan is made again after a Raft barrier.
         """
         with contextlib.suppress(PenstockError):
             planned = plan(self.view.image)
@@ -888,7 +888,7 @@ class Controller:
 
 
 def raise_refusal(outcome: AppliedMetadataCommand) -> None:
-    """Raise what callers get if `apply` has refused a command."""
+    """Raise the matching PenstockError if the metadata state machine has refused a command."""
     refusal = outcome.result.refusal
     if refusal != metadata.REFUSAL_UNSPECIFIED:
         raise PenstockError(_REASONS.get(refusal, Reason.INTERNAL), outcome.result.detail)

@@ -1,7 +1,8 @@
-"""Checks changes of topics and turns them into commands. Pure: topic ids and placement seeds are given.
+"""Validates requests to create, alter or delete topics, and turns them into the controller's metadata commands.
 
-Owns all error messages about invalid topic changes. A plan that passes here may still be refused by `apply` if another
-command came first. Then a new plan is made on the newer image.
+It does no IO, and gets topic ids and placement seeds from its caller. It owns all error messages about invalid topic
+changes. A plan that passes here may still be refused when it is applied, if another command came first. Then a new plan
+is made on the newer metadata image.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -142,7 +143,7 @@ def place_on(
 
 
 def _check_live(image: MetadataImage, min_insync_replicas: int) -> None:
-    """Refuse new partitions that would refuse every append. Replicas on nodes that are down follow later."""
+    """Refuse new partitions if too few machines are up to accept any append."""
     live, known = len(candidates(image)), len(image.nodes)
     machines = ClusterTopology.of(image.nodes.values()).machine_count(candidates(image))
     if machines < min_insync_replicas:
@@ -197,7 +198,7 @@ def _initial_config(asked: v1.TopicConfig, replication_factor: int) -> TopicConf
 
 
 def _storable(image: MetadataImage, config: TopicConfig) -> TopicConfig:
-    """Drop the list of explicit settings if the cluster's feature level lacks it: they are not worth raising it."""
+    """Drop the list of explicit settings if the feature level cannot store it. The list is not worth an upgrade."""
     return config if image.feature_level >= EXPLICIT_LEVEL else replace(config, explicit=frozenset())
 
 
@@ -366,7 +367,7 @@ INTERNAL_REPLICATION_FACTOR = 3
 """The replication factor of internal topics. It is lower if the cluster has fewer machines."""
 
 _OFFSETS = v1.TopicConfig(cleanup_policy=common.CLEANUP_POLICY_COMPACT, min_dirty_ratio=0.3)
-_OFFSETS.min_compaction_lag.FromSeconds(600)  # `group history` shows every commit of this time
+_OFFSETS.min_compaction_lag.FromSeconds(600)  # `group history` shows every commit of the last 10 minutes
 _TRANSACTIONS = v1.TopicConfig(cleanup_policy=common.CLEANUP_POLICY_COMPACT, min_dirty_ratio=0.3)
 _QUEUES = v1.TopicConfig(cleanup_policy=common.CLEANUP_POLICY_NONE)  # its coordinators trim it
 

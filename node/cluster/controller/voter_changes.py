@@ -1,6 +1,6 @@
-"""Decides the next step in a change of Raft's voters. Pure; `voter_reconciler` takes the steps.
+"""Decides the next step in a change of Raft's voters. It does no IO; `voter_reconciler` takes the steps.
 
-There are two causes: a voter came back with a new journal, or an operator adds or removes one.
+There are two causes: a voter came back with a new journal (its Raft log), or an operator adds or removes a voter.
 """
 
 from collections.abc import Collection, Mapping
@@ -44,7 +44,7 @@ class RecordVoterAdded:
     journal_id: bytes
 
     def command(self) -> pb.MetadataCommand:
-        """Return the command that records it. The change must be committed: the configuration may be ahead."""
+        """Return the command. Submit it only once the Raft configuration change is committed."""
         return _note(self.node_id, self.journal_id)
 
 
@@ -73,10 +73,10 @@ def _note(node_id: int, journal_id: bytes) -> pb.MetadataCommand:
     return pb.MetadataCommand(admit_voter=pb.AdmitVoter(node_id=node_id, voter=True, journal_id=journal_id))
 
 
-# ---- Carries out what operators want of voters: the next change of the Raft configuration, or its record.
+# ---- Carries out an operator's request to add or remove a voter: changes the Raft configuration, then the metadata.
 #
 # The requested change is part of the metadata, so it continues under the next controller. Each step is decided from the
-# configuration in force: a step that was taken by a former controller is not taken again. The metadata record a node
+# configuration in force: a step that was taken by a former controller is not taken again. The metadata records a node
 # as removed only after the configuration without it is committed, because from then on its disk may be wiped.
 
 
@@ -92,7 +92,7 @@ class RecordVoterRemoved:
     node_id: int
 
     def command(self) -> pb.MetadataCommand:
-        """Return the command that records it. The change must be committed: the configuration may be ahead."""
+        """Return the command. Submit it only once the Raft configuration change is committed."""
         return pb.MetadataCommand(admit_voter=pb.AdmitVoter(node_id=self.node_id, voter=False))
 
 

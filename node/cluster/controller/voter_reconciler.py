@@ -1,7 +1,7 @@
-"""Takes the steps that change the voters, one after the other. Loop thread only.
+"""The controller's task that changes Raft's voters, by the steps that `voter_changes` decides. Loop thread only.
 
-Each change of the Raft configuration is committed before the next step is decided. Consensus refuses a second change
-while one is in progress, a new voter that has not caught up, and the removal of the leader by itself.
+Each change of the Raft configuration is committed before the next step is decided. Raft refuses a second change while
+one is in progress, a new voter that has not caught up, and the removal of the leader by itself.
 """
 
 import logging
@@ -33,11 +33,11 @@ class RaftMembershipClient(Protocol):
 
     @property
     def voter_journals(self) -> Mapping[int, bytes]:
-        """The voters' journal ids from the Raft configuration; empty for a founding voter."""
+        """The id of each voter's Raft log, from the Raft configuration. It is empty for a founding voter."""
         ...
 
     async def barrier(self, timeout_s: float, term: int | None = None) -> int:
-        """Apply everything that is committed. `term`: only if this node leads in it."""
+        """Wait until everything that is committed is applied. With `term`, fail unless this node leads in it."""
         ...
 
     async def transfer_leadership(self, to: int | None = None) -> None:
@@ -56,7 +56,7 @@ class RaftMembershipClient(Protocol):
 
 
 class VoterReconciler:
-    """The shell that makes Raft's voters match the metadata. `submit` commits a command of the metadata."""
+    """The part of the controller that makes Raft's voters match the metadata. `submit` commits a metadata command."""
 
     def __init__(
         self,

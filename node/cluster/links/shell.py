@@ -1,10 +1,10 @@
-"""Probes the other nodes, and answers their probes. Loop thread only.
+"""Tests the network links to the other nodes by probing them, and answers their probes. Loop thread only.
 
-Each probe opens a new connection, because a follower's stream and a restarted node need new ones too. The nodes
-exchange their reports first in small messages, and then in large ones. So a link that passes only small packets still
-shows that both nodes run. If no new connection works, they use the Raft connection: that alone may be enough for a node
-to be the controller. Real calls may take longer than a probe, so one connection to each peer is kept open after its
-probe, to see whether it lasts.
+The results go into the LinkTable. Each probe opens a new connection, because a follower's stream and a restarted node
+need new ones too. The nodes exchange their reports of failing links first in small messages, and then in large ones.
+So a link that passes only small packets still shows that both nodes run. If no new connection works, they use the Raft
+connection: that alone may be enough for a node to be the controller. Real calls may take longer than a probe, so one
+connection to each peer is kept open after its probe, to see whether it lasts.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ ChannelTo = Callable[[int], grpc.aio.Channel | None]
 
 
 class LinkProber(services.LinkServiceServicer):
-    """The shell of the link table. The broker calls `tick`.
+    """The sender and receiver of probes, which feeds the link table. The broker calls `tick`.
 
     `dial` opens a dedicated channel to a node. `connected` returns the channel that Raft uses.
     """
@@ -86,12 +86,13 @@ class LinkProber(services.LinkServiceServicer):
                         if other != peer:
                             others_hurry.set()
                 if telling is not None:
-                    await asyncio.wait([telling])  # gRPC cancels it if consensus closes the channel
+                    await asyncio.wait([telling])  # gRPC cancels it if Raft closes the channel
             finally:
                 if telling is not None:
                     telling.cancel()
 
     async def _tell(self, peer: int) -> None:
+        """Exchange reports over the Raft connection, while new connections fail."""
         if (channel := self._connected(peer)) is not None:
             with contextlib.suppress(grpc.aio.AioRpcError):
                 await self._exchange(channel, peer, b"", monotonic_ms() + self.table.interval_ms)

@@ -1,4 +1,6 @@
-"""Tracks broken links between nodes and nodes that cannot work, and derives which should not lead (rule 69). Pure.
+"""Tracks broken network links between nodes, and derives the "suspects": nodes that should not lead (rule 69).
+
+A node is also a suspect if it is "unfit": it reports a slow disk or lagging metadata. `shell` sends the probes.
 
 Each probe and each answer carries its sender's report. So one working direction is enough to know what a peer has
 found, and a node that nobody can call learns that it is at fault. Where both directions are dead, a third node passes
@@ -25,7 +27,7 @@ BREAKS = 3
 
 
 class BrokenLink(NamedTuple):
-    """The caller cannot call the callee, though both run."""
+    """A link on which the caller cannot reach the callee, though both run."""
 
     caller: int
     callee: int
@@ -84,7 +86,7 @@ class LinkTable:
     # ---- events
 
     def tick(self, peers: Collection[int], unfit: str, now_ms: int) -> None:
-        """Time has passed. `peers`: the other nodes. `unfit`: why this node cannot do its work, if so."""
+        """Update the suspects. `peers` are the other nodes. `unfit` says why this node cannot work, or is empty."""
         if self._peers != peers:
             self._peers = frozenset(peers)
             self._failing = {node: span for node, span in self._failing.items() if node in peers}
@@ -99,7 +101,7 @@ class LinkTable:
         }
 
     def on_reports(self, reports: Iterable[pb.LinkReport], now_ms: int) -> None:
-        """A peer has probed this node, or has answered."""
+        """Store the reports from a peer's probe or answer."""
         for report in reports:
             node, made_ms = report.node_id, now_ms - report.age_ms
             if node in self._peers and (node not in self._reports or self._reports[node][0] <= made_ms):
@@ -108,8 +110,7 @@ class LinkTable:
     def on_held(self, peer: int, since_ms: int, now_ms: int, *, is_open: bool) -> bool:
         """Note whether the held connection is still open after a successful probe. Return whether to keep holding it.
 
-        A break counts only if both nodes have been running all the time. The probe has just brought the peer's report
-        on that.
+        A break counts only if both nodes have been running all the time, which the peer's latest report shows.
         """
         breaks = self._breaks.pop(peer, 0)
         lasting_ms = LASTING_TIMEOUTS * self.timeout_ms * (2 if breaks >= BREAKS else 1)
@@ -122,7 +123,7 @@ class LinkTable:
         return is_open
 
     def on_probed(self, peer: int, sent_ms: int, now_ms: int, failure: str) -> bool:
-        """A probe has ended, with a `failure` or without. Return whether that is news for the other nodes."""
+        """Record a probe's result. Return whether the link has just broken or recovered, which the peers must learn."""
         former = self._failing.pop(peer, None)
         if not failure and self._breaks.get(peer, 0) >= BREAKS:
             failure = "connections break within seconds"
@@ -131,7 +132,7 @@ class LinkTable:
         span = self._failing[peer] = _Span(former.first_ms if former else sent_ms, now_ms, failure[:WHY_CHARACTERS])
         return (former.last_ms - former.first_ms if former else 0) < self.timeout_ms <= now_ms - span.first_ms
 
-    # ---- questions
+    # ---- queries
 
     def reports_for(self, peer: int, now_ms: int) -> list[pb.LinkReport]:
         """Return what to tell a peer: this node's report, and those of the nodes that the peer cannot call."""
@@ -190,7 +191,7 @@ class LinkTable:
         """Return a metadata version that two other nodes have applied. One alone may be the broken one."""
         return [0, 0, *sorted(report.metadata_version for _, report in self._reports.values())][-2]
 
-    # ---- inside
+    # ---- internals
 
     def _own(self, now_ms: int) -> _Span:
         was_frozen = now_ms - self._running.last_ms > self.timeout_ms // 2
