@@ -1,6 +1,8 @@
-"""The logs of one node: batches, epochs, producers and timestamps of all its partitions.
+"""The storage engine. A node's store holds the logs of all its partitions: batches, epochs, producers and timestamps.
 
-`Store` opens it, `Log` reads one partition, and `Writer` commits writes in groups. See ARCHITECTURE.md.
+`Store` opens a store, `Log` reads one partition, and `Writer` commits writes in groups. Appends go to a write-ahead
+journal first, and checkpoints later move them to segment files. An LMDB database, the state store, has the index and
+all other state. See ARCHITECTURE.md and docs/glossary.md.
 """
 
 from penstock.storage.commit import Committer

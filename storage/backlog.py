@@ -1,4 +1,4 @@
-"""Writes that wait for the next commit, so that a log with much to write does not hold up the others. Pure.
+"""Chooses which waiting writes go into the next group commit, so that a busy log does not hold up the others. Pure.
 
 Invariant: the writes of a log leave in the order in which they came. Between logs there is no order.
 
@@ -24,7 +24,7 @@ from penstock.storage.writes import (
 COMMIT_BYTES = 1024 * 1024
 """The size limit of the batches in one commit. The last write may exceed it."""
 SHORT_BYTES = 256 * 1024
-"""A commit that has no more than this is short."""
+"""A commit that appends at most this many bytes counts as short."""
 SMALL_BYTES = 64 * 1024
 """A log that has no more than this to write does not wait for its turn."""
 
@@ -52,7 +52,7 @@ class WriteBacklog:
         return bool(self._lanes)
 
     def next_group(self, arrived: list[Write]) -> list[Write]:
-        """Return what to commit now, of what waits and of the writes that have just arrived."""
+        """Add the writes that have just arrived to the backlog, and return those to commit now."""
         if not self._lanes and appended_bytes(arrived) <= SHORT_BYTES:
             return arrived
         self._add(arrived)

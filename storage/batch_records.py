@@ -1,4 +1,4 @@
-"""Reads a batch's records for compaction, and builds new batches from them, in either batch format. Pure."""
+"""Reads a batch's records for compaction, and builds new batches from them, in Penstock's or Kafka's format. Pure."""
 
 from collections.abc import Iterable
 from operator import lt
@@ -46,7 +46,7 @@ class RetainedRecord(NamedTuple):
 
 
 class BatchRecords:
-    """The records of a batch: as columns if every offset has a record with a value, otherwise only one by one."""
+    """The records of a batch. If every offset has a record with a value, `keys` is known without decoding each one."""
 
     def __init__(self, batch: LogBatch, keys: list[bytes] | None, records: "bytes | KafkaRecords") -> None:
         """`keys` has all keys if each record has key and value. It is empty if none has a key, and None if unknown."""
@@ -136,7 +136,7 @@ def _is_dense(batch: LogBatch) -> bool:
 
 
 def sealed(batch: LogBatch, base: int, survivors: list[RetainedRecord], header: BatchHeader) -> LogBatch:
-    """Build a batch of these records, which are of one form, in place of `batch`. It begins at `base`.
+    """Build a batch of these records, which are all of one format, in place of `batch`. It begins at `base`.
 
     From now on their timestamps are in the records, whatever the timestamp type was.
     """

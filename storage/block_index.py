@@ -1,4 +1,8 @@
-"""The block index in the state store, the inline blocks (stored there, not in a segment), and each segment's usage.
+"""The index that says where each block (a run of consecutive batches of one log) is stored.
+
+The index is in the state store, the store's LMDB database. A block is in a segment file, in the state store itself
+(inline), or in the legacy file of an older format. `data` is the data id, which prefixes a log's keys (see `layout`). A
+block's weight is its size, and its heads are the metadata of its batches (see `blocks`).
 
 Invariants: the blocks of a log do not overlap, and cover its stored offsets from its first batch on. A segment has a
 row as long as a block is in it; the file may be removed when that row's deletion is committed. The inline blocks of a
@@ -47,13 +51,13 @@ SegmentKey = tuple[int, int]
 
 
 class SegmentRow(NamedTuple):
-    """A row of `segments`."""
+    """A row of the key space `segments`: how much of one segment is in use, and when it is to be rewritten."""
 
     file_bytes: int = 0  # the file's minimum length; for LEGACY, the size that the log had there
     written: int = 0  # weight of all blocks that were ever in it
     live: int = 0  # weight of those that are still in the index
     start: int = NEVER  # no live block begins before this offset
-    due_ms: int = NEVER  # wall time at which they are moved, so that the file can go
+    due_ms: int = NEVER  # wall time at which the live blocks are moved out, so that the file can be deleted
 
     @property
     def deleted(self) -> int:
@@ -156,7 +160,7 @@ class BlockIndexWriter:
         return self.changed.get((data, segment)) or self._segments.get((data, segment)) or SegmentRow()
 
     def insert(self, data: int, blocks: Iterable[EncodedBlock]) -> None:
-        """Add blocks, in order. Those that name a segment are in it already."""
+        """Add blocks to the index, in order. Inline blocks are stored too; the others are in their segment already."""
         end, so_far_ms = None, NO_MAXIMUM
         for block, heads, payloads in blocks:
             if block.base != end:
@@ -205,7 +209,7 @@ class BlockIndexWriter:
         self.changed[data, segment] = self.segment(data, segment)._replace(start=start)
 
     def drop_segment(self, data: int, segment: int) -> None:
-        """Give up a segment of a log that is deleted, whose blocks nothing reads or counts any more."""
+        """Mark a deleted log's segment as empty. Nothing reads or counts its blocks any more."""
         self.changed[data, segment] = self.segment(data, segment)._replace(live=0)
 
     def note_deleted(self, data: int, segment: int, now_ms: int, log_bytes: int | None) -> None:
@@ -266,7 +270,7 @@ class SegmentTable:
         """The segments whose files are to be removed. The data id is 0 if it is not known."""
 
     def update(self, changed: Mapping[SegmentKey, SegmentRow]) -> None:
-        """Take over rows. One without live blocks is gone."""
+        """Apply the rows that a commit has changed. A segment without live blocks is removed."""
         for key, row in changed.items():
             (data, segment), former = key, self.rows.pop(key, None)
             if row.live:

@@ -7,8 +7,8 @@ the payloads:
                head ends and where each payload ends (u32), and the heads with their undo data, as in `layout`
     payloads   one after the other
 
-Its row in the index (`BlockIndexEntry`) has the CRC of the first part, and each head that of its payload. So a block
-that is damaged, or another one in its place, is noticed. A block is never changed.
+A block's row in the index (`BlockIndexEntry`) has the CRC of the heads, and each head has the CRC of its payload. So a
+block that is damaged, or another one in its place, is noticed. A block is never changed.
 """
 
 import struct
@@ -32,9 +32,9 @@ BLOCK_BATCHES = 1024
 COMPRESSED_FROM = 4
 """Heads of at least this many batches are compressed. They shrink to a fifth."""
 INLINE = 0
-"""The pseudo segment id of blocks that are in the state store."""
+"""The pseudo segment id of blocks that are kept in the state store (the LMDB database), not in a segment file."""
 LEGACY = 1
-"""The pseudo segment id of batches in the file of format 3 to 5. Such a block has any size, and no totals."""
+"""The pseudo segment id of batches in the legacy file (formats 3 to 5). Such a block has any size, and no totals."""
 FIRST_SEGMENT = 2
 
 _PLAIN, _ZSTD = b"\0", b"\1"
@@ -56,7 +56,7 @@ class BlockIndexEntry(NamedTuple):
     record_count: int = 0
     max_time_ms: int = NO_MAXIMUM
     max_so_far_ms: int = NO_MAXIMUM  # no record of this block or of an earlier one is later
-    tombstones_since_ms: int = NO_TIME  # the earliest of its batches
+    tombstones_since_ms: int = NO_TIME  # the earliest such time among its batches (see BatchHead)
 
     @property
     def weight(self) -> int:

@@ -1,10 +1,13 @@
-"""How a write changes one log, within its group: appending, truncating, resetting, moving the start.
+"""How each kind of write changes one log during a group commit: append, truncate, reset, move the start, compact.
 
-Each function takes the log's row and returns the new one. Invariants: the batches cover [log start, log end) without
-gaps. Epochs never fall. The first offset is the base of a batch (or the log end), so that a replica that is filled from
-there can append what it gets; the log start lies in that batch. Sizes and record counts are exact. Below
-`rewritten_end` they are found by adding up blocks. Above it, where compaction has not rewritten anything, they are
-calculated from positions and offsets.
+Each function takes the log's row (`LogRow`, its stored state) and returns the new one. A batch's head is its metadata,
+and its undo data restores its producer's earlier state. A seed is a leader's epochs and producers at its log start,
+from which a replica starts anew.
+
+Invariants: the batches cover [log start, log end) without gaps. Epochs never fall. The first offset is the base of a
+batch (or the log end), so that a replica that is filled from there can append what it gets; the log start lies in that
+batch. Sizes and record counts are exact. Below `rewritten_end` they are found by adding up blocks. Above it, where
+compaction has not rewritten anything, they are calculated from positions and offsets.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -103,7 +106,7 @@ def _advance_transaction(
 
 
 def truncate(stored: StateStoreTransaction, producers: ProducerStateTable, row: LogRow, end: int) -> LogRow:
-    """Drop everything from `end` on, and undo its effects (rule 13). The log's memtable must be stored.
+    """Drop everything from `end` on, and undo its effects (rule 13). The log's memtable must be flushed first.
 
     If `end` lies in a batch that compaction has merged from several, the whole batch is dropped. The follower fetches
     what is missing again.
@@ -274,14 +277,15 @@ def perform_usual(row: LogRow, write: Append, producers: ProducerStateTable) -> 
 
 # ---- staged seeds
 #
-# Seeds whose producers arrive in portions. They wait beside their log until a reset takes them all at once (rule 14).
+# A large seed's producers arrive in portions. These are stored apart from the log until a reset adopts all (rule 14).
 #
-# Invariant: until then, their data id is garbage on disk, but not in memory. So no sweep touches them, nothing reads
-# them, and the next start deletes them. A reset takes them only if each portion of this very seed was stored.
+# Invariant: until then, their data id is marked as garbage on disk, but not in memory. So no sweep touches them,
+# nothing reads them, and the next start deletes them. A reset takes them only if each portion of this very seed was
+# stored.
 
 
 def check_staged(found: StagedReplicaSeed | None, write: StageSeed | ResetLog) -> None:
-    """Raise AppendFailedError unless exactly the portions are there that the write follows."""
+    """Raise AppendFailedError unless exactly the seed's earlier portions have been staged."""
     if write.portions and (found is None or (found.seed_id, found.portions) != (write.seed_id, write.portions)):
         raise AppendFailedError(f"partition {write.log.key}: an earlier portion of the seed is missing")
 
@@ -289,7 +293,7 @@ def check_staged(found: StagedReplicaSeed | None, write: StageSeed | ResetLog) -
 def stage_seed(
     state: StateStoreTransaction, staged: StagedSeeds, write: StageSeed, new_id: Callable[[], int]
 ) -> StagedSeeds:
-    """Store a portion."""
+    """Store one portion of a seed's producers. Return the updated staged seeds."""
     local = write.log.local
     check_staged(staged.get(local), write)
     if write.portions:
@@ -333,7 +337,7 @@ Heads = list[tuple[int, BatchHead]]
 
 
 def rewrite(stored: StateStoreTransaction, row: LogRow, write: Compact) -> LogRow:
-    """Perform the write on a log whose memtable is stored. Raises StaleCompactionError before anything is changed."""
+    """Apply a compaction to a log whose memtable is flushed. Raises StaleCompactionError before any change."""
     state, steps = row.state, write.steps
     check_order(write)
     found: Heads = []

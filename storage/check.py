@@ -1,4 +1,4 @@
-"""Reads the blocks of logs in small portions, to find damage early. The store may be written meanwhile."""
+"""Scrubbing: reads all stored batches in small portions, to find damage early. The store may be written meanwhile."""
 
 import time
 from collections.abc import Iterable, Iterator
@@ -15,11 +15,11 @@ BATCHES = 128
 HOT_S = 600
 """A leader's segment stays in the page cache if it was written within this time."""
 Portion = tuple[str, int, DamagedBlockError | None]
-"""The position after it (a log, an offset, and where the log's check ends), its size, and the damage that ends it."""
+"""One step of the check: the position to resume from ("LOG OFFSET END"), the bytes read, and any damage found."""
 
 
 def portions(store: Store, logs: Iterable[Log], position: str = "") -> Iterator[Portion]:
-    """Read from the disk, and report damage as every read does. Any thread may make a step. Raises StorageError."""
+    """Read the logs from `position` on, and report damage. Any thread may advance this. Raises StorageError."""
     first, *offsets = position.split(" ")
     for name, log in sorted({str(log.key): log for log in logs if str(log.key) >= first}.items()):
         with suppress(LogDroppedError):

@@ -1,4 +1,8 @@
-"""Checkpoints: they move batches to segments, from the journal and from the other temporary places listed below.
+"""Checkpoints move batches into segment files, from the write-ahead journal and the other places listed below.
+
+A memtable is the in-memory copy of a log's batches in the journal. A block is a run of consecutive batches. The state
+store is the LMDB database with the index of blocks; blocks that it holds itself are inline. A move is one log's part of
+a checkpoint, and its weight is its approximate cost in bytes.
 
 A checkpoint covers some of the logs. Other threads write their segments while commits go on. Then one commit of the
 state store names the new blocks, and only then are the journal's groups freed and files removed. That commit detects if
@@ -198,7 +202,7 @@ class LegacyMigrationScheduler:
         self._environment, self._table, self._room = environment, table, room
         self._releasing: Future[bool] | None = None
         self._changed: set[int] = set()
-        """Data ids that the last step was given."""
+        """The data ids that the last `_step` was given."""
         self._failed_ms: int | None = None
         self._began: tuple[int, int] | None = None
         """The start time of the portion in progress, and the journal's last group at that time."""
@@ -249,7 +253,7 @@ class LegacyMigrationScheduler:
     def wanted(self, group: int, *, is_paced: bool) -> Iterator[int]:
         """Yield the data ids of which a portion may be moved now. No checkpoint is under way.
 
-        `group`: the journal's last one.
+        `group` is the number of the journal's last group.
         """
         space, table = self._environment.legacy_space, self._table
         if space is None or not table.legacy or self.is_releasing:
@@ -270,7 +274,7 @@ class LegacyMigrationScheduler:
         yield from table.legacy
 
     def _fits(self, space: LegacySpaceReclaimer) -> bool:
-        """Return whether a move fits. It must not fill the store, even if a disk snapshot keeps the punched blocks."""
+        """Return whether a move fits. It must not fill the store, even if a disk snapshot keeps the freed space."""
         room = self._room
         room.update()
         rest, portions = self._table.legacy_bytes(), 2 * MOVE_BYTES
@@ -297,7 +301,7 @@ CHECKPOINT_LOGS = 128
 CHECKPOINT_BYTES = 8 * 1024 * 1024
 """The most that one checkpoint takes, so that its commit does not delay appends for long."""
 REMOVAL_SHARE = 32
-"""One job removes one in this many of the files that wait, so that rests never let them pile up."""
+"""One job removes 1/REMOVAL_SHARE of the waiting files, so that they do not pile up during pauses."""
 _MAX_MOVE_WEIGHT = MOVE_BYTES
 """The most that the stored blocks of one move count for in a checkpoint. It stays where tests make moves smaller."""
 _SEGMENT_WEIGHT = 256 * 1024  # the weight of a segment's syncs
@@ -347,7 +351,7 @@ class Checkpointer:
         self._executor, self._wake, self._removing = executor, wake, None
 
     def resume(self) -> None:
-        """Try segments again, and pass on why they were refused. Called about every second."""
+        """Allow segment writes again, and report why the last ones failed. Called about every second."""
         self._store.room.note_refusal(self._shortage)
         self.is_paused, self._shortage = False, ""
 
@@ -391,7 +395,7 @@ class Checkpointer:
         return any(each.move.local == local for each in self._running)
 
     def remove_files(self) -> None:
-        """Remove the files that the state store has stopped naming. In one job at a time, so that no move waits."""
+        """Remove files that the state store no longer refers to. One job runs at a time, so that no move waits."""
         table, environment = self._store.segments, self._store.environment
         if self._removing is not None and not self._removing.done():
             return
@@ -505,7 +509,7 @@ class Checkpointer:
             yield from ((data, LEGACY) for data in legacy)
 
     def _plan_releases(self) -> bool:
-        """Take up the trimmed logs when it is time. Return whether they must not wait for the pace any more."""
+        """Queue the trimmed logs for a checkpoint when that is due. Return whether they are too urgent to be paced."""
         store = self._store
         if not store.trimmed and not self._releasing:
             return False
@@ -660,7 +664,7 @@ class Checkpointer:
     def _tidy(
         self, running: list[_SegmentWriteInFlight], committed: list[tuple[SegmentWrite, SegmentWriteResult]]
     ) -> None:
-        """Give the open segments back, and discard the files that were created but not used."""
+        """Make the open segments available to later moves, and discard the files that were created but not used."""
         store = self._store
         for move, moved in committed:
             target = moved.target or move.target

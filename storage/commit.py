@@ -1,8 +1,8 @@
-"""Group commit: many writes with one sync. Has no thread; the writer or a simulator calls it.
+"""Group commit: makes many writes durable with one sync. It has no thread; the writer or a simulator calls it.
 
-Invariants: all that a group does to one log is durable at once: in one group of the journal, or in one commit of the
-state store (`write_group`). A write that fails changes nothing. Memory is updated only with what is durable. After a
-disk failure, nothing is tried again: CommitFailedError ends the process.
+Invariants: all that a group does to one log is durable at once: in one group of the write-ahead journal, or in one
+commit of the state store, which is an LMDB database (`write_group`). A write that fails changes nothing. Memory is
+updated only with what is durable. After a disk failure, nothing is tried again: CommitFailedError ends the process.
 
     a group fails because of    then
     a full journal              it waits for checkpoints. If it does not fit even so, it goes to the state store
@@ -41,7 +41,7 @@ _log = logging.getLogger("penstock.storage.commit")
 SWEEP_ROWS = 256
 """The maximum number of rows that one sweep deletes, so that it never delays appends for long."""
 RELEASE_MS = 10_000
-"""In a running node: how often logs whose start has moved get a checkpoint, so that their files can go."""
+"""In a running node: how often logs whose start has moved get a checkpoint, so that their old files can be deleted."""
 
 
 class _JournalFullError(Exception):
@@ -79,7 +79,7 @@ class Committer:
         self._failed = frozenset()
         checkpoints = self._store.checkpoints
         for write in writes:
-            # It would void the checkpoint, again and again, and all that it writes would stay inline.
+            # Such a write would invalidate each running checkpoint, so its batches would never reach a segment.
             if (type(write) is Compact or type(write) is Repair) and checkpoints.is_moving(write.log.local):
                 self._unless_full(checkpoints.finish)
         return self._commit(writes)

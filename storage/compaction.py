@@ -157,7 +157,7 @@ class StoredBatchRow(NamedTuple):
     position: int
     tombstones_since_ms: int
     pinned: bool
-    """Whether the log remembers the batch for its producer."""
+    """Whether the batch is among its producer's latest, which the log remembers to detect duplicates."""
     aborted: bool = False
     """Whether the batch is part of an aborted transaction."""
     undo: bytes = b""
@@ -292,7 +292,7 @@ class BatchRewriter:
     def _take_marker(self, row: StoredBatchRow) -> Iterator[CompactionStep]:
         """Remove a marker when its time has come. It is never merged with others before.
 
-        Steps may get lost, so batches that this pass rewrites still keep the marker.
+        A step may fail to be written. So the marker stays even if this pass rewrites its transaction's batches.
         """
         producer_id, end = row.batch.header.producer_id, row.batch.last_offset + 1
         stays = self._transactional.get(producer_id)
@@ -467,7 +467,7 @@ def _merged(rows: list[StoredBatchRow], survivors: list[RetainedRecord]) -> LogB
 
 
 def _are_alike(some: list[RetainedRecord], others: list[RetainedRecord]) -> bool:
-    """Whether the records are of one form, as those of a batch must be."""
+    """Whether the records are all in Kafka's format or all in Penstock's, as those of one batch must be."""
     return (
         not some
         or not others
@@ -500,7 +500,7 @@ READ_BYTES = 4 * 1024 * 1024
 
 
 class LogChunk(NamedTuple):
-    """A portion of a log: its content (data id and cuts) and state when it was read, and batches."""
+    """Some batches of a log, and its state. `content` (data id, cuts) changes if the log is reset or truncated."""
 
     content: tuple[int, int]
     state: LogState

@@ -1,8 +1,9 @@
 """The process that plans compactions, one after the other: `python -m penstock.storage.compactor`, requests on stdin.
 
 It is a process and not a thread, because it parses every record and would block the node meanwhile. It reads the node's
-state store, in short transactions, and its segments, and returns finished rows on stdout. The node writes them. The
-process has a low priority, and ends with the node that started it, whose pid is its argument.
+state store (an LMDB database) in short transactions, and its segment files. It returns the compacted batches on stdout,
+and the node writes them. The process has a low priority, and ends with the node that started it, whose pid is its
+argument.
 """
 
 import contextlib
@@ -47,7 +48,7 @@ NICENESS = 10
 
 
 class ReadOnlyEnvironment:
-    """The store of a running node, opened for its logs to read. They lack what is in the journal alone."""
+    """A running node's store, opened read-only. Its logs lack the batches that are only in the write-ahead journal."""
 
     is_open = True
 
@@ -55,7 +56,7 @@ class ReadOnlyEnvironment:
         self.segments = SegmentFiles(path / SEGMENTS)
         self._path = path
         self._legacy: LegacyStoreFile | None = None
-        # The node goes on writing.
+        # The map leaves room for growth, because the node goes on writing.
         map_bytes = 2 * (path / DATA_FILE).stat().st_size + _system.address_space_share(MAP_BYTES)
         self._lmdb = lmdb.open(
             str(path), map_size=map_bytes, max_dbs=len(layout.DATABASES), readonly=True, create=False, readahead=False
@@ -72,7 +73,7 @@ class ReadOnlyEnvironment:
         return self._lmdb.begin(buffers=True)
 
     def reading(self) -> contextlib.AbstractContextManager[None]:
-        """Nothing to do: the map stays."""
+        """Return a context that does nothing: this process never resizes LMDB's map, so readers need no lock."""
         return contextlib.nullcontext()
 
     def legacy(self) -> LegacyStoreFile:
@@ -96,7 +97,7 @@ class ReadOnlyEnvironment:
 
 
 def frames(request: pb.CompactionRequest) -> Iterator[pb.CompactionFrame]:
-    """Yield the answer to a request."""
+    """Run one compaction, and yield the messages for the node: the steps, and then the summary or a failure."""
     try:
         with contextlib.closing(ReadOnlyEnvironment(Path(request.store_path))) as environment:
             run = CompactionRun(environment.log(request.local_id), task_of(request))

@@ -1,4 +1,4 @@
-"""Returns unused space to the file system: what is deleted in segments, and the state store's free pages.
+"""Shrinks a stopped node's store: frees deleted records in segments, and free pages of the state store (LMDB).
 
 The store is offline and locked meanwhile. Segments are rewritten by checkpoints, as in a running node. The state store
 is replaced with a compact copy. The copy is opened and read completely before it replaces the state store, in one
@@ -39,7 +39,7 @@ class Figures(NamedTuple):
     """The disk space that a store uses, in bytes."""
 
     used_bytes: int
-    """The approximate size of the store's files after `compact`, without the ballast."""
+    """The approximate size of the store's files after `compact`, without the preallocated space (ballast)."""
     disk_bytes: int
     """The size of the store's files now."""
     free_bytes: int
@@ -73,7 +73,7 @@ def check_room(found: Figures, path: Path) -> None:
 
 
 def compact(path: Path, options: StoreOptions, *, node_id: int | None = None) -> tuple[Figures, Figures]:
-    """Let a closed store return all that it can. Return the figures before and after.
+    """Shrink a closed store as far as possible. Return the figures before and after.
 
     Raises the errors of `Store.open`, StoreFullError if there is no space, DamagedStoreError, CommitFailedError, and
     StorageError if the disk failed the copy. The store then has the same content as before.
@@ -110,7 +110,7 @@ def _tidy(store: Store) -> None:
     store.checkpoints.rewrites_all = True
     _sweep(store, committer)
     found = figures(store.environment, store.segments)
-    if found.free_bytes < found.needed_bytes + 2 * store.pending_bytes:  # for them, and perhaps for their copy
+    if found.free_bytes < found.needed_bytes + 2 * store.pending_bytes:  # for the journal's batches, twice
         _log.warning("there is no room to empty the journal, so it may still have deleted records")
         return
     store.checkpoints.empty_journal()

@@ -1,12 +1,12 @@
-"""The store's directory: its files, its lock, and how a new store or a migrated one comes into being.
+"""The store's directory: its files, its lock, and how a store is created or migrated from an older format.
 
-    data.mdb, lock.mdb   the state store, and LMDB's table of its readers
+    data.mdb, lock.mdb   the state store (an LMDB database with the index and all state), and LMDB's table of readers
     journal              see `journal`
     segments/            see `segment_files`
     legacy.mdb           after a migration, the former data.mdb (`legacy`)
     penstock.lock        held by the process that uses the store. Notes the last commits (`meta_pages`)
 
-The state store gets its name last. So a crash leaves a complete store, or what was there before.
+The state store is renamed to data.mdb last. So a crash leaves a complete store, or what was there before.
 """
 
 import contextlib
@@ -45,7 +45,7 @@ UNFINISHED = "format.tmp"
 COPY = "copy.tmp"
 """Directory of a copy that will replace the state store (`copying`). If a crash leaves it behind, it can be deleted."""
 _NOT_OURS = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL, errno.ENOTSUP)
-"""Errors of a folder that is unreadable, or whose file system has no sync. A format did not make such a folder."""
+"""Errors from syncing a parent folder that is unreadable or cannot be synced. Formatting did not create that one."""
 _FIRST_MAP_BYTES = 64 * 1024 * 1024
 _STATE_GROWTH = 3
 """A migrated state store is at most about this many times as large as the same rows were in the old store."""
@@ -156,7 +156,7 @@ def migrate(path: Path, old: OldFormatStore, commit: int) -> None:
 
 
 def _prepare_migration(path: Path, old: OldFormatStore) -> None:
-    """If the disk has no room for the state store, the old store gives up its ballast and its free pages."""
+    """If the disk has no room for the state store, release the old store's reserved space and free pages."""
     try:
         _copy_state(path, old)
     except DamagedStoreError:
@@ -172,7 +172,7 @@ def _prepare_migration(path: Path, old: OldFormatStore) -> None:
 
 
 def _finish_writing(old: OldFormatStore) -> None:
-    """Cut the old store's ballast off, and sync it: below durability `commit`, it may not be on the disk yet."""
+    """Cut the reserved space off the old store's file, and sync it: at a weak durability level it may be unsynced."""
     with old.pages.open_for_writing() as file:
         file.truncate(old.pages.length)
         _system.sync_file(file.fileno())
@@ -195,7 +195,7 @@ def _undo_migration(path: Path) -> None:
 
 
 def _prepare(path: Path, fill: Callable[[ChecksummedRows], None], map_bytes: int = _FIRST_MAP_BYTES) -> None:
-    """Make all files of a store, durably. The state store is UNFINISHED."""
+    """Create all files of a store, durably. The state store still has the temporary name UNFINISHED."""
     try:
         (path / f"{UNFINISHED}-lock").unlink(missing_ok=True)
         while not _write_state(path / UNFINISHED, fill, map_bytes):
@@ -210,7 +210,7 @@ def _prepare(path: Path, fill: Callable[[ChecksummedRows], None], map_bytes: int
 
 
 def _write_state(file: Path, fill: Callable[[ChecksummedRows], None], map_bytes: int) -> bool:
-    """Return False if the map is too small."""
+    """Create the state store's file, and let `fill` add rows. Return False if LMDB's map is too small."""
     file.unlink(missing_ok=True)
     options: dict[str, Any] = {"max_dbs": len(DATABASES), "subdir": False, "lock": False, "mode": 0o600}
     try:

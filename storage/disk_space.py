@@ -1,11 +1,13 @@
 """How full the store is. Appends are refused before the file system is full.
 
-The capacity is the size of the store's files plus the free space on the file system, less reserve and ballast
-(`env`). If the operator set a lower limit, that is the capacity. So the capacity falls when others fill the disk.
-The journal counts on neither side, but the batches in it do. What it may still grow by is not free.
+The capacity is the size of the store's files plus the free space on the file system, less the reserve (space that is
+left free) and the ballast (space that is preallocated so that deleting works on a full disk; see `env`). If the
+operator set a lower limit, that is the capacity. So the capacity falls when others fill the disk. The write-ahead
+journal's file counts neither as capacity nor as used, but its batches count as used. The space that the journal may
+still grow into does not count as free.
 
-Free pages of the state store are part of the capacity, but only the state store can use them. So when the files may not
-grow any more, batches stay inline.
+Free pages of the state store (an LMDB database) are part of the capacity, but only the state store can use them. So
+when the files may not grow any more, batches are kept in the state store instead of in segment files.
 
     state         begins when                                        ends when
     OK            usage is a tenth below the watermark
@@ -38,7 +40,7 @@ RESUME_SHARE = 0.95
 """FULL ends when the share in use is below this."""
 EXHAUSTED_BYTES = 1024 * 1024
 REFUSED_SECONDS = (3, 8)
-"""Refused segments are reported if that has happened in 3 of the last 8 seconds."""
+"""Failed segment writes are reported if they have happened in 3 of the last 8 seconds."""
 
 
 class DiskSpaceState(IntEnum):
@@ -192,7 +194,7 @@ class DiskSpaceGuard:
         self.segment_refusal = causes[-1] if len(causes) >= REFUSED_SECONDS[0] else ""
 
     def on_exhausted(self) -> None:
-        """A commit failed for lack of space."""
+        """Note that a commit has failed for lack of space. The state becomes FULL."""
         self._ran_out = True
         self._capacity = self._measure()
         self._become(DiskSpaceState.FULL)

@@ -17,7 +17,7 @@ class DurationHistogram:
 
     def __init__(self) -> None:
         self.counts = [0] * (len(BOUNDS_S) + 1)
-        """For each bucket, how many durations are in it alone."""
+        """The number of durations in each bucket. The counts are not cumulative."""
         self.total_s = 0.0
 
     def add(self, duration_s: float) -> None:
@@ -32,4 +32,4 @@ class SlowCommitStats(NamedTuple):
     commits: int = 0
     total_s: float = 0.0
     waiting_s: float = 0.0
-    """For how long the present commit has lasted, if it is slow already. It is not among the others yet."""
+    """For how long the present commit has lasted, if it is slow already. The fields above do not count it yet."""

@@ -1,6 +1,7 @@
 """The open files of a store: the LMDB environment of the state store, the journal, the segments and the legacy file.
 
-All disk access of the store goes through a `StoreEnvironment`.
+The state store has the index and all state, the write-ahead journal the latest appends, the segments the older batches,
+and the legacy file those from before a migration. All disk access goes through a `StoreEnvironment`.
 
 Invariants: only one process uses the store at a time. Commits of the state store are synchronous at every durability
 level. Its map is never writable, because a full disk would then cause a SIGBUS. A file that is unformatted, foreign,
@@ -73,14 +74,14 @@ AHEAD_BYTES = 64 * 1024 * 1024
 SMALL_SHARE = 8
 """The ballast for deleting and the reserve each take at most one part in this many of the file system."""
 JOURNAL_SHARE = 1.25
-"""What the batches of the journal take in the state store, relative to the journal."""
+"""The space that the journal's batches need in the state store, relative to the journal's size."""
 
 
 class DiskBallast:
     """Disk space that is reserved at the end of one data file. Only the thread that commits may call `maintain`."""
 
     def __init__(self, file: Path, deleting_bytes: int, journal_bytes: int) -> None:
-        """The ballast covers a full journal, whose batches go inline on a full disk. `deleting_bytes` 0 disables it."""
+        """The ballast lets the state store take a full journal's batches. `deleting_bytes` 0 disables the ballast."""
         self.file = file
         self.size_bytes = deleting_bytes and deleting_bytes + int(journal_bytes * JOURNAL_SHARE)
         self.kept_bytes = deleting_bytes // 4
@@ -264,7 +265,7 @@ class StoreEnvironment:
         self._allocate_readers(readers)
 
     def _open_legacy(self) -> None:
-        """Open the legacy file if the state store has named it. Whether a log still needs it, the store finds out."""
+        """Open the legacy file if the state store refers to it. The store finds out later whether a log needs it."""
         file = self.path / LEGACY_FILE
         if not file.exists():
             return
@@ -399,12 +400,12 @@ class StoreEnvironment:
 
     @property
     def legacy_spare_bytes(self) -> int:
-        """What the legacy file takes on the disk beyond that, and is about to give back."""
+        """The disk space that the legacy file takes beyond `legacy_bytes`, and is about to give back."""
         space = self.legacy_space
         return 0 if space is None else space.sizes[1]
 
     def drop_legacy(self) -> Callable[[], None]:
-        """Give up the legacy file. Return what removes it, which takes long. Readers that have it finish."""
+        """Stop using the legacy file. Return a slow function that deletes it. Reads in progress can still finish."""
         held = [self._legacy]
         self._legacy, self.legacy_space, self._unneeded_bytes = None, None, 0
 

@@ -1,4 +1,4 @@
-"""The errors of the store. The messages of those that prevent a start say what to do."""
+"""The exceptions of the store, which holds a node's partition logs. Those that prevent a start say what to do."""
 
 from typing import TYPE_CHECKING
 
@@ -27,7 +27,7 @@ class OlderFormatError(StorageError):
 
 
 class SegmentGoneError(StorageError):
-    """A segment is not there, or another process holds it. That is damage only if the state store still names it."""
+    """A segment file is missing, or another process has locked it. That is damage only if the index still lists it."""
 
     def __init__(self, segment: int) -> None:
         super().__init__(f"segment {segment} is gone")
@@ -37,7 +37,7 @@ class SegmentGoneError(StorageError):
 
 
 class UnreadableBatchError(SegmentGoneError):
-    """A batch of the legacy file is not there. That is damage only if the state store still names it."""
+    """A batch is missing in the file of an older store format. That is damage only if the index still lists it."""
 
     def __init__(self, segment: int, offset: int, damage: "DamagedStoreError") -> None:
         super().__init__(segment)

@@ -1,7 +1,7 @@
-"""Deletes what was dropped, reset or trimmed from the state store, in chunks between other commits.
+"""Garbage collection: deletes the rows that remain after a log was dropped or reset, or its start was moved.
 
-No reader uses these rows any more. No segment is read for this: a file is removed when its last block has left the
-index.
+The rows are in the state store (an LMDB database), and no reader uses them any more. They are deleted in chunks between
+other commits. No segment is read for this: a segment file is removed when its last block of batches has left the index.
 """
 
 from itertools import chain, filterfalse, islice, takewhile
@@ -27,7 +27,7 @@ class GarbageSweep:
         self._left = max_rows
 
     def run(self, store: InMemoryStoreState) -> None:
-        """Delete part of `store.garbage`. Logs that still hold space come first: a dropped log's index is only rows."""
+        """Delete part of `store.garbage`. Logs that still have segments come first, as that frees the most space."""
         garbage, holding = store.garbage, store.segments.counts
         for data in chain(filter(holding.__contains__, garbage), filterfalse(holding.__contains__, garbage)):
             if garbage[data] != GARBAGE_ALL:
@@ -49,7 +49,7 @@ class GarbageSweep:
             self._left -= 1
 
     def _delete_rows(self, data: int) -> bool:
-        """Delete the rows of a data id. Return whether none is left."""
+        """Delete the rows of a data id (a log's key prefix). Return whether none is left."""
         first, beyond, rows = layout.LOCAL.pack(data), layout.LOCAL.pack(data + 1), self._state.rows
         for space in layout.LOG_DATABASES:
             for _ in rows.pop(space, first, beyond):
@@ -59,7 +59,7 @@ class GarbageSweep:
         return self._left > 0
 
     def _delete_below(self, row: LogRow, below: int) -> bool:
-        """Delete the blocks and aborts below the first batch. Return whether nothing is left."""
+        """Delete the blocks and aborted transactions below the first batch. Return whether nothing is left."""
         rows, data = self._state.rows, row.data
         blocks = takewhile(lambda block: block.base < below, scan_blocks(rows, data, 0))
         for block in list(islice(blocks, self._left)):

@@ -1,4 +1,7 @@
-"""Checks every row of the state store, and that none is missing. It does not read the batches."""
+"""Checks the state store, the LMDB database with the index and state of a node's logs, for damaged or missing rows.
+
+It does not read the batches in segment files; `check` does that.
+"""
 
 from collections import Counter
 from typing import TYPE_CHECKING
@@ -32,7 +35,7 @@ def check_state(store: "Store") -> None:
 
 
 def _check_segments(rows: ChecksummedRows, dropped: set[int]) -> None:
-    """Check that the row of each segment counts the blocks that are in it. Else its file could go too early."""
+    """Check that each segment's row counts exactly its indexed blocks. Else its file could be deleted too early."""
     weights: Counter[tuple[int, int]] = Counter()
     for key, body in rows.all("blocks"):
         block = unpack_block(key, body)

@@ -1,4 +1,4 @@
-"""The journal: a ring buffer of write groups in one file. One write and one sync make a group durable.
+"""The store's write-ahead log: a ring buffer of write groups in one file. One write and one sync make a group durable.
 
 A group begins at a multiple of ALIGN, so that a torn write touches no other. It follows the one before it, or begins at
 position 0. The file grows until it has its capacity. A group is:
@@ -7,8 +7,8 @@ position 0. The file grows until it has its capacity. A group is:
     last group that was synced when this one was written (u64 each), length of the body (u32), body
 
 The salt is the store's secret, so that neither another store's group nor bytes of a record can be mistaken for a group.
-The state store says where the groups begin that are still needed (`JournalCursor`). Recovery follows the chain from
-there. Apart from its file, this module does no IO.
+The state store (LMDB) says where the groups begin that are still needed (`JournalCursor`). Recovery follows the chain
+from there. Apart from its file, this module does no IO.
 
 Where the chain ends, a group is torn or was never written. That is damage if anything says that it had been synced: a
 later group, the state store, or the note in the lock file. Otherwise it was never acknowledged as durable.
@@ -26,7 +26,7 @@ from penstock.storage.layout import damaged
 ALIGN = 4096
 SALT_BYTES = 16
 GROWTH_BYTES = (64 * 1024, 1024 * 1024)
-"""The file is written in advance by its own length, within these bounds. A sync of written blocks is faster."""
+"""The file grows by its own length, within these bounds. It is prefilled, as overwritten blocks sync faster."""
 
 _CRC = struct.Struct(">I")
 _NUMBERS = struct.Struct(">QQQI")
@@ -114,7 +114,7 @@ class WriteAheadJournal:
         witnesses = [found[2] for position in strays if (found := self._read(content, position)) is not None]
         if max(noted, cursor.synced, *witnesses) > self._previous:
             raise damaged(f"the group after number {self._previous} is missing in the journal")
-        for position in strays:  # so that none is taken for the group that gets its number next
+        for position in strays:  # erased, so that none is mistaken for a later group with the same number
             self._file.write(position, bytes(ALIGN))
         self.last = max(self._previous, cursor.last)
         self.sync()  # the process that wrote them may have ended before its sync
@@ -216,7 +216,7 @@ class WriteAheadJournal:
         return self._groups[0].number if self._groups else self.last + 1
 
     def cursor(self, needed: int) -> JournalCursor:
-        """Return what the state store must know if no group below the number `needed` is needed any more."""
+        """Return the cursor to store if no group below the number `needed` is needed any more."""
         first = next((group for group in self._groups if group.number >= needed), None)
         if first is None:
             return JournalCursor(self._end, self._previous, self.last, self.synced)

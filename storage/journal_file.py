@@ -1,7 +1,8 @@
-"""The file of the store's journal (`journal`).
+"""The file IO of the store's write-ahead log. `journal` defines the content, and the interface `JournalDevice`.
 
-Where every group is synced, writes bypass the page cache if the file system allows it: nothing reads them again, and
-the kernel would write back whole folios for a page. Otherwise they go to the cache, so that a commit waits for no disk.
+If every group commit is synced, writes bypass the page cache if the file system allows it: nothing reads them again,
+and the kernel would write back a whole folio (several pages) for one changed page. Otherwise they go to the cache, so
+that a commit waits for no disk.
 """
 
 import errno
@@ -60,7 +61,7 @@ class StoreJournalFile:
         """See JournalDevice."""
         try:
             begin = min(os.fstat(self._descriptor).st_size, zeros_from)
-            # Not direct: where the file system cannot allocate, small pieces are written.
+            # Without O_DIRECT, because `allocate` writes small pieces where the file system cannot preallocate.
             _system.allocate(self._plain, begin, length - begin)
             if self._is_direct:
                 self._write(zeros_from, bytes(length - zeros_from))

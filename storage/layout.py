@@ -1,8 +1,8 @@
 """The format of keys and rows on disk. Pure. Keys are big-endian, so that LMDB's byte order is numeric order.
 
-Key spaces (named databases) of the state store are below. A log's row has a stable local id as its key. The keys of the
-log's data begin with `p`, the data id. Both ids are u32 from one counter. A reset gives the log a new data id. So it is
-fast, and the old data is deleted in the background.
+The state store is an LMDB database; its key spaces (named databases) are below. A log's row has a stable local id as
+its key. The keys of the log's data begin with `p`, the data id. Both ids are u32 from one counter. A reset gives the
+log a new data id. So it is fast, and the old data is deleted in the background.
     store          name -> value       identity, format version, start ids, next local id, the journal's salt and cursor
     partitions     local id -> LogRow, and the last group of the journal that it includes
     blocks         p, base_offset -> BlockIndexEntry (`blocks`)
@@ -17,14 +17,14 @@ fast, and the old data is deleted in the background.
     aborts         p, offset of the marker, producer_id -> nothing       and again, in the order of trimming
     garbage        p -> offset       what p has below it is to be deleted; GARBAGE_ALL: all of p
 A batch is a row too, in the journal and in memory: p, base_offset -> BatchHead + undo data + payload. Blocks are made
-of such rows.
+of such rows. The head is the batch's metadata. The undo data restores the producer's earlier state after a truncation.
 
 LMDB has no page checksums, so every row begins with a CRC-32C over its key and content (`seal`). In a batch it covers
 the head and the undo data. The head contains a separate CRC of the payload, because many lookups need only the head.
 
 A damaged page can also hide rows. Missing blocks show as gaps in the log, missing epochs as gaps in a chain, and
-missing partitions and segments by their number. Missing producers show by `known`, which is in other pages, and missing
-aborted transactions by `aborted_known`. A missing row of `expiry` or `aborts` only leaves garbage.
+missing partitions and segments by their number. `known`, which is in other pages, reveals missing producers, and
+`aborted_known` missing aborted transactions. A missing row of `expiry` or `aborts` only leaves garbage.
 """
 
 import struct
@@ -42,7 +42,7 @@ from penstock.storage.types import APPEND_TIME, LogBatch, LogState, OpenTransact
 
 START_ID_BYTES = 16
 FORMAT_VERSION = 6
-"""Journal, segments and state store. Formats 3 to 5 are one file with all batches (`legacy`)."""
+"""The current format: journal, segments and state store. Formats 3 to 5 are one file with all batches (`legacy`)."""
 FIRST_FORMAT = 3
 """The oldest format that can be read."""
 TRANSACTION_DATABASES = ("aborted", "aborted_known")
@@ -97,7 +97,7 @@ _NONE_OPEN: Mapping[int, OpenTransaction] = MappingProxyType({})
 
 
 class LogRow(NamedTuple):
-    """A row of `partitions`."""
+    """A row of `partitions`: the stored state of one log."""
 
     key: PartitionKey
     data: int  # data id

@@ -1,6 +1,6 @@
-"""The file of a store of format 3 to 5, which had all batches of all logs. It is read until none of them is needed.
+"""Migrates stores of the old formats 3 to 5, which kept all batches of all logs in one LMDB file.
 
-Of its key spaces, these are still used:
+That legacy file stays until none of its batches is needed. These key spaces are still read (p is a log's data id):
     batches   p, base_offset -> the batch's row, as in `layout`
     times     p, running maximum timestamp, base_offset -> nothing    sparse: one in 64 KiB
 
@@ -322,11 +322,11 @@ _ALL = (b"", b"\xff" * 512)
 Keys = tuple[bytes, bytes]
 """A range of keys, from the first up to but excluding the second."""
 UnusedPages = tuple[int, PageRange]
-"""Pages that can go, perhaps none, and their height in their tree. Overflow pages and free ones have 0."""
+"""A run of unused pages, which may be empty, and their height in their tree. Overflow pages and free ones have 0."""
 
 
 class LegacySpaceReclaimer:
-    """The puncher of the legacy file's holes, for one thread at a time. Any thread may read `can_punch` and `sizes`."""
+    """Punches holes in the legacy file. One thread at a time may use it; any may read `can_punch` and `sizes`."""
 
     def __init__(self, pages: LmdbPageReader) -> None:
         self._pages = pages
@@ -414,7 +414,7 @@ class LegacySpaceReclaimer:
 
 
 class _UnusedPageFinder:
-    """A search for the pages of a tree that can go, as far as they concern `wanted`. `named` may shrink meanwhile."""
+    """A search for a tree's unused pages in the key range `wanted`. `named` has the keys in use, and may shrink."""
 
     def __init__(
         self,

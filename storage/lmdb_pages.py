@@ -1,8 +1,9 @@
-"""Reads an LMDB file that no longer changes, page by page and without a map. Any thread may use it.
+"""Reads an LMDB file that no longer changes, page by page and without mmap. Any thread may use it.
 
-Unlike LMDB, it needs no address space, says where pages and values are, and survives any content: what does not fit
-LMDB 0.9's format for 64 bits (mdb.c: MDB_meta, MDB_db, MDB_page, MDB_node) is a DamagedStoreError. It reads only key
-spaces without duplicates and with keys in byte order. The caller must check each row's CRC.
+The store reads its segments and its legacy file this way. Unlike LMDB, this reader needs no address space, says where
+pages and values are, and survives any content: what does not fit LMDB 0.9's format for 64 bits (mdb.c: MDB_meta,
+MDB_db, MDB_page, MDB_node) is a DamagedStoreError. It reads only key spaces without duplicates and with keys in byte
+order. The caller must check each row's CRC.
 """
 
 import errno
@@ -35,7 +36,7 @@ _MAX_DEPTH = 32
 CACHED_BRANCHES = 256
 
 PageRange = tuple[int, int]
-"""The first of some adjacent pages, and their number."""
+"""A run of adjacent pages: the number of the first page, and the count."""
 
 
 class ZeroedPageError(DamagedStoreError):
@@ -178,7 +179,7 @@ class LmdbPageReader:
         return run
 
     def is_hole(self, number: int) -> bool:
-        """Whether a page that had a header has none any more."""
+        """Whether a page's header reads as zeros, because a hole was punched there."""
         self._check_run(number, 1)
         return not any(self._read(number * self.page_bytes, _PAGE.size))
 

@@ -1,4 +1,6 @@
-"""Reading one log. Any thread may do it. Each call, or step of a search, is one short read transaction.
+"""Reads one partition's log, from any thread. Each call, or step of a search, is one short LMDB read transaction.
+
+A batch's head is its metadata, a block is a run of batches that are stored together, and a cut is a truncation.
 
 Everything that is read is checked: row checksums, and that each batch begins where the one before ended. If something
 is wrong, the caller gets a DamagedStoreError, never wrong data. If it is only a batch or a block, that is a
@@ -70,7 +72,7 @@ class Log:
         self.local = local
         self.state = state
         self.is_cached = True
-        """Whether new blocks stay in the page cache. Any thread may set it. Nobody reads a follower's log."""
+        """Whether new blocks stay in the page cache. Any thread may set it. A follower without readers clears it."""
 
     @_repeated
     def read(self, start: int, end: int, max_bytes: int) -> list[LogBatch]:
@@ -111,7 +113,7 @@ class Log:
 
     @_repeated
     def look(self, read: Callable[[LogSnapshot], T]) -> T:
-        """Return what `read` makes of one snapshot. It may be called more than once. Raises DamagedStoreError."""
+        """Call `read` with a snapshot, perhaps more than once, and return its result. Raises DamagedStoreError."""
         with self._snapshot() as snapshot:
             return read(snapshot)
 
@@ -126,7 +128,7 @@ class Log:
 
     @_repeated
     def look_at_oldest(self, end: int, look: Callable[[int, Iterator[BatchSummary]], T], *, merged: bool = False) -> T:
-        """Return what `look` makes of the batches below `end`: of their size, and of each, from the first one on.
+        """Call `look` with the total size of the batches below `end` and their summaries, oldest first, for retention.
 
         Both come from one snapshot: retention must not count as left what a trim or a compaction has just removed.
         A batch that ends above `end` is among them, but not in the size. Only as many are read as `look` takes, and it
@@ -363,7 +365,7 @@ class Log:
         return size
 
     def _committed_producers(self, snapshot: LogSnapshot) -> dict[int, ProducerState | None]:
-        """Return the producers with batches above the high watermark as they were below it: a cut brings that back."""
+        """Return the state at the high watermark of producers with later batches. A truncation would restore it."""
         mark, found = snapshot.state.high_watermark, dict[int, ProducerState | None]()
         for base, head in reversed(list(snapshot.batches.heads(mark, snapshot.state.log_end_offset))):
             producer_id = head.header.producer_id
@@ -377,7 +379,7 @@ class Log:
     def _is_remembered(
         self, snapshot: LogSnapshot, batch: LogBatch, committed: Mapping[int, ProducerState | None]
     ) -> bool:
-        """Whether the batch is one of those that the log remembers for its producer, once its end is cut off."""
+        """Whether the batch is in its producer's state, as that would be after a truncation to the high watermark."""
         producer_id = batch.header.producer_id
         if producer_id == NO_PRODUCER:
             return False

@@ -1,4 +1,4 @@
-"""The batches of a log that are only in the journal so far, kept in memory until its next checkpoint. Pure.
+"""Keeps a log's latest batches in memory, until a checkpoint moves them out of the write-ahead journal. Pure.
 
 The thread that commits only adds to a memtable, and only what is durable. So other threads read it without a lock, and
 ignore what lies beyond the log end that they know. A checkpoint puts another memtable in its place.
@@ -17,7 +17,7 @@ Abort = tuple[int, int]
 
 
 class Memtable:
-    """The changes of one log since its row was last stored."""
+    """The changes of one log since its row (its state) was last written to the LMDB database."""
 
     __slots__ = ("aborts", "epochs", "local", "producers", "rows", "since", "size", "stored")
 

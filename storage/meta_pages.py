@@ -1,9 +1,9 @@
-"""LMDB's two meta pages. They take turns: each commit writes one, which says where everything is. They have no
-checksum.
+"""Reads and checks the two meta pages of an LMDB file, to detect a file that is damaged or outdated.
 
-If the commit number in a meta page is damaged, the older page can be mistaken for the newer one. LMDB then opens the
-commit before the last one, whose pages are all intact. So the two pages must be of consecutive commits. In addition,
-the lock file records the number of the last commit after that commit, so that an older data file is recognized.
+Commits write the two pages alternately. Each says where everything is, and has no checksum. If the commit number in a
+meta page is damaged, the older page can be mistaken for the newer one. LMDB then opens the commit before the last one,
+whose pages are all intact. So the two pages must be of consecutive commits. In addition, the lock file records the
+number of the last commit after that commit, so that an older data file is recognized.
 
 The store and the consensus journal are both LMDB files, and both are checked here. This module imports nothing from the
 store.

@@ -1,8 +1,9 @@
 """Paces background work so that it does not slow down appends, as long as the journal and the disk have room. Pure.
 
-Logs that are written at the same rate become due for a checkpoint at the same moment. Moving them all at once would
-take the processor and the disk from appends for some hundred ms. So they are moved at a rate somewhat above that of the
-appends (`CheckpointThrottle`).
+A checkpoint moves a log's latest batches (its memtable) from the write-ahead journal to a segment. Logs that are
+written at the same rate become due for a checkpoint at the same moment. Moving them all at once would take the
+processor and the disk from appends for some hundred ms. So they are moved at a rate somewhat above that of the appends
+(`CheckpointThrottle`).
 
 Deleting at full speed makes a sync take several times as long. So deletion pauses between its steps (`DutyCycle`).
 """
@@ -10,7 +11,7 @@ Deleting at full speed makes a sync take several times as long. So deletion paus
 SPEED = 3
 """Memtables are moved this many times as fast as they grow, and faster as the journal fills."""
 LEAST_BYTES = 1024 * 1024
-"""A checkpoint may always take this much, because its commit costs the same for less."""
+"""A checkpoint may always move this much, because its commit would cost the same for less."""
 REST = 4
 """A step that overlapped with appends is followed by a rest of this many times its length."""
 LONGEST_REST_MS = 300
@@ -18,7 +19,7 @@ LONGEST_REST_MS = 300
 
 
 class CheckpointThrottle:
-    """A token bucket that appends fill. Sizes are weights, as checkpoints count them."""
+    """A token bucket that appends fill. Sizes are bytes, plus a surcharge for each batch and each segment write."""
 
     def __init__(self, most_bytes: int) -> None:
         self._most = most_bytes
@@ -36,7 +37,7 @@ class CheckpointThrottle:
         return max(self._tokens, LEAST_BYTES) if self._tokens >= 0 else 0
 
     def take(self, weight: int) -> None:
-        """A checkpoint has taken this much after `limit`. While nothing is due, no tokens are saved up."""
+        """Take the tokens for what a checkpoint moves. While nothing is due, no tokens are saved up."""
         self._tokens = self._tokens - weight if weight else min(self._tokens, 0)
 
 
@@ -49,11 +50,11 @@ class DutyCycle:
         self._rest = range(0)
 
     def begin(self, appended: int, now_ms: int) -> None:
-        """A step begins."""
+        """Note that a step begins."""
         self._appended, self._began_ms = appended, now_ms
 
     def end(self, now_ms: int) -> None:
-        """The step has ended. Any thread may call this."""
+        """Note that the step has ended. Any thread may call this."""
         self._rest = range(now_ms, now_ms + min(REST * (now_ms - self._began_ms), LONGEST_REST_MS))
 
     def is_resting(self, appended: int, now_ms: int) -> bool:

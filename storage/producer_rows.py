@@ -1,7 +1,9 @@
-"""The rows of idempotent producers: how they are read, and how a group's writes change them.
+"""Stores the state of idempotent producers in the state store (LMDB), and collects a group commit's changes to it.
 
-Invariant: `producers` and `known` have the same keys. A producer counts as unknown only if both lack it. Otherwise a
-damaged page that hides a producer would make it look unknown, and a retry would be appended a second time.
+`data` is the data id, which prefixes a log's keys (see `layout`).
+
+Invariant: the key spaces `producers` and `known` have the same keys. A producer counts as unknown only if both lack it.
+Otherwise a damaged page that hides a producer would make it look unknown, and a retry would be appended a second time.
 """
 
 from collections.abc import Iterator, Mapping
@@ -32,7 +34,7 @@ def read_producer(rows: ChecksummedRows, data: int, producer_id: int) -> Produce
 def state_before(
     key: PartitionKey, state: ProducerState | None, base_offset: int, head: layout.BatchHead
 ) -> ProducerState | None:
-    """Return the state of a producer before the newest of its batches, which has this head.
+    """Return a producer's state before its newest batch, from the undo data in `head`, that batch's metadata.
 
     A producer that was forgotten since then stays forgotten, because it was idle before. But if a marker is undone, its
     transaction is open again, and needs its producer.
@@ -119,7 +121,7 @@ class ProducerStateTable:
         self.changed[data, producer_id] = state
 
     def trim(self, data: int, end: int) -> None:
-        """Remove batches from `end` on from all producers of a log whose memtable is stored.
+        """Remove batches from `end` on from all producers of a log. Its memtable must be flushed first.
 
         Used if there is no undo data that restores the earlier state.
         """

@@ -83,7 +83,7 @@ def next_sequence(state: ProducerState | None, producer_epoch: int) -> int:
 
 
 def _check_request(state: ProducerState | None, header: BatchHeader) -> Verdict:
-    """Check the single batch of a request_id. Its epoch and sequence are part of its identity (docs/adr/0003)."""
+    """Check a batch whose producer id, epoch and sequence stand for the request_id of a Publish (docs/adr/0003)."""
     if state is not None and state.producer_epoch == header.producer_epoch and state.batches:
         batch = state.batches[-1]
         if batch.base_sequence == header.base_sequence:
@@ -103,7 +103,8 @@ def advance(
     Give `last_offset` if compaction may have removed records from the batch. The batch keeps its offsets, and therefore
     its sequence numbers.
 
-    A marker ends its epoch: nothing of it is accepted any more, and sequences begin with 0 again (rule 36).
+    A transaction marker ends its producer epoch: no batch of it is accepted any more, and sequences begin with 0 again
+    (rule 36).
     """
     if header.control:
         return ProducerState(header.producer_epoch + 1, (), timestamp_ms)

@@ -25,7 +25,7 @@ def after_failure(key: PartitionKey) -> AppendFailedError:
 
 
 def check_epoch(key: PartitionKey, leader_epoch: int, acted_epoch: int) -> None:
-    """Check that a write is not of an earlier leader epoch than the one in which the log has acted (rule 26)."""
+    """Refuse a write from a leader epoch below `acted_epoch`, the highest in which this replica acted (rule 26)."""
     if leader_epoch < acted_epoch:
         text = f"the write is of leader epoch {leader_epoch}, but the log has acted in epoch {acted_epoch}"
         raise StaleEpochError(f"partition {key}: {text}")
@@ -39,20 +39,20 @@ def check_cut(key: PartitionKey, state: LogState, end: int) -> None:
 
 
 def between_batches(key: PartitionKey, end: int) -> AppendFailedError:
-    """Return the error for a truncation inside a batch that was appended as it is."""
+    """Return the error for a truncation inside a batch that compaction has not rewritten."""
     return AppendFailedError(f"partition {key}: cannot truncate at {end}, where no batch begins")
 
 
 def check_start_id(start_id: bytes) -> None:
-    """Check the length of a start id."""
+    """Check the length of a start id, the random id that a node draws each time it starts."""
     if len(start_id) != START_ID_BYTES:
         raise AppendFailedError(f"a start id must have {START_ID_BYTES} bytes, not {len(start_id)}")
 
 
 def check_read(start: int, state: LogState) -> None:
-    """Check a read's start.
+    """Check that a read starts within the log.
 
-    Records of the first batch below the log start may be read, for replicas that are filled.
+    Records of the first batch below the log start may be read, because a new replica copies whole batches.
     """
     if start < state.first_offset:
         text = f"offset {start} is below {state.first_offset}, where the log's first batch begins"

@@ -1,5 +1,8 @@
 """The store's part of a repair: finding damaged batches, reading a range for another replica, and replacing one.
 
+A repair replaces damaged batches with copies from other replicas. INLINE and LEGACY stand for the batches that are in
+the LMDB database or in an older format's file, not in a segment.
+
 Any thread may call the functions that take a log. They report the damage that they meet, as every read does.
 """
 
@@ -44,9 +47,9 @@ class LogRange(NamedTuple):
     batches: list[CopiedBatch]
     state: LogState
     content: tuple[int, int, int]
-    """See Repair."""
+    """The log's data id, number of truncations and `tombstones_below`. They show whether it has changed since."""
     damage: DamagedBlockError | None = None
-    """What follows the batches, if it cannot be read."""
+    """The damage that ended the read, if there was any."""
 
     @property
     def end(self) -> int:
@@ -107,7 +110,7 @@ def _content(row: LogRow) -> tuple[int, int, int]:
 
 
 def replace_batches(stored: StateStoreTransaction, row: LogRow, write: Repair) -> LogRow:
-    """Perform the write on a log whose memtable is stored. Raises StaleCompactionError before anything is changed."""
+    """Apply a repair to a log whose memtable is flushed. Raises StaleCompactionError before any change."""
     state, data, batches = row.state, row.data, stored.batches(row)
     _check(stored.rows, batches, row, write)
     size, count = _sums_after(batches, row, write)
@@ -176,6 +179,6 @@ def _list_aborts(rows: ChecksummedRows, batches: LogBatchReader, row: LogRow, wr
     for (producer_id, marker), first in listed.items():
         before = (head.header for _, head in batches.heads(max(first, row.state.first_offset), write.start))
         new = (each.batch.header for each in write.batches if first <= each.batch.base_offset < marker)
-        with suppress(DamagedBlockError, SegmentGoneError):  # a row too many does no harm
+        with suppress(DamagedBlockError, SegmentGoneError):  # a superfluous row does no harm
             if not any(header.transactional and header.producer_id == producer_id for header in chain(new, before)):
                 forget_aborted(rows, row.data, producer_id, marker)

@@ -1,4 +1,4 @@
-"""The rows of a transaction: sealed with a CRC, and looked up so that damage is noticed.
+"""Reads and writes the rows (key-value pairs) of the store's LMDB database, with a CRC in each to detect damage.
 
 LMDB has no page checksums. A damaged branch page can lead a search to rows that are intact, but not the right ones. So
 a row is accepted only with the right CRC, and a missing row only if its neighbours are in order around the gap.
@@ -26,13 +26,13 @@ STRUCTURE_ERRORS = (
 
 
 def unreadable(what: str, error: Exception) -> StorageError:
-    """Return the error for a file that cannot be opened or read. It is damage, unless the process lacks something."""
+    """Return the error for a file that cannot be opened or read. It is damage, unless a resource is lacking."""
     remedy = "try again" if isinstance(error, lmdb.ReadersFullError) else remedy_of(error)
     return damaged(f"{what}: {error}") if remedy is None else StorageError(f"{what}: {error}; {remedy}")
 
 
 class ChecksummedRows:
-    """All key spaces in one transaction. Not thread-safe, and valid only until the transaction ends."""
+    """All key spaces (named databases) in one LMDB transaction. Not thread-safe, and valid only until it ends."""
 
     def __init__(self, txn: Any, databases: dict[str, Any]) -> None:
         self.txn = txn
@@ -58,7 +58,7 @@ class ChecksummedRows:
         self.txn.delete(key, db=self.databases[space])
 
     def scan(self, space: str, first: bytes) -> Iterator[tuple[bytes, memoryview]]:
-        """Yield keys and unchecked rows from `first` on, under the same id, in order.
+        """Yield keys and unchecked rows in order, from `first` on, while they have its 4-byte prefix (a log's id).
 
         The space must not change meanwhile.
         """

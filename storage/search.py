@@ -1,7 +1,8 @@
-"""The steps of a search for a record by time or offset. A step reads at most one block, so it pins no pages for long.
+"""Searches a log for a record by timestamp or offset, in short steps, so that no LMDB transaction stays open long.
 
-The index lets a search skip the blocks that are too early. But its times include those of markers, and of aborted and
-trimmed records. So the heads of a block are read first, and its payloads only if a batch may have the record.
+A step reads at most one block (a run of consecutive batches). The index lets it skip the blocks that are too early. But
+its times include those of markers, and of aborted and trimmed records. So a block's heads (the metadata of its batches)
+are read first, and its payloads only if a batch may have the record.
 """
 
 from bisect import bisect_left
@@ -37,7 +38,7 @@ class SearchStep(NamedTuple):
         return None, reached
 
     def latest(self, snapshot: LogSnapshot) -> tuple[int, int]:
-        """Return the latest timestamp that this step meets, or -1. Reads only batches that do not count as a whole."""
+        """Return the latest timestamp that this step meets, or -1. Decodes only a partly deleted first batch."""
         heads, reached = self._candidates(snapshot)
         times = [NO_TIMESTAMP]
         for base, head in heads.items():

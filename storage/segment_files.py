@@ -1,8 +1,9 @@
-"""The segments of a store: LMDB files with blocks of one log, in one folder. Any thread may use them.
+"""Reads and writes segments: LMDB files that each hold blocks (runs of batches) of one log. Any thread may use them.
 
-A segment has two rows for each block: its heads under the key 2n, and its payloads under 2n + 1 (u32, big-endian). Rows
-are only appended. A file is open for one call, so the number of segments costs no descriptors and no address space.
-LMDB only writes them. They are read without a map, so that a bad sector or pointer is an error and not a signal.
+A segment has two rows for each block: its heads (batch metadata) under the key 2n, and its payloads under 2n + 1 (u32,
+big-endian). Rows are only appended. A file is open for one call, so the number of segments costs no descriptors and no
+address space. LMDB only writes segments. They are read without mmap, so that a bad sector or pointer is an error and
+not a signal.
 
 LMDB's own locks would need a second file for each segment. Instead, calls of one process take turns, and `flock` keeps
 an append away from a reader in another process.
@@ -32,7 +33,7 @@ from penstock.storage.meta_pages import NEW_FILE, DamagedMetaPagesError, read_me
 from penstock.storage.rows import STRUCTURE_ERRORS, unreadable
 
 SLACK_BYTES = 1024 * 1024
-"""More than an append needs for LMDB's own pages."""
+"""An upper bound on the space that an append needs for LMDB's own pages."""
 DENIED = "the node's user may not read the file"
 """The message for a file without read permission. That counts as damage, since a repair helps too."""
 _KEY = struct.Struct(">I")
@@ -63,7 +64,7 @@ class SegmentFiles:
             raise damaged(f"{self.path} is missing") from error
 
     def read(self, segment: int, length: int, number: int, *, payloads: bool) -> tuple[bytes, bytes]:
-        """Return the heads of a block, and its payloads if they are wanted. `length`: what the file was given.
+        """Return the heads of a block, and its payloads if they are wanted. `length`: the file's recorded size.
 
         Raises SegmentGoneError, DamagedStoreError, StorageError.
         """

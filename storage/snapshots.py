@@ -1,6 +1,9 @@
 """A reader's consistent view of a log: its row, its memtable, and the matching read transaction of the state store.
 
-A group that goes to the journal only adds: to the memtable first, then the row is replaced. Readers take the row first.
+The row is the log's state, and the memtable has its latest batches. The state store is the LMDB database that indexes
+the older ones, in blocks. A head is a batch's metadata, and `data` is the id that prefixes a log's keys.
+
+A group commit to the journal first adds to the memtable, and then replaces the row. Readers take the row first.
 
 A commit of the state store becomes visible in LMDB a moment before rows and memtables follow it. A reader that hits
 this gap waits until it is over, and begins again. It never waits for the disk then, because the commit is over.
@@ -119,7 +122,7 @@ class LogBatchReader:
         raise self._missing(offset)
 
     def summaries(self, start: int, end: int, merged_below: int = 0) -> Iterator[BatchSummary]:
-        """Yield a summary of each batch. A whole block that ends up to `merged_below` has one, and is not read."""
+        """Yield a summary of each batch. A whole block below `merged_below` gets a single one, and is not read."""
         for block in self.blocks(start, end):
             if _is_within(block, start, min(end, merged_below)):
                 yield BatchSummary(block.base, block.end - 1, block.size_bytes, block.record_count, block.max_time_ms)
@@ -203,7 +206,7 @@ class LogBatchReader:
 
     @contextmanager
     def _reading(self, block: BlockIndexEntry) -> Iterator[int]:
-        """Enclose the reading of a block, whose damage costs only its batches. Give the length of its segment."""
+        """Wrap the reading of a block, so that damage is blamed on its batches only. Yield its segment's length."""
         length = 0
         if block.segment not in (INLINE, LEGACY):
             segment = read_segment_row(self._rows, self._row.data, block.segment)
@@ -267,7 +270,7 @@ class ReadableEnvironment(BatchFiles, Protocol):
         ...
 
     def report_damage(self, error: DamagedStoreError) -> None:
-        """A read found damage."""
+        """Report damage that a read has found."""
         ...
 
 

@@ -1,5 +1,8 @@
 """One write transaction of the state store, with what it changes in the store's memory when it is committed.
 
+The state store is the LMDB database with each log's state (its row) and the index of its blocks of batches. Blocks that
+it holds itself are inline. A memtable has the batches that are only in the write-ahead journal so far.
+
 Every commit records the position of the oldest journal group that a memtable still needs. Only after that are the
 earlier groups freed.
 """
@@ -29,9 +32,9 @@ from penstock.storage.transactions import put_aborted
 
 
 class StateStoreTransaction:
-    """A write transaction, as a context for the thread that commits. LMDB's begins with the first use of `rows`.
+    """A write transaction, as a context for the thread that commits. It begins in LMDB when `rows` is first used.
 
-    Leaving it without `commit` changes nothing. Errors of LMDB leave it as StoreFullError, CommitFailedError or
+    Leaving it without `commit` changes nothing. Errors of LMDB are raised as StoreFullError, CommitFailedError or
     DamagedStoreError.
     """
 
@@ -49,7 +52,7 @@ class StateStoreTransaction:
     def __exit__(self, _: object, error: BaseException | None, traceback: TracebackType | None) -> None:
         if self._txn is not None:
             self._txn.abort()
-        if isinstance(error, SegmentGoneError):  # this thread alone gives up segments
+        if isinstance(error, SegmentGoneError):  # only this thread removes segments, so this is damage
             raise damage_of(error) from error
         if isinstance(error, lmdb.Error) and not isinstance(error, lmdb.TxnFullError | lmdb.BadValsizeError):
             raise self._translated(error) from error  # those two are caused by the writes, not by the disk

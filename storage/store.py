@@ -1,4 +1,4 @@
-"""The store of one node: formatting it, and opening it with a recovery."""
+"""`Store` holds all partition logs of one node. This module formats it, opens it, and recovers it after a crash."""
 
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -22,9 +22,10 @@ from penstock.storage.write_group import WriteGroup
 
 # ---- recovery
 #
-# What a start does after it has read the state store: it checks the files, and performs the journal's writes again.
+# A start reads the state store (the LMDB database with the index and each log's state), checks the files, and replays
+# the write-ahead journal into the memtables, which keep each log's latest batches in memory.
 #
-# It changes nothing that counts, so it can be interrupted and repeated at any point.
+# Recovery changes no data that is still needed, so it can be interrupted and repeated at any point.
 
 
 def check_files(store: InMemoryStoreState) -> list[int]:

@@ -1,4 +1,8 @@
-"""What an open store keeps in memory: its logs, their rows and memtables, and the table of segments."""
+"""What an open store keeps in memory: its logs, their rows and memtables, and the table of segments.
+
+A log's row is its state, and its memtable has the batches that are only in the write-ahead journal so far. Its local id
+never changes. Its data id prefixes the keys of its data, and changes when the log is reset (see `layout`).
+"""
 
 from collections import OrderedDict
 from collections.abc import Mapping
@@ -21,7 +25,7 @@ LARGE_BYTES = 4 * 1024 * 1024
 
 
 class InMemoryStoreState:
-    """The state on which write groups, checkpoints and sweeps work. `Store` is above these, and starts them.
+    """The state on which write groups, checkpoints and sweeps work. Its subclass `Store` adds the recovery.
 
     Any thread may read its logs. Everything else belongs to the thread that commits.
     """
@@ -132,7 +136,7 @@ class InMemoryStoreState:
         garbage: Mapping[int, int | None],
         segments: Mapping[SegmentKey, SegmentRow],
     ) -> None:
-        """Take over what a commit of the state store has changed. See StateStoreTransaction."""
+        """Apply in memory what a commit of the state store has changed. See StateStoreTransaction."""
         for data, memtable in memtables.items():
             if (former := self.memtables.pop(data, None)) is not None:
                 self.pending_bytes -= former.size
@@ -149,7 +153,7 @@ class InMemoryStoreState:
         self.segments.update(segments)
 
     def note_growth(self, memtable: Memtable) -> None:
-        """A memtable has grown."""
+        """Note that a memtable has grown. If it is large now, it is listed for a checkpoint."""
         if memtable.size + ROW_WEIGHT * len(memtable.rows) >= LARGE_BYTES:
             self.large[memtable.stored.data] = None
 

@@ -1,12 +1,12 @@
 """The transactions of a log: those that are open, and those that were aborted (rule 36).
 
-The open ones are in the log's row. Of those that ended only the aborted ones are kept, in `aborted`, by producer and
-marker: at most one transaction of a producer is open in a log at a time, so the first marker of an abort after a batch
-tells whether the batch is part of that transaction.
+The open ones are in the log's row (its stored state). Of those that ended, only the aborted ones are kept, in the LMDB
+key space `aborted`, by producer and marker offset. A producer has at most one open transaction in a log. So the
+producer's first abort marker after a batch tells whether the batch was aborted.
 
-Invariants: `aborted` has one row for each marker of an abort in the blocks; later ones are in the memtable. `aborted`
-and `aborted_known` have the same keys. A transaction counts as committed only if both say so. Otherwise a damaged page
-that hides a row would show its records.
+Invariants: `aborted` has one row for each abort marker that has been checkpointed; later ones are in the memtable.
+`aborted` and `aborted_known` have the same keys. A transaction counts as committed only if both say so. Otherwise a
+damaged page that hides a row would show its records.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -29,7 +29,7 @@ _PREFIX = layout.MARKER_KEY.size - layout.U64.size
 def follow(added: Memtable, known: Open, batch: LogBatch) -> tuple[Open, int]:
     """Return the open transactions after a transactional batch or a marker, and where its transaction began.
 
-    A marker ends exactly its epoch's transaction. If that one is not open, nothing is.
+    A marker ends exactly its epoch's transaction. If that one is not open, the marker ends nothing.
     """
     header, base = batch.header, batch.base_offset
     found = known.get(header.producer_id)
@@ -46,7 +46,7 @@ def follow(added: Memtable, known: Open, batch: LogBatch) -> tuple[Open, int]:
 
 
 def unfollow(known: Open, base: int, head: BatchHead, heads_from: Callable[[int], Iterator[BatchHead]]) -> Open:
-    """Return the open transactions before a batch that is cut off, when all later ones are gone.
+    """Undo `follow` for the log's last batch, which is being truncated. `head` is that batch's metadata.
 
     `heads_from` gives the batches that stay, from an offset on.
 
@@ -112,7 +112,7 @@ def put_aborted(rows: ChecksummedRows, data: int, producer_id: int, marker: int,
 
 
 def forget_aborted(rows: ChecksummedRows, data: int, producer_id: int, marker: int) -> None:
-    """Forget an aborted transaction, because its marker goes."""
+    """Forget an aborted transaction, because its marker is being deleted."""
     for space in layout.TRANSACTION_DATABASES:
         rows.delete(space, layout.marker_key(data, producer_id, marker))
     rows.delete("aborts", layout.abort_key(data, marker, producer_id))

@@ -107,14 +107,14 @@ class ReplicaSeed(NamedTuple):
 
 
 class SeedPortion(NamedTuple):
-    """A seed with only some of its producers."""
+    """A `ReplicaSeed` with only some of its producers. A large seed is sent in several portions."""
 
     seed: ReplicaSeed
     next_id: int | None  # producer id with which the next portion begins; None: this is the last one
 
 
 class StagedReplicaSeed(NamedTuple):
-    """What has arrived of a seed."""
+    """The portions of a seed that have arrived so far: their number, and the data id under which they are stored."""
 
     seed_id: Hashable
     portions: int

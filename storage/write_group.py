@@ -1,7 +1,8 @@
-"""Performs one group of writes, and collects what changes in the store.
+"""Performs the writes of one group commit, and collects what changes in the store.
 
-Works on copies of the rows and producers that it touches, and hands them to the store when they are durable. How a
-write changes its log is defined in `changes`.
+A log's row is its state, and its memtable has the batches that are only in the write-ahead journal. The state store is
+the LMDB database. A group works on copies of the rows and producers that it touches, and hands them to the store when
+they are durable. How a write changes its log is defined in `changes`.
 
 Appends, and writes that change only a log's row, become records for the journal. Every other write is performed in the
 state store, and its whole log is stored with it: the memtable, the row, and the group's other writes to that log. The
@@ -105,7 +106,7 @@ class WriteGroup:
         self._staged = store.staged
 
     def perform_all(self, writes: Sequence[Write]) -> list[Outcome]:
-        """Perform writes in order. As long as nothing is amiss, usual appends go a shorter way."""
+        """Perform writes in order. While no write has failed, ordinary appends take a fast path."""
         outcomes: list[Outcome] = []
         logs, former, producers = self._logs, self._former, self._producers
         for write in writes:
@@ -133,7 +134,7 @@ class WriteGroup:
         return Outcome(write, log, None)
 
     def bypass_journal(self) -> None:
-        """Let all that was performed go to the state store."""
+        """Send all performed writes to the state store instead of the journal."""
         for local in self._logs:
             self._to_state_store(local)
 
@@ -243,7 +244,7 @@ class WriteGroup:
         return None if local in self._stored else self._store.memtables.get(data)
 
     def _to_state_store(self, local: int, *, discard: bool = False) -> None:
-        """Let a log go to the state store, and put its memtable there, or `discard` it."""
+        """Commit this log through the state store, not the journal. Its memtable is flushed there, unless `discard`."""
         row = self._logs[local] = self._logs.get(local) or self._former[local]
         published = self._published(local, row.data)
         added = self._added.pop(local, None) or Memtable(local, row)
@@ -295,7 +296,7 @@ class WriteGroup:
     def _started_at(self, batches: LogBatchReader, row: LogRow, start: int) -> LogRow:
         """Move the log start. If a damaged block hides where its batch begins, the first batch stays until a repair.
 
-        The write must not fail for that: a start performs it again, and the damage may have come meanwhile.
+        The write must not fail for that: recovery replays it, and the damage may have come meanwhile.
         """
         try:
             return changes.move_start(batches, row, start)

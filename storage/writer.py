@@ -1,4 +1,4 @@
-"""The only thread that writes. It takes the queued writes, commits them as a group, and reports all outcomes at once.
+"""The store's writer thread. It takes the queued writes, commits them as a group, and reports all outcomes at once.
 
 Group commit: all writes that arrived since the last commit share one fsync, whatever their partitions. If there are
 more than fit into a short commit, `backlog` decides who waits.
@@ -22,7 +22,7 @@ _log = logging.getLogger("penstock.storage.writer")
 ROOM_INTERVAL_S = 1.0
 """How often the store's free space is measured, even if nothing is written."""
 REST_S = 0.02
-"""How often deleting is tried again while it rests."""
+"""How often background deletion is tried again while it is paused in favour of appends."""
 SWEEP_DELAY_S = 0.005
 """The delay between a commit and the background work. Starting at once would hold the GIL just when
 the event loop wants to answer, and each small commit would pay for it.
@@ -89,7 +89,7 @@ class Writer:
         return slow._replace(waiting_s=waiting_s) if waiting_s >= self.slow_s else slow
 
     def _begin(self) -> float:
-        """A commit or an fsync begins. Return the time."""
+        """Note that a commit or an fsync begins. Return the time."""
         began = time.monotonic()
         self._pace = (self._pace[0], began)
         return began

@@ -1,4 +1,8 @@
-"""The writes that a store performs in order and commits in groups, their outcomes, and their form in the journal."""
+"""The writes that a store performs in order and commits in groups, their outcomes, and their form in the journal.
+
+The journal is the store's write-ahead log. A seed is a leader's epochs and producers at its log start, from which a
+replica starts anew. A cut is a truncation, and a start id is the random id of one start of the node.
+"""
 
 import struct
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
@@ -178,7 +182,7 @@ class CheckpointHighWatermark:
 
 @dataclass(frozen=True, slots=True)
 class ActIn:
-    """The log acts in this leader epoch from now on.
+    """Record that this replica leads or follows in this leader epoch from now on.
 
     Writes of lower epochs fail (rule 26). Other writes imply this one.
     """
@@ -272,7 +276,7 @@ APPEND, HIGH_WATERMARK, ACT_IN, MOVE_START = range(1, 5)
 
 
 def decode_journal_group(body: memoryview, log_of: Callable[[int], Log | None]) -> Iterator[Write]:
-    """Yield the writes to those logs that `log_of` gives for their local ids. Raises DamagedStoreError."""
+    """Yield a group's writes, except those for whose local id `log_of` returns None. Raises DamagedStoreError."""
     at = 0
     while at < len(body):
         kind, local, leader_epoch, number = RECORD.unpack_from(body, at)
