@@ -1,9 +1,9 @@
-"""The target of a call between nodes: how the caller names it, and when the called node refuses (ADR 40).
+"""Makes sure that a call between nodes reaches the node that it is meant for, its addressee (ADR 40).
 
 An address may have been reused by another node, even one of another cluster. So every call on the peer listener names
-cluster and node in its metadata. Versions before 0.8 send no names, and serve whatever arrives. Once a cluster has its
-UUID, none of its nodes runs such a version: from then on it refuses calls without names, and makes its own at paths
-that those versions do not serve.
+the cluster and the node in its gRPC metadata, and any other node refuses it. Versions before 0.8 send no names, and
+serve whatever arrives. Once a cluster has its UUID, none of its nodes runs such a version: from then on it refuses
+calls without names, and makes its own at paths that those versions do not serve.
 """
 
 import asyncio
@@ -61,7 +61,7 @@ class AddresseeMismatch(NamedTuple):
 
     text: str
     is_stranger: bool = True
-    """Whether the caller really means another node. If False, one of the two only lags, which resolves itself."""
+    """Whether the caller really means another node. If False, one of the two has yet to learn the cluster's UUID."""
 
 
 @lru_cache(maxsize=1024)
@@ -116,14 +116,17 @@ def _mismatch(own: NodeAddressee, named: NodeAddressee, method: str) -> Addresse
 
 
 def _is_namesake(own: NodeAddressee, named: NodeAddressee, method: str) -> bool:
-    """Detect another cluster of the same name. Raft compares journals in its greetings, as it needs both directions."""
+    """Detect another cluster of the same name. Raft streams compare journal ids in their own two-way handshake."""
     if is_late(own.cluster_uuid) and named.cluster_uuid == UPGRADED and method != CONSENSUS_PATH:
         return own.journal_ids.isdisjoint(named.journal_ids)
     return not may_be_same(named.cluster_uuid, own.cluster_uuid)
 
 
 def _is_catching_up(named: NodeAddressee, method: str) -> bool:
-    """Return whether a call serves catching up. A controller lacking the caller's UUID is deposed or foreign."""
+    """Return whether a call is needed to learn the cluster's UUID, and so is allowed although the UUIDs differ.
+
+    A caller that knows the UUID may not use a controller that lacks it: that one is deposed, or of another cluster.
+    """
     return method == CONSENSUS_PATH or (method in CATCHING_UP_PATHS and not is_complete(named.cluster_uuid))
 
 
@@ -144,7 +147,7 @@ def _is_refused(trailing: grpc.aio.Metadata | None) -> bool:
 
 
 class _ErrorReportingUnaryCall:
-    """A unary call of gRPC, whose errors pass `on_error` on their way to the caller."""
+    """A unary call of gRPC, whose errors are passed to `on_error` before the caller gets them."""
 
     def __init__(self, call: Any, on_error: Callable[[grpc.aio.AioRpcError], None]) -> None:
         self._call = call
@@ -169,7 +172,7 @@ class IdentityCheckedPeerChannel:
 
     def __init__(self, channel: grpc.aio.Channel, addressee: Callable[[], NodeAddressee]) -> None:
         self.has_met_stranger = False
-        """Whether it is connected to the wrong node. gRPC stays there: it resolves a name only if it cannot connect."""
+        """Whether the channel leads to the wrong node. gRPC resolves the name again only if it cannot connect."""
         self._channel = channel
         self._addressee = addressee
         self._streams: dict[Any, None] = {}
@@ -232,5 +235,5 @@ class IdentityCheckedPeerChannel:
 
 
 def addressed(channel: grpc.aio.Channel, addressee: Callable[[], NodeAddressee]) -> grpc.aio.Channel:
-    """Return an AddressedPeerChannel, as the type that stubs take. Closing it closes `channel`."""
+    """Return an IdentityCheckedPeerChannel, cast to the type that stubs take. Closing it closes `channel`."""
     return cast("grpc.aio.Channel", IdentityCheckedPeerChannel(channel, addressee))

@@ -1,4 +1,4 @@
-"""Refuses to run with any version of pysyncobj other than the audited one.
+"""Refuses to run with any version of the Raft library, pysyncobj, other than the audited one.
 
 RaftMachine overrides private methods of the library and relies on others. So a digest pins the sources of everything
 that it uses. The version number alone would not detect a patched build.

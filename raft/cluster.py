@@ -1,4 +1,4 @@
-"""One member of the consensus cluster: its lifecycle, and the bridge between the event loop and the consensus thread.
+"""A node's member of the Raft group that replicates the metadata. It connects the event loop to the consensus thread.
 
 Owns: the thread that runs the consensus machine (its fsyncs must not block the event loop), the callers that wait for
 submitted commands, and the status that the event loop may read (leader, term, applied index).
@@ -212,7 +212,7 @@ class RaftNode:
 
     @property
     def may_vote(self) -> bool:
-        """Whether this node's journal was a founding one, or has been admitted since (rule 27)."""
+        """Whether this node's journal was formatted for a new cluster, or joined and has been admitted (rule 27)."""
         return self._status.may_vote
 
     @property
@@ -229,7 +229,7 @@ class RaftNode:
         return self._transport.connected_channel(node_id)
 
     def look_for(self, lost: Mapping[int, str]) -> None:
-        """Set the nodes that have lost contact, with their addresses. A leader connects to them, even to observers."""
+        """Name the nodes that have lost contact, with their addresses. A leader connects to them, even to observers."""
         others = {peer: address for peer, address in lost.items() if peer != self.config.node_id}
         self._transport.look_for(others if self.is_leader else {})
 
@@ -477,7 +477,7 @@ class RaftNode:
     async def add_voter(
         self, node_id: int, address: str, journal_id: bytes, timeout_s: float, term: int | None = None
     ) -> int:
-        """Make an observer that has caught up a voter. Return the index of the change. `term`: see `submit`.
+        """Promote a caught-up observer to a voter. Return the index of the change. `term`: see `submit`.
 
         Raises SubmitRefused or OutcomeUnknown.
         """
@@ -485,7 +485,7 @@ class RaftNode:
         return (await self._submit(MEMBERSHIP + change.encode(), timeout_s, term)).index
 
     async def remove_voter(self, node_id: int, timeout_s: float, term: int | None = None) -> int:
-        """Make a voter an observer. `term`: see `submit`.
+        """Demote a voter to an observer. `term`: see `submit`.
 
         Return the index of the change. To remove the leader, transfer its leadership first.
         """

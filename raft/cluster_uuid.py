@@ -3,8 +3,8 @@
 A node's knowledge of it is a string that is only ever extended:
 
 - `UNKNOWN`: the node has applied no metadata yet.
-- `UPGRADED`: the cluster was founded by a version that drew none, and has not got one since.
-- complete: one of these two, and behind it a UUID that a controller has drawn.
+- `UPGRADED`: the cluster was founded by a version without UUIDs, and has not got one since.
+- complete: one of these two strings, followed by a random UUID that a controller has generated.
 
 So a node that is behind knows a prefix of what the others know. But all older clusters begin with `UPGRADED`. So a node
 that knows no more than that identifies its cluster by the ids of the Raft journals, which are random in every version.

@@ -1,4 +1,4 @@
-"""The errors of consensus, for callers inside the node."""
+"""The exceptions of the Raft layer and of its journal, a node's Raft log on disk. Callers inside the node get them."""
 
 
 class SubmitRefused(Exception):  # noqa: N818  an outcome, not a fault
@@ -22,7 +22,7 @@ class UnauditedLibraryError(RaftError):
 
 
 class NodeIdTakenError(RaftError):
-    """Another process has streams with this node id."""
+    """Another process is connected under this node id."""
 
 
 class TwinError(NodeIdTakenError):

@@ -1,4 +1,4 @@
-"""The consensus journal of one node: entries, term, vote, commit index, snapshot, identity, the cluster's UUID.
+"""The journal, a node's durable Raft state: log entries, term, vote, commit index, snapshot, identity, cluster UUID.
 
 Owns the copy of the log in memory, and knows which part of it is not on disk yet. `RaftJournal` implements pysyncobj's
 journal interface (hence the names in camel case) on a `JournalDisk`. `raft.journal_disk` implements that in LMDB; the
@@ -46,7 +46,7 @@ class RaftJournal:
         self.snapshot = image.snapshot
         self._entries = image.entries
         self.cluster_uuid = _known_uuid(image)
-        """The cluster's UUID. It is here as well as in the metadata, because a node needs it to greet a peer."""
+        """The cluster's UUID. It is here as well as in the metadata, because the handshake with a peer needs it."""
         self._state = self._clamped(image.state)
         self._check_continuity()
         self._clean_to = self.last_index  # entries up to here are the same on disk
@@ -193,7 +193,7 @@ class RaftJournal:
             self.sync()
 
     def learn_uuid(self, applied: str) -> None:
-        """Keep what the applied metadata says of the cluster's UUID, durably, unless the journal knows more."""
+        """Durably store the cluster's UUID from the applied metadata, unless the journal already knows as much."""
         if self.cluster_uuid.startswith(applied):
             return
         if is_complete(self.cluster_uuid) and is_complete(applied):
@@ -203,7 +203,7 @@ class RaftJournal:
         self.sync()
 
     def found(self, membership: bytes) -> None:
-        """Store the configuration with which the log begins."""
+        """Store the founding configuration: the voters with which the log begins."""
         self.membership = membership
         self._dirty = self._urgent = True
 
@@ -226,7 +226,7 @@ class RaftJournal:
         self._dirty = True
 
     def begin_anew(self, snapshot: StoredSnapshot, cluster_uuid: str) -> None:
-        """Replace the log with a later snapshot of another cluster, in which this node votes. One transaction."""
+        """For a forced recovery: atomically replace the log with a later snapshot, as a voter of a new cluster."""
         self.install_snapshot(snapshot)
         self._state, self.cluster_uuid = RaftHardState(snapshot.term), cluster_uuid
         self.sync()

@@ -1,8 +1,8 @@
-"""The Raft journal on disk, in an LMDB environment of its own.
+"""Stores the journal (a node's Raft log, term, vote and snapshot) in an LMDB environment of its own.
 
-`RaftJournalFile` owns the data file, its lock and its reserve; `LmdbJournalDisk` owns the records in it. Both refuse a
-damaged journal when it is opened: a node that has lost a vote or an entry must not take part. Each section states its
-invariants.
+`RaftJournalFile` owns the data file, its lock and its reserve of preallocated disk space; `LmdbJournalDisk` owns the
+records in it. Both refuse a damaged journal when it is opened: a node that has lost a vote or an entry must not take
+part. Each section states its invariants.
 """
 
 import errno
@@ -68,7 +68,7 @@ RESERVE_BYTES = 64 * 1024**2  # allocated in advance; many times the size of a j
 SMALL_SHARE = 8
 """The default reserve takes at most one part in this many of a file system."""
 AHEAD_BYTES = 64 * 1024**2
-"""The file is longer than its pages by at least half of this. Behind the reserve it is a hole that uses no space."""
+"""The file is longer than its pages by at least half of this. Beyond the reserve it is a hole that uses no space."""
 RETRY_COMMITS = 1_000
 """If there was no space to extend the reserve, that is tried again after this many commits."""
 STRUCTURE_ERRORS = (
@@ -257,7 +257,7 @@ def _not_opened(path: Path, error: Exception) -> JournalError:
 
 
 def unreadable(file: Path, error: Exception) -> JournalError:
-    """Return the error for a failed read. It is damage, unless the process lacks something."""
+    """Return the error for a failed read. It counts as damage, unless a resource or permission is lacking."""
     text, remedy = f"{file} cannot be read: {error}", remedy_of(error)
     return damaged(text) if remedy is None else JournalError(f"{text}; {remedy}")
 

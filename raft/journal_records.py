@@ -1,4 +1,4 @@
-"""The content of a consensus journal, and the interface of its disk. Frozen values.
+"""The immutable values in the journal (a node's Raft log, term, vote and snapshot), and the interface of its disk.
 
 `raft.journal_disk` stores the journal in LMDB. The simulator has a disk of its own.
 """

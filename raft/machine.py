@@ -18,12 +18,15 @@ Invariants:
 - **Applying.** Each committed entry is applied once, in order. If anything unexpected happens while applying (the state
   machine raises, or a command has an unknown kind), `round` raises, and the caller must stop the node for good.
 
-A node whose journal was formatted to join (rule 27) may vote or be a candidate only if a configuration names this very
-journal. Three configurations count: a committed one (until it names another journal), one in the node's own log, and
-one in the candidate's log. A log with such a configuration also has the removal of the node's former journal. So no
-leader that was elected with the former journal's votes is missed. The candidate's configuration must count for this
-reason: a second voter that is added to a cluster of one could otherwise never vote, if the power failed before it
-received the entry.
+A configuration is the set of voters. It identifies a voter's journal (its Raft state on disk) by a random id, since a
+node that has lost its disk has forgotten its votes.
+
+A node whose journal was formatted to join an existing cluster (rule 27) may vote or be a candidate only if a
+configuration names this very journal. Three configurations count: a committed one (until it names another journal), one
+in the node's own log, and one in the candidate's log. A log with such a configuration also has the removal of the
+node's former journal. So no leader that was elected with the former journal's votes is missed. The candidate's
+configuration must count for this reason: a second voter that is added to a cluster of one could otherwise never vote,
+if the power failed before it received the entry.
 """
 
 import itertools
@@ -72,7 +75,7 @@ NEVER = float("-inf")
 REOPEN_S = 0.03
 """How long a leader whose connection has closed gets to reopen it. It is short, since a dead leader never will."""
 TURN_S = 0.03
-"""The delay between the pre-votes of two voters after that. Simultaneous candidates would split the votes."""
+"""The delay between voters' pre-vote requests after a leader is lost. Simultaneous candidates would split the votes."""
 
 
 FOLLOWER = pysyncobj._RAFT_STATE.FOLLOWER  # noqa: SLF001  exported by the library under this name
@@ -152,7 +155,7 @@ def clock() -> float:
 
 @dataclass
 class CommandSubmission:
-    """A submitted command. Either the machine claims it, or the submitter after a timeout."""
+    """A submitted command. Whoever claims it first decides: the machine runs it, a timed-out submitter drops it."""
 
     entry: bytes  # kind and command
     callback: Callback
@@ -277,7 +280,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
     _may_campaign = False  # a majority would vote for this node, so the next tick starts an election
     _leader_heard_at = NEVER
     _missing: PeerNode | None = None  # the last leader whose connection closed
-    _hurries_until = NEVER  # after losing it, this node asks for pre-votes often until this time
+    _hurries_until = NEVER  # after losing the leader, this node asks for pre-votes often until this time
     outdated_voters: frozenset[int] = frozenset()  # voters that last told this leader of an old journal
 
     def __init__(
@@ -374,8 +377,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
     def pause_s(self) -> float:
         """Return how long nothing is due, unless there are events.
 
-        0 or less means to check again soon: commands wait, or a timer expired with nothing to do, as where no vote
-        counts.
+        0 or less means to check again soon: commands are waiting, or a timer has expired but there is nothing to do.
         """
         if self.__commandsQueue:
             return 0.0
@@ -384,7 +386,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
 
     @property
     def may_vote(self) -> bool:
-        """Whether the journal was a founding one, or has been admitted since (rule 27)."""
+        """Whether the journal was formatted for a new cluster, or joined and has been admitted (rule 27)."""
         return self.__raftLog.may_vote
 
     @property
@@ -518,8 +520,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         return self.membership.voter(self._me) is not None and self._may_vote(b"")
 
     def _may_vote(self, named: bytes) -> bool:
-        """Whether rule 27 lets this node vote for a candidate whose configuration names the journal `named` for this
-        node.
+        """Whether this node may vote for a candidate that knows it by the journal id `named` (rule 27).
 
         `named` is empty for a founding voter. After a voter was admitted with a new journal, its old journal may be put
         back. It must not vote then. So the candidate's information takes precedence over this node's log, which is an
@@ -715,11 +716,11 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
 
     @property
     def _has_just_started(self) -> bool:
-        """Whether this node has heard from no leader yet. If there is one, the others say so."""
+        """Whether this node has heard from no leader yet. If there is one, the others refuse its pre-votes."""
         return self.__raftLeader is None and self._missing is None and self.__raftState == FOLLOWER
 
     def _hurry(self) -> None:
-        """Ask for pre-votes soon, and again and again: probably no leader lives.
+        """Ask for pre-votes soon and at short intervals, because there is probably no leader.
 
         If the leader is alive after all, pre-vote prevents any harm, because the others still hear from it. They may
         also learn of its end a moment later than this node. The voters take turns, so that the first one usually wins.
@@ -925,7 +926,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         self._commit_to(min(message["commit_index"], verified))
 
     def _stop_if_outdated(self, node: PeerNode, message: Message) -> None:
-        """The log lacks the entry before the message's: raise OutdatedJournalError if this journal has acknowledged it.
+        """Raise OutdatedJournalError if this journal has acknowledged the message's previous entry, which it lacks.
 
         The leader cannot judge that, because a refusal may be delayed. The follower can: only a later term removes an
         acknowledged entry, and then this message would have been refused. A journal that does not vote is a new one,
@@ -1040,7 +1041,7 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
             self.__sendAppendEntries()
 
     def _refuse_outdated(self) -> None:
-        """Refuse what was decided in another term than the present one. The library would forward it to the leader."""
+        """Refuse commands bound to a term in which this node does not lead now. The library would forward them."""
         for _ in range(len(self.__commandsQueue)):
             entry, callback = self.__commandsQueue.popleft()
             outdated = self.__raftState != LEADER or getattr(callback, "term", None) != self.__raftCurrentTerm

@@ -1,4 +1,4 @@
-"""The voters: the configuration at a position in the log, and the log entries that add or remove one voter. Pure.
+"""Raft membership: a configuration (the set of voters), and the log entries that add or remove one voter. Pure.
 
 Invariant: the log alone determines the configuration: the first one (or the snapshot's), and the changes since.
 """
@@ -11,7 +11,7 @@ from penstock.internal.v1 import raft_pb2
 
 
 class Voter(NamedTuple):
-    """A voter, its address, and the journal from which it votes (empty for a founding voter)."""
+    """A voter, its address, and the id of its journal (its Raft log on disk). The id is empty for an initial voter."""
 
     node_id: int
     address: str

@@ -1,4 +1,7 @@
-"""Converts the machine's messages (pysyncobj's dictionaries and ours) to and from protobuf. Pure. Never uses pickle."""
+"""Converts Raft messages between the dictionaries of `raft.machine` and the protobuf that is sent to peers. Pure.
+
+Some kinds of message are those of the Raft library pysyncobj, and some are ours. Unlike pysyncobj, this never pickles.
+"""
 
 from collections.abc import Callable
 from typing import Any

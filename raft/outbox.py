@@ -1,9 +1,9 @@
-"""The consensus machine's side of the transport: the messages of one round, and when they may be sent.
+"""Holds back outgoing Raft messages until the end of a round of `raft.machine`, and decides when they may be sent.
 
-Invariants: a message that depends on the journal (a vote, a request for votes, an acknowledgement) is sent only after
-the journal was made durable. While a new term or vote is not durable, nothing is sent at all. New entries of a leader
-may be sent before, so that followers and leader write in parallel. Messages to a peer stay in order. Nothing is sent to
-a peer that is not connected.
+Invariants: a message that depends on the node's Raft journal (a vote, a request for votes, an
+acknowledgement) is sent only after the journal was made durable. While a new term or vote is not durable, nothing is
+sent at all. New entries of a leader may be sent before, so that followers and leader write in parallel. Messages to a
+peer stay in order. Nothing is sent to a peer that is not connected.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,4 +1,4 @@
-"""Snapshots: the frame that is stored and sent, and its transfer to a follower in chunks. Pure.
+"""Raft snapshots: their encoded form, called a frame, and its transfer to a follower in chunks. Pure.
 
 Invariants: a frame names its position in the log, and the configuration at that position. Each chunk has a CRC, and so
 has the whole frame. At most one chunk at a time is sent to a follower. Only the answer to the latest message triggers
@@ -93,7 +93,7 @@ class SnapshotSender:
         return SnapshotChunk(*frame_fields, position or 0, data, zlib.crc32(data), self._sequence)
 
     def is_due(self, now: float, patience: float) -> bool:
-        """Whether to send a question: nothing was sent yet, or the answer is late."""
+        """Whether to ask the follower for its position: nothing was sent yet, or the answer is late."""
         return not self._awaiting or now - self._asked_at >= patience
 
     def is_answer(self, index: int, sequence: int) -> bool:

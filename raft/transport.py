@@ -1,12 +1,12 @@
-"""Consensus messages over gRPC. There is a stream for each pair of nodes and direction, on the peer listener.
+"""Carries Raft messages over gRPC. There is a stream for each pair of nodes and direction, on the peer listener.
 
 Runs on the event loop. Invariants: messages to a peer are sent in order, each at most once. Messages that are queued
 when a stream ends are lost, and the machine is told: it gets PeerDisconnected before the next PeerConnected. A new
-stream of a peer ends its previous one before any message of the new one is processed. Both sides first name cluster,
-node, journal and process; a wrong name ends the stream, and so does a greeting that does not fit the UUID that a node
-learns later, or one of a second process (`raft.twins`). Idle streams send keepalives, so that the first request for
-votes finds a working one. All queues have limits: a full send queue refuses the message, and a full inbox pauses
-reading.
+stream of a peer ends its previous one before any message of the new one is processed. Both sides begin with a greeting
+that names cluster, node, journal and process. A stream ends if a name is wrong, if the greeting contradicts the cluster
+UUID that a node learns later, or if it comes from a second process with the same node id (`raft.twins`). Idle streams
+send keepalives, so that the first request for votes finds a working one. All queues have limits: a full send queue
+refuses the message, and a full inbox pauses reading.
 
 An observer's address is in no configuration, so no other node connects to it. Messages to it are sent as responses on
 the stream that it opened itself. The same holds for a voter that has moved, as long as nobody knows its new address.
@@ -141,11 +141,11 @@ class StreamIdleTimer:
         self._since_s = NEVER_S
 
     def begin(self) -> None:
-        """Wait for a message from now on."""
+        """Start the timer: the reader begins to wait for a message."""
         self._since_s = self._loop.time()
 
     def end(self) -> None:
-        """A message was received."""
+        """Stop the timer: a message was received."""
         self._since_s = NEVER_S
 
     async def watch(self) -> None:
@@ -194,7 +194,7 @@ class InboundPeerStream:
 class OutboundPeerStream:
     """The stream that this node keeps open to one peer: it connects, greets, sends, receives, and connects again.
 
-    `address` is the one that consensus remembers, or the one that replaces all others.
+    `address` is the peer's address as Raft knows it, or a configured override, which is then the only one tried.
     """
 
     def __init__(self, transport: "RaftTransport", peer: int, address: str) -> None:
@@ -263,7 +263,7 @@ class OutboundPeerStream:
                 call.cancel()
 
     async def _greet(self, call: Any) -> raft_pb2.RaftHello:
-        """Return the peer's answer."""
+        """Send this node's greeting, and return the peer's."""
         hello = self._transport.hello(self.peer)
         async with asyncio.timeout(HANDSHAKE_S):
             with contextlib.suppress(asyncio.InvalidStateError):  # it has refused already, and the read says why
@@ -427,7 +427,7 @@ class RaftTransport:
 
     @contextlib.contextmanager
     def admitted(self, greeting: PeerHandshake, peer: int | None, origin: str = "") -> Iterator[None]:
-        """Enclose the life of a stream. Raises HandshakeError and NodeIdTakenError before it begins."""
+        """Check a greeting, and hold its node id while the stream lasts. Raises HandshakeError, NodeIdTakenError."""
         self.check_greeting(greeting, peer)
         claim = greeting.claim = self.claims.acquire(greeting.hello, origin)
         try:
@@ -453,8 +453,9 @@ class RaftTransport:
     def _check_cluster(self, greeting: PeerHandshake) -> None:
         """Raise HandshakeError if the peer may belong to another cluster of the same name, as far as this node knows.
 
-        If the UUID came late and only one of the two knows it, they must know a journal in common, unless the other has
-        an empty disk. A version before 0.8 greets like that too, but only on a stream from before the UUID.
+        If the cluster was founded without a UUID and only one of the two nodes knows it yet, they must know a journal
+        id in common, unless the other node has an empty disk. A version before 0.8 greets like a node with an empty
+        disk, but only on a stream that was opened before the cluster got its UUID.
         """
         hello, own, name = greeting.hello, self.cluster_uuid(), self.identity.cluster_id
         if not may_be_same(hello.cluster_uuid, own):
@@ -520,7 +521,7 @@ class RaftTransport:
     async def take(self, peer: int, greeting: PeerHandshake, batch: Batch) -> None:
         """Pass a peer's messages to the machine. Returns when there is room for more.
 
-        Raises HandshakeError if what the peer shows is not enough for them, by what this node knows now.
+        Raises HandshakeError if, by what this node knows now, the peer's identity does not entitle it to send them.
         """
         self._check_cluster(greeting)
         self._check_right_to_lead(greeting, batch)

@@ -4,8 +4,8 @@ Invariant: only the messages of one process count for a node id. That process ke
 ended. So a restarted node waits at most until the streams of its former process have timed out.
 
 An open stream does not prove that a process lives, because its messages may be delayed. So whenever another process
-greets with the same id, the present one gets a new challenge, which it echoes on its streams. If the other process
-greets again after that echo, both are running: they are twins.
+greets with the same id, the present one gets a new challenge (a number, `question`), which it echoes on its Raft
+streams. If the other process greets again after that echo, both are running: they are twins.
 """
 
 from collections.abc import Callable
@@ -24,16 +24,16 @@ class NodeIdClaim:
 
     hello: raft_pb2.RaftHello  # the process's first greeting
     streams: int = 0
-    question: int = 0  # the latest one, to be sent on its streams
-    answered: int = 0  # the latest question that it has repeated
-    rivals: dict[bytes, int] = field(default_factory=dict)  # by start id: the question that its first greeting caused
+    question: int = 0  # the latest challenge, to be sent on its streams
+    answered: int = 0  # the latest challenge that it has echoed
+    rivals: dict[bytes, int] = field(default_factory=dict)  # refused processes' first challenges, by start id
 
 
 class NodeIdClaims:
     """The claims of all peers.
 
-    `registered` returns the start id of a node's registration, or nothing unless this node's metadata is current.
-    `on_twin` is called with the node id and a text that names both addresses.
+    `registered` returns the start id (a random id of one process) with which a node has registered, or b"" if this
+    node's metadata may be outdated. `on_twin` is called with the node id and a text that names both addresses.
     """
 
     def __init__(self, registered: Callable[[int], bytes] = lambda _: b"") -> None:
@@ -72,7 +72,7 @@ class NodeIdClaims:
         return self._claims.get(peer) is claim
 
     def release(self, peer: int, claim: NodeIdClaim) -> None:
-        """A stream has ended."""
+        """Note that a stream has ended. The process loses its claim with its last stream."""
         claim.streams -= 1
         if not claim.streams and self.holds(peer, claim):
             del self._claims[peer]

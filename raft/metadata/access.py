@@ -1,6 +1,6 @@
 """Users and ACLs in the metadata image, and their stored form. Pure.
 
-The values are frozen, so any thread may read them. Equal tables have equal bytes. `node.guard.access` decides by them.
+The values are frozen, so any thread may read them. Equal tables have equal bytes. `node.guard.access` enforces them.
 Only hashes are stored, but they allow offline guessing of passwords.
 """
 
@@ -42,7 +42,7 @@ class TokenInfo(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class UserInfo:
-    """A user that the cluster knows. Users by certificate need no such entry."""
+    """A user that the cluster knows. Users who authenticate with a certificate need no such entry."""
 
     name: str
     administrator: bool = False

@@ -1,4 +1,4 @@
-"""Applies the changes of an AlterAccess call: users, ACLs and quotas. Pure.
+"""The part of the metadata state machine that applies committed changes of users, ACLs and quotas. Pure.
 
 A command states the resulting values, so it is idempotent. It is applied completely or not at all. The submitter checks
 the names of quotas; any name is accepted here, so that a later version can have more of them.
@@ -94,7 +94,7 @@ def alter_acls(draft: MetadataImageBuilder, command: pb.AlterAcls, index: int) -
 
 
 def alter_quotas(draft: MetadataImageBuilder, command: pb.AlterQuotas, index: int) -> pb.MetadataResult:
-    """Set and remove limits."""
+    """Set and remove quotas."""
     del index
     quotas = dict(draft.quotas)
     for change in command.changes:

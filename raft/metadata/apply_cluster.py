@@ -1,4 +1,8 @@
-"""Applies commands about the whole cluster: genesis, UUID, feature level, producer ids, throttle. Pure."""
+"""The part of the metadata state machine that applies committed commands about the whole cluster. Pure.
+
+They create the cluster (genesis), give it a UUID, raise its feature level (like Kafka's metadata.version), allocate
+producer ids, and throttle reassignments. Each handler changes `draft`, the next image, or raises CommandRefused.
+"""
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.raft import cluster_uuid

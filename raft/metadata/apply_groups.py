@@ -1,6 +1,7 @@
 """Applies changes of consumer groups, as decided by their coordinators (rules 21, 31). Pure.
 
-Each change is applied or refused separately. The reasons for a refusal are checked in this order:
+This is a part of the metadata state machine. A member's target is its assignment once the rebalance is complete. Each
+change is applied or refused separately. The reasons for a refusal are checked in this order:
 
     MALFORMED         what no coordinator should send: no time, an id that is empty or too long, a text above its limit,
                       a member that is put twice, or both put and removed

@@ -1,4 +1,8 @@
-"""Applies commands about nodes: registration (rules 9, 26, 27), fencing, draining, leaving, voting. Pure."""
+"""The part of the metadata state machine that applies committed commands about nodes (brokers). Pure.
+
+They register (rules 9, 26, 27), fence, drain and remove nodes, and change the Raft voters. A node_epoch is Kafka's
+broker epoch, and the ELR are a partition's eligible leader replicas (KIP-966).
+"""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
@@ -45,18 +49,17 @@ def register_node(draft: MetadataImageBuilder, command: pb.RegisterNode, index: 
     if command.previous_node_epoch != (known.node_epoch if known is not None else 0):
         raise stale(f"node {registration.node_id} has registered again since")
     node = replace(_node_of(command, index), kafka_address=_kafka_address(draft, registration))
-    if draft.feature_level >= ACCESS_LEVEL:  # gated by level, like that address
+    if draft.feature_level >= ACCESS_LEVEL:  # kept only from this level on: see `_kafka_address`
         node = replace(node, open_listeners=tuple(registration.open_listeners))
     if draft.feature_level >= MACHINE_LEVEL:
         if len(registration.machine) > MAX_TEXT:
             raise malformed(f"the machine has more than {MAX_TEXT} characters")
-        node = replace(node, machine=registration.machine)  # unchecked: a refused node would keep its data and vote
+        node = replace(node, machine=registration.machine)  # any is accepted: a refused node keeps data and vote
     if draft.feature_level >= LISTENERS_LEVEL:
         node = replace(node, listeners=_listeners(registration))
     if known is not None:
-        # A voter remains one while it is removed and added again. If the journal is not the last known one, it counts
-        # as new, even if it is an older one that was put back: the votes and entries of the last one are missing in it
-        # (rule 27).
+        # A voter remains one while it is removed and added again. A journal other than the last known one counts as
+        # new, even an older one that was put back: it lacks the last one's votes and entries (rule 27).
         may_vote = node.may_vote and node.journal_id == known.journal_id
         node = replace(node, voter=node.voter or known.voter, may_vote=may_vote)
     keeps = known is not None and keeps_places(known, registration)
@@ -69,7 +72,7 @@ def register_node(draft: MetadataImageBuilder, command: pb.RegisterNode, index: 
 
 
 def keeps_places(known: NodeInfo, registration: pb.Registration) -> bool:
-    """Whether the node still has the same store, with everything that it ever acknowledged (rules 9, 27)."""
+    """Whether the node stays in its ISRs and ELRs: it has the same store, with all it acknowledged (rules 9, 27)."""
     if known.store_id != registration.store_id or known.start_id not in registration.start_ids:
         return False
     if known.start_id == registration.start_ids[-1]:
@@ -106,7 +109,7 @@ def _node_of(command: pb.RegisterNode, index: int) -> NodeInfo:
 
 
 def _kafka_address(draft: MetadataImageBuilder, registration: pb.Registration) -> Address | None:
-    """Return the address only at a level at which every node keeps it: snapshots must not depend on who writes them."""
+    """Return the Kafka address, or None below KAFKA_LEVEL: older nodes would drop it, and snapshots would differ."""
     if draft.feature_level < KAFKA_LEVEL or not registration.HasField("kafka_address"):
         return None
     return Address(registration.kafka_address.host, registration.kafka_address.port)
@@ -150,7 +153,7 @@ def _check_registration(draft: MetadataImageBuilder, registration: pb.Registrati
 
 
 def _voter_beside(draft: MetadataImageBuilder, node: NodeInfo) -> int | None:
-    """Return a voter on the machine of a node that the metadata does not have as one."""
+    """Return a voter that runs on the same machine as `node`, or None. `node` itself is not a voter."""
     found = [other.node_id for other in draft.nodes.values() if other.voter and other.machine == node.machine]
     return min(found) if found and node.machine else None
 
@@ -194,7 +197,7 @@ def drain_node(draft: MetadataImageBuilder, command: pb.DrainNode, index: int) -
 
 
 def reserve_restart(draft: MetadataImageBuilder, command: pb.ReserveRestart, index: int) -> pb.MetadataResult:
-    """Replace the reservation of a restart. The controller alone decides about it (rule 83)."""
+    """Record which nodes may restart now, in place of the earlier ones. The controller decides that (rule 83)."""
     starts = tuple(sorted((one.node_id, one.start_id) for one in command.starts))
     draft.restart = RestartReservation(index, starts, command.request_id) if starts else None
     return pb.MetadataResult()
@@ -203,8 +206,8 @@ def reserve_restart(draft: MetadataImageBuilder, command: pb.ReserveRestart, ind
 def remove_node(draft: MetadataImageBuilder, command: pb.RemoveNode, index: int) -> pb.MetadataResult:
     """Forget a node that has left for good.
 
-    If it registers again, it gets a new node_epoch, and its logs are strays (rules 7, 28). A voter must stay known: its
-    last journal decides whether it may vote (rule 27).
+    If it registers again, it gets a new node_epoch, and its logs belong to no partition's replicas (rules 7, 28). A
+    voter must stay known: its last journal decides whether it may vote (rule 27).
     """
     del index
     node = _present(draft, command.node_id, command.node_epoch)
@@ -259,7 +262,7 @@ MAX_VOTERS = 5
 
 
 def change_voters(draft: MetadataImageBuilder, command: pb.ChangeVoters, index: int) -> pb.MetadataResult:
-    """Begin to make a node a voter, or an observer. The opposite change for the same node reverses a pending one."""
+    """Begin to turn a node into a voter or an observer. The opposite change reverses a pending one."""
     del index
     node = draft.nodes.get(command.node_id)
     if node is None:
@@ -298,7 +301,7 @@ def _check_voter_count(draft: MetadataImageBuilder, command: pb.ChangeVoters) ->
 
 
 def admit_voter(draft: MetadataImageBuilder, command: pb.AdmitVoter, index: int) -> pb.MetadataResult:
-    """Record what the Raft configuration says about a node. This completes a change that wanted it."""
+    """Record what the Raft configuration says about a node. This completes a matching pending voter change."""
     del index
     node = draft.nodes.get(command.node_id)
     if node is None:

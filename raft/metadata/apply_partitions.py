@@ -1,6 +1,7 @@
 """Applies changes of partitions: ISR (rules 5, 7), leaders (rule 26), replicas, reassignments. Pure.
 
-Each change in a command is compared with the current partition_epoch, and applied or refused separately.
+This is a part of the metadata state machine. The ELR are a partition's eligible leader replicas (KIP-966). Each change
+in a command is compared with the current partition_epoch, and applied or refused separately.
 """
 
 from collections.abc import Callable, Iterable
@@ -218,7 +219,7 @@ def _reassign(draft: MetadataImageBuilder, change: pb.Reassignment) -> Partition
 def _colocated(
     draft: MetadataImageBuilder, info: PartitionInfo, adding: tuple[int, ...]
 ) -> tuple[tuple[int, int], ...]:
-    """Return `PartitionInfo.colocated` for these added replicas. Those that are there already keep their entries."""
+    """Pair each added replica with a replica on the same machine, if any. Existing pairs stay. See PartitionInfo."""
     counts_as = {node_id: other for node_id, other in info.colocated if node_id in adding}
     staying = [node_id for node_id in info.original + adding if node_id in info.replicas]
     by_machine = {draft.nodes[node_id].machine: counts_as.get(node_id, node_id) for node_id in staying}

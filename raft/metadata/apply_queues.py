@@ -1,4 +1,4 @@
-"""Applies the creation, change or deletion of a queue. Pure."""
+"""The part of the metadata state machine that creates, changes or deletes a queue (Kafka's share group). Pure."""
 
 from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.protocol.count_limits import CountLimit
@@ -9,7 +9,7 @@ from penstock.raft.metadata.queues import QueueInfo, name_of_group, name_problem
 
 
 def alter_queue(draft: MetadataImageBuilder, command: pb.AlterQueue, index: int) -> pb.MetadataResult:
-    """Apply the change if it was decided on the present queue_epoch. So a repetition is STALE."""
+    """Apply the change if it names the current queue_epoch (compare-and-set). So a repetition is refused as STALE."""
     name, settings = command.name, settings_of(command.settings)
     if problem := name_problem(name) or (None if command.delete else settings_problem(settings)):
         raise malformed(problem)

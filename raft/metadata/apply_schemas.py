@@ -1,10 +1,13 @@
-"""Applies changes of the schema registry. Pure.
+"""The part of the metadata state machine that applies committed changes of the schema registry. Pure.
 
 The node that receives a request checks that the schema is valid, and compatible with other versions. The command says
 what it was compared with. `apply` refuses it as STALE if that has changed since, and allocates the id and the version.
 
 Everything may be repeated: a schema that the subject has already keeps its id and version, and what is deleted stays
 deleted.
+
+A mirror can copy another cluster's registry, the source, into this one. This one is then locked against other new
+versions until the mirror releases it.
 """
 
 from dataclasses import replace
@@ -36,8 +39,8 @@ from penstock.raft.metadata.schemas import (
 MAX_SCHEMA_ID = 2**31 - 1
 """The highest schema id. Clients write it as a signed 4-byte number."""
 RELEASE_GAP = 1_000_000
-"""Ids that a released registry skips. They are left to the source, which may have given out more than were copied, and
-may go on to do so."""
+"""The number of ids that a registry skips when its mirror releases it. The source may have given out more ids than were
+copied, and may go on doing so."""
 _MAX_RELEASE_EPOCH = 2**32 - 1
 _FINGERPRINT_BYTES = 32
 
@@ -152,7 +155,7 @@ def _with_version(
 def _without_replaced(
     registry: SchemaRegistryImage, subject: SubjectInfo, command: pb.RegisterSchema, index: int
 ) -> tuple[SchemaRegistryImage, SubjectInfo]:
-    """Take versions from a subject whose source has used their numbers again. Records may still name their ids."""
+    """Remove mirrored versions whose numbers the source has reused. Their schemas stay, as records may name them."""
     numbers = set(command.replaced)
     is_used = any(ref.subject == subject.name and ref.version in numbers for ref in command.schema.references)
     if not registry.locked or not numbers <= subject.copied or is_used:
@@ -218,7 +221,7 @@ def _with_moved_references(
 
 
 def delete_schemas(draft: MetadataImageBuilder, command: pb.DeleteSchemas, index: int) -> pb.MetadataResult:
-    """Delete versions, or delete them for good. Those that others refer to stay."""
+    """Soft-delete versions, or delete them permanently. The command is refused if another version refers to one."""
     if len(command.schema_ids) != len(command.versions):
         raise malformed(f"there are {len(command.versions)} versions and {len(command.schema_ids)} ids")
     registry = draft.schemas
@@ -282,7 +285,7 @@ def _without(
 
 
 def configure_schemas(draft: MetadataImageBuilder, command: pb.ConfigureSchemas, index: int) -> pb.MetadataResult:
-    """Set the rules of a subject, or of the registry. Without an effect, nothing changes."""
+    """Set the compatibility and mode of a subject or the registry. If they are the same, no epoch changes."""
     if command.HasField("mirror"):
         changed = after_mirror_change(draft.schemas, command.mirror)
         if changed is not draft.schemas:  # the new epoch refuses a schema that was checked before the lock

@@ -1,4 +1,8 @@
-"""Applies changes to the pointers of tiers, and keeps settings from contradicting them. Pure."""
+"""The part of the metadata state machine that applies committed changes for tiered storage. Pure.
+
+A partition's tier is the part of its log that is kept in remote storage. The metadata has a `TierPointer` for each,
+with the tier's offsets and the name of its index. Topic settings that contradict a tier are refused here too.
+"""
 
 from copy import copy
 
@@ -10,7 +14,7 @@ from penstock.v1.backup_service_pb2 import TierPointer
 
 
 def set_tiers(draft: MetadataImageBuilder, command: pb.SetTiers, index: int) -> pb.MetadataResult:
-    """Apply each change that was decided by the present leader, on the present pointer and settings (rule 96)."""
+    """Replace tier pointers. Each change must name the current leader epoch, settings and pointer (rule 96)."""
     result = pb.MetadataResult()
     changed: dict[bytes, dict[int, TierPointer]] = {}
     for change in command.changes:
@@ -29,7 +33,7 @@ def set_tiers(draft: MetadataImageBuilder, command: pb.SetTiers, index: int) -> 
 
 
 def _stale_part(draft: MetadataImageBuilder, change: pb.TierChange, former: TierPointer | None) -> str:
-    """Return what has changed since the decision, or an empty text."""
+    """Return, as words for the refusal, what has changed since `change` was made. Return "" if nothing has."""
     info = draft.partition(change.tier.topic_id, change.tier.partition)
     if info is None or info.leader_epoch != change.leader_epoch:
         return "leader has"
@@ -39,7 +43,7 @@ def _stale_part(draft: MetadataImageBuilder, change: pb.TierChange, former: Tier
 
 
 def adapt_tiers(draft: MetadataImageBuilder, topic: TopicInfo, config: TopicConfig) -> None:
-    """Refuse new settings that a tier with records excludes. Tiers without any end with `remote_storage`."""
+    """Refuse settings that conflict with a tier that has records. Drop empty tiers if tiering is turned off."""
     if not any(tier.sequence for tier in draft.tiers.get(topic.topic_id, {}).values()):
         if not config.is_tiered:
             draft.drop_tiers(topic.topic_id)

@@ -1,4 +1,4 @@
-"""Applies commands about topics: create, alter, add partitions, delete. Pure.
+"""The part of the metadata state machine that creates, alters and deletes topics, and adds partitions. Pure.
 
 Checks only what the state's invariants need. The controller checks what users may request before it proposes a command.
 """
@@ -119,8 +119,8 @@ def _known(draft: MetadataImageBuilder, topic_id: bytes) -> TopicInfo:
 def alter_topic_config(draft: MetadataImageBuilder, command: pb.AlterTopicConfig, index: int) -> pb.MetadataResult:
     """Replace the settings.
 
-    If a lower min_insync_replicas makes an ISR sufficient, the same command empties the partition's ELR, because the
-    high watermark moves without the ELR's members from then on.
+    If a lower min_insync_replicas makes an ISR sufficient, the same command empties the partition's ELR (eligible
+    leader replicas, KIP-966), because the high watermark moves without the ELR's members from then on.
     """
     topic = _known(draft, command.topic_id)
     if command.config_epoch != topic.config_epoch:
@@ -141,7 +141,7 @@ def add_partitions(draft: MetadataImageBuilder, command: pb.AddPartitions, index
     present = len(topic.partitions)
     if command.present_partitions != present:
         raise stale(f"topic {topic.name!r} now has {present} partitions")
-    if command.config_epoch and command.config_epoch != topic.config_epoch:  # rule 63: it may have another token
+    if command.config_epoch and command.config_epoch != topic.config_epoch:  # another mirror may own it (rule 63)
         raise stale(f"the settings of topic {topic.name!r} have changed since")
     added = _placed(draft, command.partitions, present)
     draft.put_topic(replace(topic, partitions=topic.partitions + added))

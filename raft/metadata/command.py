@@ -1,6 +1,7 @@
 """Encodes and decodes the commands of the metadata state machine, which are the entries of the Raft log.
 
 Owns the kinds of commands, the feature level that each needs, and their refusals. `raft.metadata.state` applies them.
+The feature level is like Kafka's metadata.version: it rises only when all nodes support the new level.
 """
 
 from collections.abc import Iterable, Iterator
@@ -50,7 +51,7 @@ VOTERS_LEVEL = 10
 """First feature level at which operators can change the voters."""
 
 EXPLICIT_LEVEL = 10
-"""First feature level at which a cluster knows settings of topics that were set to their defaults."""
+"""First feature level at which a cluster remembers which topic settings were explicitly set to their defaults."""
 
 UUID_LEVEL = 11
 """First feature level at which a cluster has a UUID. The controller raises the level to it as soon as it can."""
@@ -180,7 +181,7 @@ def decode_result(data: bytes) -> pb.MetadataResult:
 
 
 class CommandRefused(Exception):  # noqa: N818  an outcome, not a fault
-    """The refusal of a command, or of one change in it. It has a reason and no effect, and never leaves `state`."""
+    """The refusal of a command, or of one change in it. It has no effect; the state machine makes it a result."""
 
     def __init__(self, refusal: "pb.Refusal.ValueType", detail: str) -> None:
         super().__init__(detail)
@@ -199,7 +200,7 @@ def stale(detail: str) -> CommandRefused:
 
 
 def over_limit(limit: CountLimit, detail: str) -> CommandRefused:
-    """Return the refusal of a command that would exceed a limit. It says what helps."""
+    """Return the refusal of a command that would exceed a limit. Its text names the remedy."""
     return CommandRefused(pb.REFUSAL_LIMIT, f"{detail}: {limit.remedy}")
 
 
@@ -209,7 +210,7 @@ def all_support(image: MetadataImage, level: int) -> bool:
 
 
 def check_level(image: MetadataImage, level: int) -> None:
-    """Raise UNSUPPORTED if the cluster's feature level is too low and cannot be raised, as the controller does it."""
+    """Raise UNSUPPORTED if the cluster is below this feature level, and the controller could not raise it that far."""
     behind = [node.node_id for node in image.nodes.values() if node.supported_level < level]
     if image.feature_level < level and behind:
         raise PenstockError(

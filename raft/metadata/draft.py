@@ -1,6 +1,7 @@
-"""The next image while a command is being applied. Copies only what the command changes.
+"""The draft of the next metadata image (an immutable copy of all metadata), which a command changes as it is applied.
 
-Invariant: the original image never changes. A draft that is not built has no effect.
+Only what the command changes is copied. Invariant: the original image never changes. A draft that is not built has no
+effect.
 """
 
 from collections.abc import Iterator
@@ -16,7 +17,7 @@ from penstock.raft.metadata.image import (
 )
 
 REMEMBERED_REQUESTS = 4096
-"""Number of request_ids of creating calls that are remembered. The oldest is forgotten first."""
+"""The number of topic creations whose request_id is remembered. The oldest is forgotten first."""
 
 
 class MetadataImageBuilder:
@@ -80,7 +81,7 @@ class MetadataImageBuilder:
         self.drop_tiers(topic.topic_id)
 
     def drop_tiers(self, topic_id: bytes) -> None:
-        """Remove the pointers of a topic's tiers, if it has any."""
+        """Remove a topic's pointers to tiered storage, if it has any."""
         if topic_id in self.tiers:
             self.tiers = {other: tiers for other, tiers in self.tiers.items() if other != topic_id}
 

@@ -1,9 +1,10 @@
-"""The cluster's metadata at one Raft index: frozen values that any thread may read.
+"""The metadata image: the cluster's metadata at one Raft index, as frozen values that any thread may read.
 
 Invariants (kept by `raft.metadata.state`, checked by its tests): the leader is in the ISR and not fenced. ISR and ELR
-are disjoint subsets of the replicas. No ISR contains a fenced node. The target is a subset of the replicas, and empty
-if nothing is being reassigned. The partition_epoch rises with every change of a partition, and the leader_epoch with
-every change of its leadership. An image never changes; `raft.metadata.draft` builds the next one.
+(eligible leader replicas, KIP-966) are disjoint subsets of the replicas. No ISR contains a fenced node. The target of a
+reassignment is a subset of the replicas, and empty if nothing is being reassigned. The partition_epoch rises with every
+change of a partition, and the leader_epoch with every change of its leadership. An image never changes;
+`raft.metadata.draft` builds the next one.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -93,7 +94,8 @@ class NodeInfo:
     """Whether the Raft configuration contains it as a voter."""
     journal_id: bytes = b""
     may_vote: bool = False
-    """Whether its journal is a founding one, or was admitted. A voter with a new one is removed and re-added (rule 27).
+    """Whether its Raft journal was formatted for a new cluster, or joined and was admitted. A voter with a new journal
+    is removed and re-added (rule 27).
     """
     store_state: int = 0
     """The last reported v1.StoreState, or 0 if none since the registration. A FULL node joins no ISR (`isr.is_full`).
@@ -282,8 +284,8 @@ class MetadataImage:
     copy_bytes_per_second: int | None = None
     """The cluster-wide copy throttle. It overrides the setting in each node's file. 0 means no limit."""
     tiers: Mapping[bytes, Mapping[int, TierPointer]] = field(default_factory=dict)
-    """Tier pointers by topic id and partition. If they were in `TopicInfo`, each change would make nodes check all
-    partitions of the topic."""
+    """Pointers to tiered storage, by topic id and partition. If they were in `TopicInfo`, each change would make nodes
+    check all partitions of the topic."""
 
     @property
     def known_uuid(self) -> str:

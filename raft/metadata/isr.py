@@ -1,4 +1,4 @@
-"""The ISR and ELR of a partition after a change, as pure functions (rule 9, KIP-966).
+"""Computes a partition's ISR and ELR (eligible leader replicas) after a change, as pure functions (rule 9, KIP-966).
 
 the change leaves the ISR  removed members           lost members (wiped)    former members of the ELR
 below min_insync_replicas  enter the ELR             do not enter the ELR    stay, unless lost or in the new ISR

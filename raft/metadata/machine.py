@@ -1,4 +1,4 @@
-"""The metadata state machine as consensus uses it. Holds the current image and publishes each new one.
+"""Connects the metadata state machine to Raft: holds the current metadata image, and publishes each new one.
 
 Runs on the consensus thread only. `raft.metadata.state` applies the commands.
 """
@@ -53,5 +53,5 @@ class MetadataStateMachine:
         del index  # the image has its own version, which does not count entries that are not commands
         self.image = decode_image(data)
         self._topics = TopicSnapshotEncoder()  # the former one would keep the former image alive
-        self._schemas.encode(self.image.schemas)  # so that the next snapshot, while others wait, takes less time
+        self._schemas.encode(self.image.schemas)  # fills the cache, so that the next snapshot blocks Raft less
         self._publish(self.image)

@@ -1,4 +1,7 @@
-"""What the setting `mirror` allows: who may write to a mirrored topic (rule 63), and how the setting changes. Pure."""
+"""Checks writes to mirrored topics, which are copies of topics in another cluster, and changes of their settings.
+
+The topic setting `mirror` names the source, and has the token of the one process that may write (rule 63). Pure.
+"""
 
 from functools import lru_cache
 
@@ -42,7 +45,7 @@ def check_expected(topic: TopicInfo, expected_mirror: str) -> None:
 
 
 def check_change(topic: TopicInfo, config: TopicConfig, expected_mirror: str) -> None:
-    """Refuse new settings that change `mirror` as it must not. `check_expected` has passed."""
+    """Refuse new settings that change `mirror` in a forbidden way. Call `check_expected` first."""
     if config.mirror == topic.config.mirror:
         return
     if not topic.config.mirror:

@@ -1,6 +1,6 @@
-"""Queues in the metadata image: names, ids and settings, and their stored form. Pure.
+"""Queues (Kafka's share groups) in the metadata image: names, ids and settings, and their stored form. Pure.
 
-The values are frozen, so any thread may read them. What a queue has leased and settled is in __queues, not here.
+The values are frozen, so any thread may read them. The delivery state of records is in the topic __queues, not here.
 """
 
 from dataclasses import dataclass
@@ -84,7 +84,7 @@ def name_problem(name: str) -> str | None:
 
 
 def settings_problem(settings: QueueSettings) -> str | None:
-    """Return what is wrong with settings, whatever the cluster is like, or None."""
+    """Return what is wrong with settings, or None. Checks only what does not depend on the cluster's state."""
     for name, value, least, most in (
         ("the lease in ms", settings.lease_ms, limits.MIN_LEASE_MS, limits.MAX_LEASE_MS),
         ("max_deliveries", settings.max_deliveries, 1, limits.MAX_DELIVERIES),

@@ -1,4 +1,4 @@
-"""Converts the image to and from its stored form (MetadataSnapshot). Equal images have equal bytes."""
+"""Converts the metadata image to and from the protobuf in Raft snapshots. Equal images have equal bytes."""
 
 import sys
 from collections.abc import Iterable, Iterator, Mapping
@@ -66,7 +66,7 @@ class GroupSnapshotEncoder:
 class TopicSnapshotEncoder:
     """An encoder of the topics of successive images for MetadataSnapshot, which encodes only those that changed.
 
-    A fence changes most topics at once. So `prepare` does the work in portions, between which consensus goes on.
+    Fencing a node changes most topics at once. So `prepare` does the work in portions, between which Raft goes on.
     """
 
     def __init__(self) -> None:

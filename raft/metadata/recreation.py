@@ -1,4 +1,4 @@
-"""The commands that give another cluster the users, ACLs, quotas and schemas of this one. Pure.
+"""Builds the metadata commands that recreate this cluster's users, ACLs, quotas and schemas in another one. Pure.
 
 Backups store these commands, which is safe because a command never changes its meaning. Topics, groups and nodes are
 not included. What the other cluster has already stays as it is: `fitted` leaves that out.
@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 
 class FilteredRestoreCommand(NamedTuple):
-    """A backup's command without what the cluster has already. `kept` names what it has with other content."""
+    """A backup's command less what the cluster already has. `kept` names the entries that exist with other content."""
 
     command: pb.MetadataCommand | None
     kept: tuple[str, ...] = ()
@@ -69,7 +69,7 @@ def _user_change(user: UserInfo) -> pb.UserChange:
 
 
 def _schema_commands(registry: SchemaRegistryImage) -> Iterator[pb.MetadataCommand]:
-    """Yield the registry's commands. Rules come first: they restrict only what users register, not these commands."""
+    """Yield the registry's commands. Compatibility and mode come first: they restrict users, not these commands."""
     subjects = [registry.subjects[name] for name in sorted(registry.subjects)]
     ruling: list[tuple[str, SchemaRegistryImage | SubjectInfo]] = [
         ("", registry),
@@ -90,7 +90,8 @@ def _schema_commands(registry: SchemaRegistryImage) -> Iterator[pb.MetadataComma
 def _version_commands(registry: SchemaRegistryImage, subjects: Sequence[SubjectInfo]) -> Iterator[pb.MetadataCommand]:
     """Yield the versions' commands. A version cannot be deleted while a live one refers to it.
 
-    So it is deleted after those that refer to it, or before they are there if one of them stays.
+    So a deleted version is deleted after those that refer to it. If one of those stays live, the deletion comes before
+    they are registered.
     """
     in_use = {
         (reference.subject, reference.version)

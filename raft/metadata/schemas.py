@@ -144,8 +144,8 @@ class SchemaRegistryImage:
     locked: bool = False
     """A mirror copies another registry into this one, which takes no other new versions (rule 67)."""
     release_epoch: int = 0
-    """Rises when the registry is released, and follows that of the source while it is locked. Of two registries that
-    were mirrored back and forth, the one with the higher epoch gives out the ids."""
+    """Rises when a mirror releases (unlocks) the registry, and follows the source's epoch while it is locked. Of two
+    registries that were mirrored back and forth, the one with the higher epoch gives out the ids."""
 
     def referring(self, subject: str, versions: Collection[int]) -> Iterator[SchemaInfo]:
         """Yield the schemas that refer to one of these versions. Looks at every schema."""

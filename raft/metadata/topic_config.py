@@ -64,17 +64,17 @@ class TopicConfig(TopicConfigFields):
 
     @property
     def deletes_finished(self) -> bool:
-        """Whether records are deleted when all queues have finished them (rule 82)."""
+        """Whether records are deleted when all queues (share groups) have finished them (rule 82)."""
         return self.finished_retention_ms is not None and self.deletes and not (self.restoring or self.mirror)
 
     @property
     def is_tiered(self) -> bool:
-        """Whether backups are to become the tier of each partition. A mirrored topic gets one after its promotion."""
+        """Whether the topic uses tiered storage, which backups fill. A mirrored topic does so only once promoted."""
         return self.remote_storage and not self.mirror
 
     @property
     def against_tier(self) -> str:
-        """Names the topic's setting that does not work with a tier. Empty if there is none."""
+        """The name of the topic's setting that conflicts with tiered storage, or "" if there is none."""
         if self.compacts:
             return "compaction"
         return "" if self.finished_retention_ms is None else "finished_retention_time"
@@ -123,7 +123,8 @@ def from_proto(message: pb.TopicConfig) -> TopicConfig:
 def altered(present: TopicConfig, asked: pb.TopicConfig, reset: Iterable[str], replication_factor: int) -> TopicConfig:
     """Return `present` with the settings in `reset` set to their defaults, and then those in `asked` changed.
 
-    `name=` resets one that has no effect here. Raises InvalidConfigError, also for a name that is both reset and set.
+    In `reset`, `name=` removes a Kafka setting that has no effect here. Raises InvalidConfigError, also for a name that
+    is both reset and set.
     """
     back = defaults(replication_factor)
     for name in reset:
@@ -162,7 +163,7 @@ def _values(message: pb.TopicConfig) -> dict[str, Any]:
 
 
 def _without(explicit: frozenset[str], names: Collection[str]) -> frozenset[str]:
-    """Leave out settings without effect."""
+    """Return `explicit` without the `name=value` entries that have one of these names."""
     return frozenset(one for one in explicit if "=" not in one or one.partition("=")[0] not in names)
 
 
@@ -255,7 +256,7 @@ def _check_tier(config: TopicConfig, asked: pb.TopicConfig) -> None:
 
 
 def _refuse_retention(config: TopicConfig, asked: pb.TopicConfig) -> None:
-    """Refuse a retention without effect. The caller exempts copies, and Kafka clients, which name what they set."""
+    """Refuse a retention without effect. The caller exempts restores, mirrors, and Kafka clients' settings."""
     # This also checks values that were set earlier. If the policy changed to compact,delete, they would delete records.
     for name in ("retention_time", "retention_bytes", "finished_retention_time"):
         if getattr(config, _SETTINGS[name].attribute) != _SETTINGS[name].default:

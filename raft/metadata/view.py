@@ -1,6 +1,6 @@
 """The metadata that this node has applied: the newest image, and the callers that wait for newer ones.
 
-Owns the switch from the consensus thread to the event loop. Invariants: versions never go back. Subscribers see
+It hands images from the Raft thread over to the event loop. Invariants: versions never go back. Subscribers see
 complete images with rising versions. They may miss some, and act on the difference between the old and the new image.
 Deleted topics are the exception: each deletion is reported, even if the subscribers never saw the topic in an image
 (`take_deleted`).
