@@ -1,4 +1,4 @@
-"""The program `penstock`. It answers `--version` at once: to import all the rest takes a second."""
+"""The entry point of the CLI `penstock`. It answers `--version` before importing the CLI, which takes a second."""
 
 import sys
 

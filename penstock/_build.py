@@ -1,6 +1,6 @@
-"""Which commit this code is from. It reads a few small files, and never runs git.
+"""Finds the git commit that this code is from, for `--version`. It reads a few small files, and never runs git.
 
-A wheel or sdist has the file COMMIT, which setup.py writes with this module. A checkout has git's own files. Changes
+A wheel or sdist has the file COMMIT, which setup.py writes using this module. A checkout has git's own files. Changes
 that are not committed do not show.
 """
 
@@ -9,7 +9,7 @@ import os
 import re
 
 STAMP = "COMMIT"
-"""The file in the package. It is empty if the build did not know the commit."""
+"""The name of the file in the package that holds the commit id. It is empty if the build did not know the commit."""
 DIGITS = 8
 
 _ID = re.compile(r"[0-9a-f]{8,64}")
@@ -17,26 +17,26 @@ _ID = re.compile(r"[0-9a-f]{8,64}")
 
 @functools.cache
 def commit() -> str:
-    """Return the first digits of the commit, as it was at the first call. Empty: it is not known."""
+    """Return the abbreviated commit id, or "" if it is not known. The first call's result is cached."""
     return commit_of(os.path.dirname(os.path.realpath(__file__)))
 
 
 def with_commit(version: str) -> str:
-    """Return the version of this code for people, with the commit if that is known."""
+    """Return the version as it is shown to users, with the commit if that is known."""
     return f"{version} (commit {commit()})" if commit() else version
 
 
 def commit_of(package: str) -> str:
-    """Return the commit of the package in this folder, or nothing."""
+    """Return the commit of the package in this folder, or "" if it is not known."""
     found = _read(package, STAMP)
-    # Only a checkout has the links. A copy of the package may lie in the repository of another project.
+    # Only in a checkout is `client` a symlink. A copy of the package may lie in the repository of another project.
     if not found and os.path.islink(os.path.join(package, "client")):
         found = _head(os.path.dirname(package))
     return found[:DIGITS] if _ID.fullmatch(found) else ""
 
 
 def _head(root: str) -> str:
-    """Return what is checked out. In a linked worktree, `.git` is a file that names the folder."""
+    """Return the commit id of HEAD. In a linked worktree, `.git` is a file that names the git directory."""
     own = os.path.join(root, _read(root, ".git").removeprefix("gitdir: ") or ".git")
     head = _read(own, "HEAD")
     if not head.startswith("ref: "):

@@ -1,4 +1,4 @@
-"""Penstock's extras: the command that installs them, and whether the libraries of `node` are there."""
+"""Penstock's optional dependencies (pip extras): how to install them, and whether the server's are installed."""
 
 from importlib.util import find_spec
 
@@ -6,7 +6,7 @@ NODE = (
     *("pysyncobj", "lmdb", "uvloop", "grpc_health", "grpc_reflection", "h11", "prometheus_client"),
     *("jsonschema_rs", "referencing", "cryptography", "jwt", "re2"),
 )
-"""The modules of what pyproject.toml lists for it."""
+"""The import names of the packages in the extra `node` of pyproject.toml, which the server needs."""
 
 
 def install_command(extras: str) -> str:
@@ -15,7 +15,7 @@ def install_command(extras: str) -> str:
 
 
 def why_no_node() -> str | None:
-    """Return what a node lacks here, and how to get it. None: nothing."""
+    """Return a message that names the server's missing dependencies and how to install them, or None."""
     missing = ", ".join(name for name in NODE if find_spec(name) is None)
     text = f"the server's dependencies are not installed ({missing}); run: {install_command('node')}"
     return text if missing else None

@@ -1,7 +1,7 @@
-"""What differs between operating systems and C libraries: Linux with glibc or musl, and macOS (ADR 50).
+"""Wraps the system calls that differ between Linux with glibc, Linux with musl, and macOS (ADR 50).
 
-No other module of the product uses a call that one of them lacks. Each is looked up when it is needed, so that tests
-can take it away or make it fail. Clients import this too, so it uses only the standard library.
+No other module of the product uses a call that one of these lacks. Each call is looked up when it is needed, so that
+tests can take it away or make it fail. Clients import this too, so it uses only the standard library.
 """
 
 import contextlib
@@ -28,12 +28,12 @@ if os.name == "posix":
     import resource
 
 OPEN_FILES = 10_240
-"""What `raise_open_files_limit` asks for. Every macOS allows so many."""
+"""What `raise_open_files_limit` asks for. Every version of macOS allows this many."""
 THREAD_STACK_BYTES = 8 * 1024 * 1024
-"""As with glibc."""
+"""The stack size of new threads under musl. It equals glibc's default."""
 PARENT_POLL_S = 0.1
 _NOT_OFFERED = (errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.ENOSYS, errno.ENOTTY)
-"""How file systems say that they do not have a call."""
+"""The error numbers with which a file system reports that it does not support a call."""
 _ZEROS = bytes(4096)
 _CHUNK_BYTES = 256 * len(_ZEROS)
 _KEEP_SIZE, _PUNCH_HOLE = 1, 2
@@ -44,7 +44,7 @@ _PROC = Path("/proc")
 OWN_THREADS = _PROC / "self/task"
 """On Linux, it has a folder for each thread of this process. Elsewhere it is missing."""
 _STATE, _USER_TICKS, _SYSTEM_TICKS, _THREADS, _START_TICKS, _VIRTUAL_BYTES, _RESIDENT_PAGES = 0, 11, 12, 17, 19, 20, 21
-"""Places in a process's `stat` after the program's name (proc_pid_stat(5))."""
+"""The positions of fields in a process's `stat` after the program's name (proc_pid_stat(5))."""
 _ESTABLISHED = b"01"
 
 
@@ -70,7 +70,7 @@ def sync_data(descriptor: int) -> None:
 
 
 def flush_drive(descriptor: int) -> bool:
-    """On macOS, sync a file and empty the cache of its drive, where fsync and O_DSYNC leave all that they write.
+    """On macOS, sync a file and flush its drive's cache. There, fsync and O_DSYNC leave the data in that cache.
 
     Return False, and do nothing, on other systems and on file systems without this call. Raises OSError.
     """
@@ -87,9 +87,9 @@ def flush_drive(descriptor: int) -> bool:
 
 
 def allocate(descriptor: int, position: int, size: int) -> None:
-    """Let a file have a range, and blocks for it. Its content stays. Raises OSError.
+    """Allocate disk blocks for a range of a file, extending the file if needed. Its content stays. Raises OSError.
 
-    The descriptor is open for reading and writing, not directly, and nobody else writes the range meanwhile.
+    The descriptor must be open for reading and writing, without O_DIRECT. Nobody else may write the range meanwhile.
     On macOS only the length is set: its file system takes new blocks for every write, so none could be kept for later.
     """
     if not hasattr(os, "posix_fallocate"):
@@ -116,7 +116,7 @@ def _held_bytes(descriptor: int) -> int:
 
 
 def _write_zeros(descriptor: int, position: int, size: int) -> None:
-    """Write what is beyond the end of the file or reads as zeros, because it may be a hole."""
+    """Write zeros to the parts of a range that lie beyond the file's end or read as zeros: they may be holes."""
     for start, end in _zero_ranges(os.pread(descriptor, size, position).ljust(size, b"\0"), position):
         done = start
         while done < end:
@@ -124,7 +124,7 @@ def _write_zeros(descriptor: int, position: int, size: int) -> None:
 
 
 def _zero_ranges(content: bytes, position: int) -> Iterator[tuple[int, int]]:
-    """Yield where the blocks of the file are that have only zeros in `content`, which begins at `position`."""
+    """Yield the file ranges of the all-zero blocks in `content`, which was read at `position`."""
     start, end = position, position + len(content)
     for block in range(position - position % len(_ZEROS), end, len(_ZEROS)):
         if not _ZEROS.startswith(content[max(0, block - position) : block + len(_ZEROS) - position]):
@@ -144,7 +144,7 @@ def punch_hole(descriptor: int, position: int, size: int) -> None:
 
 
 def drop_cached(descriptor: int, position: int = 0) -> None:
-    """Let the written pages of a file leave the page cache, from a position on. Only on Linux. Raises OSError."""
+    """Drop a file's clean pages from the page cache, from a position on. Only on Linux. Raises OSError."""
     if hasattr(os, "posix_fadvise"):
         os.posix_fadvise(descriptor, position, 0, os.POSIX_FADV_DONTNEED)
 
@@ -166,7 +166,7 @@ def private_file(content: bytes) -> Iterator[str]:
 
 
 def raise_open_files_limit() -> None:
-    """Allow this process OPEN_FILES files and connections, as far as its hard limit does. macOS begins with 256."""
+    """Raise the soft limit on open files to OPEN_FILES, as far as the hard limit allows. macOS defaults to 256."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(OPEN_FILES, hard)
     if soft != resource.RLIM_INFINITY and soft < wanted:
@@ -175,7 +175,7 @@ def raise_open_files_limit() -> None:
 
 
 def shared_library_names(name: str, abi_version: int) -> tuple[str, ...]:
-    """Return what to ask the dynamic loader for, in turn. That of macOS does not look into Homebrew's folders."""
+    """Return the names under which to try loading a library. The macOS loader does not search Homebrew's folders."""
     if sys.platform == "darwin":
         return tuple(
             f"{folder}lib{name}.{abi_version}.dylib" for folder in ("", "/opt/homebrew/lib/", "/usr/local/lib/")
@@ -215,7 +215,7 @@ def limit_arenas() -> None:
 
 
 def enlarge_thread_stacks() -> None:
-    """Give new threads stacks for Python's deepest recursion. musl's 128 KiB end the process before that."""
+    """Give new threads enough stack for Python's recursion limit. With musl's 128 KiB, the process would crash."""
     if sys.platform == "linux" and _c_function("gnu_get_libc_version") is None:
         threading.stack_size(THREAD_STACK_BYTES)
 
@@ -242,7 +242,7 @@ class ProcessFigures(NamedTuple):
 
 
 def process_figures() -> ProcessFigures | None:
-    """Return None on other systems. Reads only the process's own files: a service of systemd may see no others."""
+    """Return this process's usage, or None outside Linux. Reads only /proc/self, as systemd may hide the rest."""
     stat = _stat("self")
     if stat is None:
         return None
@@ -264,7 +264,7 @@ def _stat(process: int | str) -> list[bytes] | None:
 
 @cache
 def _boot_s() -> float:
-    """Return the Unix time at which the machine started. It stays the same, so that the process seems to start once."""
+    """Return the Unix time at which the machine started. It is cached, so that the process's start time is stable."""
     return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
@@ -287,7 +287,7 @@ def process_start(pid: int) -> str | None:
 
 def _process_start_by_ps(pid: int) -> str | None:
     command = ["/bin/ps", "-o", "stat=", "-o", "lstart=", "-p", str(pid)]
-    same = {"LC_ALL": "C", "TZ": "UTC"}  # whoever asks, and wherever the machine is by then
+    same = {"LC_ALL": "C", "TZ": "UTC"}  # the text must not depend on the caller's locale or time zone
     done = subprocess.run(command, env=same, capture_output=True, text=True, check=False)  # noqa: S603  fixed command
     state, _, started = done.stdout.strip().partition(" ")
     return None if not state or state.startswith("Z") else started.strip()
@@ -335,7 +335,7 @@ def thread_names() -> Iterator[str]:
 def end_with_parent(parent: int | None = None) -> None:
     """Let this process be killed when the one that started it has ended.
 
-    `parent`: its pid. Without it, an end before this call is not noticed.
+    `parent` is the parent's pid. Without it, a parent that has ended before this call is not noticed.
     """
     parent = parent or os.getppid()
     if (prctl := _c_function("prctl")) is not None:
@@ -379,7 +379,7 @@ def established_by_port() -> Counter[int] | None:
 
 
 def is_listened_on(host: str, port: int) -> bool:
-    """Whether a program listens on a TCP port of an IPv4 address, also as one of all addresses."""
+    """Whether a program listens on a TCP port of an IPv4 address, or on that port of the wildcard address."""
     # macOS lets a socket with SO_REUSEADDR take one address away from a program that listens on all.
     for address in (host,) if sys.platform == "linux" else (host, ""):
         with socket.socket() as probe:
@@ -392,10 +392,10 @@ def is_listened_on(host: str, port: int) -> bool:
 
 
 def reserve_port(port: int) -> int | None:
-    """Reserve the number of a TCP port among the programs that call this. None: one of them has reserved it.
+    """Reserve a TCP port number among the programs that call this. Return None if it is already reserved.
 
-    Return a descriptor. The reservation needs no file, and ends when that is closed. It is a Unix socket with an
-    abstract name on Linux, and the UDP port of the same number elsewhere.
+    Otherwise return a descriptor. The reservation needs no file, and ends when the descriptor is closed. It is a Unix
+    socket with an abstract name on Linux, and the UDP port of the same number elsewhere.
     """
     is_linux = sys.platform == "linux"
     with socket.socket(socket.AF_UNIX) if is_linux else socket.socket(type=socket.SOCK_DGRAM) as mark:
@@ -418,7 +418,7 @@ def _clock_gettime() -> Any:
 
 
 def real_wall_s() -> float:
-    """Ask the C library for the time, as gRPC does: time-machine replaces all that the module `time` has for this."""
+    """Return the wall time from the C library, as gRPC sees it, even if the library time-machine mocks `time`."""
     now, ask = _Timespec(), _clock_gettime()
     if ask is None or ask(time.CLOCK_REALTIME, ctypes.byref(now)) != 0:
         return time.time()

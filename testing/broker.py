@@ -1,4 +1,4 @@
-"""Starts one real node for tests, and removes it with its data.
+"""`LocalBroker`: starts one real node for an application's tests, and afterwards removes the node and its data.
 
 The node runs in its own process (see `node`). It ends when this process closes the broker, or exits for any reason.
 """

@@ -1,4 +1,4 @@
-"""The process of a LocalBroker: formats a data directory and runs its node, in one interpreter, which saves time.
+"""The child process of a LocalBroker. It formats a data directory and runs the node, in one interpreter to save time.
 
 `python -m penstock.testing.node FOLDER`. The parent sends the cluster's id as the first line of standard input, once it
 has written FOLDER/node.toml. Meanwhile this process loads its code. It writes a line to standard output when the node

@@ -1,4 +1,4 @@
-"""Fixtures for pytest, which finds them by itself where Penstock is installed."""
+"""The pytest plugin, whose fixtures give tests a running broker. pytest loads it wherever Penstock is installed."""
 
 from collections.abc import Iterator
 
@@ -10,7 +10,7 @@ AUTO_CREATE_TOPICS = "penstock_auto_create_topics"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Declare what pytest's configuration file may say about the broker."""
+    """Register the broker's option for pytest's configuration file."""
     text = "penstock_broker creates a topic when a client of Kafka first names it"
     parser.addini(AUTO_CREATE_TOPICS, text, type="bool", default=False)
 

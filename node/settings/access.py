@@ -112,9 +112,9 @@ class AccessSettings:
 def read_settings(
     table: Mapping[str, Any], problem: Callable[[str, str], Exception], folder: Path = Path()
 ) -> AccessSettings:
-    """Read the section `security`. Raises what `problem` returns for a setting and what is wrong with it.
+    """Read the section `security`. For an invalid setting, raises the exception that `problem(key, text)` returns.
 
-    `folder`: where relative paths begin.
+    Relative paths are resolved against `folder`.
     """
     mode = table.get("access_control", "off")
     if mode not in get_args(Mode):

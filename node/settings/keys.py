@@ -1,6 +1,7 @@
-"""The keys of a node's configuration file. The parser gets names and types from here, and the manual its table.
+"""The keys of a node's configuration file, with their types, defaults and descriptions.
 
-Those of the table [limits] are the fields of `config.NodeLimits`.
+The parser (`config`) checks files against this list, and the manual's table of settings is generated from it. The keys
+of the table [limits] are not here: they are the fields of `config.NodeLimits`.
 """
 
 from typing import NamedTuple

@@ -1,7 +1,7 @@
 """Derives the configuration files of a machine's nodes from that of one node, for `penstockd configure-machine`.
 
-The files lie beside the one that they come from, so relative paths keep their meaning. None is written unless all are
-valid. Data directories are never touched.
+A large machine can run several nodes. Their files are written next to the original, so relative paths keep their
+meaning. None is written unless all are valid. Data directories are never touched.
 """
 
 import json
@@ -19,19 +19,19 @@ from penstock.protocol.address import address_text
 
 GIB = 1024**3
 MIN_MEMORY_BYTES = GIB
-"""The least memory for a node. This and the next two constants are per node."""
+"""The least memory that each node needs."""
 AMPLE_MEMORY_BYTES = 2 * GIB
-"""The memory for which the default buffers are sized. More serves as page cache."""
+"""The memory per node for which the default buffers are sized. Memory beyond that serves as page cache."""
 MIN_STORE_BYTES = GIB // 4
 STORES_PERCENT = 90
-"""The stores' share of the file system. The rest is for journals, ballast and metadata."""
+"""The stores' share of the file system. The rest is for journals, metadata, and the space reserved for full disks."""
 MAX_PORT = 65_535
 _BUFFERS = ("tail_cache_bytes", "produce_node_bytes", "compaction_key_bytes", "store_journal_bytes")
 
 
 @dataclass(frozen=True, slots=True)
 class MachineLayout:
-    """How many nodes a machine gets, and what they divide."""
+    """How many nodes a machine runs, how far apart their ids and ports are, and the memory and disk they share."""
 
     nodes: int
     id_step: int

@@ -1,7 +1,7 @@
 """The settings of TLS: the tables [security.tls] and [security.peer_tls] of a node's configuration file.
 
-Reads no other file: the certificates are looked at when the node starts (network/tls). Their paths keep their symbolic
-links, because the tool that renews certificates may replace the links.
+This module opens no files: the certificates are loaded when the node starts (network/tls). Their paths keep their
+symbolic links, because the tool that renews certificates may replace the links.
 """
 
 from collections.abc import Mapping
@@ -49,7 +49,7 @@ class PeerTlsSettings:
 
 
 class ConfigReader(Protocol):
-    """The reader of the configuration file, which words its errors."""
+    """The reader of the configuration file. It builds the error messages, which name the file and the key."""
 
     path: Path
 
@@ -61,7 +61,7 @@ class ConfigReader(Protocol):
 
 
 def client_tls(reader: ConfigReader, security: Mapping[str, Any]) -> ClientTlsSettings | None:
-    """Return what the table [security.tls] says. None: there is none."""
+    """Parse the table [security.tls]. Return None if the file has no such table."""
     if "tls" not in security:
         return None
     prefix, table = "security.tls.", security["tls"]
@@ -81,7 +81,7 @@ def client_tls(reader: ConfigReader, security: Mapping[str, Any]) -> ClientTlsSe
 
 
 def peer_tls(reader: ConfigReader, security: Mapping[str, Any]) -> PeerTlsSettings | None:
-    """Return what the table [security.peer_tls] says. None: there is none."""
+    """Parse the table [security.peer_tls]. Return None if the file has no such table."""
     if "peer_tls" not in security:
         return None
     prefix, table = "security.peer_tls.", security["peer_tls"]

@@ -1,4 +1,4 @@
-"""Interceptors that run once for each method instead of for each call.
+"""Runs the interceptors of a node's gRPC servers once for each method instead of for each call.
 
 gRPC would rebuild a method's handler for every call, with all the wrappers of the interceptors. This module caches it.
 So an interceptor must decide by the method alone, and do its work for each call in the handler that it returns.
@@ -16,7 +16,7 @@ Continuation = Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]]
 
 
 class RpcHandlerCallDetails(NamedTuple):
-    """grpc.HandlerCallDetails, to ask for the handler of a method."""
+    """A minimal grpc.HandlerCallDetails, for looking up the handler of a method outside of a call."""
 
     method: str
     invocation_metadata: tuple[tuple[str, str], ...] = ()
@@ -33,7 +33,7 @@ class CachingInterceptorChain(grpc.aio.ServerInterceptor):
     async def intercept_service(
         self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
     ) -> "Handler | None":
-        """Return the method's handler with all that the interceptors put around it, or None if it does not exist."""
+        """Return the method's handler, wrapped by all interceptors, or None if the method does not exist."""
         method = handler_call_details.method
         known = self._handlers.get(method)
         if known is not None:

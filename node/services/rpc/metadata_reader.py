@@ -1,4 +1,7 @@
-"""Reads of the applied metadata, which must be new enough for the caller."""
+"""Gives gRPC handlers this node's copy of the cluster metadata, after waiting until it is new enough for the caller.
+
+A barrier is a no-op that is committed through Raft. Once this node has applied it, the node has all earlier commits.
+"""
 
 import contextlib
 from collections.abc import Awaitable, Callable
@@ -21,9 +24,9 @@ Barrier = Callable[[float], Awaitable[int]]
 class MetadataReader:
     """A reader of the applied metadata that waits for the version which a caller needs.
 
-    `is_current`: whether this node has been admitted since its start, so that its metadata is not outdated.
-    `check_serving` raises NOT_SERVING if it may have become so since. It is called before saying that something is
-    not there.
+    `is_current` tells whether a controller has admitted this node since its start; until then its metadata may be
+    outdated. `check_serving` raises NOT_SERVING if the metadata may have become outdated since. Handlers call it before
+    they answer that something does not exist.
     """
 
     def __init__(
@@ -39,7 +42,7 @@ class MetadataReader:
         self._barrier, self._barrier_due_s = barrier, 0.0
 
     async def shows(self, version: int, context: Context) -> None:
-        """Wait a moment until this node's metadata includes a change that was made.
+        """Wait briefly until this node's metadata includes the committed change that has this version.
 
         Never raises an error, because the change is done. NOT_SERVING or METADATA_BEHIND would make the client repeat
         it.
@@ -78,7 +81,7 @@ class MetadataReader:
         return self.view.image
 
     async def _check_not_lost(self, version: int, context: Context) -> None:
-        """Raise an error if the cluster lacks the version, not only this node: a barrier brings all commits."""
+        """Raise METADATA_BEHIND if the version is missing even after a barrier: then the whole cluster lacks it."""
         if self._barrier is not None and loop_s() >= self._barrier_due_s:
             self._barrier_due_s = loop_s() + BARRIER_PAUSE_S
             with contextlib.suppress(SubmitRefused, OutcomeUnknown):

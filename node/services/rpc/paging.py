@@ -1,4 +1,7 @@
-"""Pages of a sorted list. A token is the last item shown, so paging stays correct while items are added and removed."""
+"""Pagination for the gRPC calls that list things.
+
+A page token encodes the last item returned, so paging stays correct while items are added and removed.
+"""
 
 import base64
 from collections.abc import Sequence

@@ -1,4 +1,7 @@
-"""Refuses a client of the peer listener whose certificate is signed by the nodes' CA, but is not a node's."""
+"""Checks the TLS certificates of callers at the peer listener, the port on which nodes call each other.
+
+A caller is refused if the nodes' CA has signed its certificate, but the certificate lacks the name of a node.
+"""
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
@@ -22,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def peer_checks(settings: PeerTlsSettings | None) -> Sequence[grpc.aio.ServerInterceptor]:
-    """Return what the server for other nodes needs to check who calls."""
+    """Return the peer server's interceptors that check certificates. There are none unless names are configured."""
     return (
         () if settings is None or not settings.names else (PeerCertificateInterceptor(settings.names), RequestReader())
     )
@@ -31,7 +34,7 @@ def peer_checks(settings: PeerTlsSettings | None) -> Sequence[grpc.aio.ServerInt
 class PeerCertificateInterceptor(grpc.aio.ServerInterceptor):
     """An interceptor that lets a call reach its handler only if the certificate has one of these names.
 
-    Calls without TLS pass: whether there are any is a matter of the port.
+    Calls without TLS are not checked: the port's TLS mode decides whether it accepts them at all.
     """
 
     def __init__(self, names: Sequence[str]) -> None:

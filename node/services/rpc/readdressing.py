@@ -1,7 +1,8 @@
-"""Tells gRPC clients the addresses of the named listener at which they came in (ADR 71).
+"""Rewrites the node addresses in gRPC responses to those of the listener that the client connected to (ADR 71).
 
-Handlers and other nodes always name a node by its main address. It is replaced here, on the way out. So an answer that
-another node has made, or that several clients share, is right for each of them.
+As in Kafka, a node can advertise several named listeners, one for each network. Handlers and other nodes always name a
+node by its main address, which is replaced here just before a response is sent. So an answer that another node has
+made, or that several clients share, is right for each of them.
 """
 
 import inspect

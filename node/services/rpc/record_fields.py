@@ -1,4 +1,7 @@
-"""Encodes by hand the fields that v1.SubscribedRecord and v1.Job have in common. Pure."""
+"""Writes the protobuf encoding of the record fields that v1.SubscribedRecord and v1.Job have in common. Pure.
+
+Subscribe and queues send these messages. Writing the bytes directly is much faster than building message objects.
+"""
 
 from collections.abc import Sequence
 
@@ -14,18 +17,18 @@ LOW_OFFSETS = [OFFSET + bytes([offset | 0x80]) for offset in range(128)]
 """The first byte of the field `offset`, with its tag, for offsets above 127: indexed by their low 7 bits."""
 VARINTS = [varint(number) for number in range(TABLE_SIZE)]
 _FIRST_MS, _LAST_MS = -62_135_596_800_000, 253_402_300_799_999
-"""The years 1 to 9999, which google.protobuf.Timestamp has."""
+"""The range of google.protobuf.Timestamp: the years 1 to 9999."""
 _NONE_MS = -1
 
 
 def length_delimited(tag: bytes, content: bytes) -> bytes:
-    """Return a field with bytes, text or a message."""
+    """Encode a length-delimited field (bytes, a string or a message): its tag, length and content."""
     size = len(content)
     return tag + (VARINTS[size] if size < TABLE_SIZE else varint(size)) + content
 
 
 def is_text(content: bytes) -> bool:
-    """Whether it is UTF-8."""
+    """Whether the bytes are valid UTF-8."""
     if content.isascii():
         return True
     try:
@@ -36,7 +39,7 @@ def is_text(content: bytes) -> bool:
 
 
 def encode_headers(headers: Sequence[tuple[str, bytes | None]], *, as_text: bool) -> bytes:
-    """Return the field `headers`."""
+    """Encode the field `headers`. With `as_text`, values that are valid UTF-8 are sent as text."""
     found = b""
     for key, value in headers:
         if value is not None and as_text and is_text(value):
@@ -48,7 +51,7 @@ def encode_headers(headers: Sequence[tuple[str, bytes | None]], *, as_text: bool
 
 
 def encode_time(timestamp_ms: int) -> bytes:
-    """Return the field `time`, or nothing if the record has no time that JSON could show."""
+    """Encode the field `time`. Return no bytes if the record has no timestamp, or one outside the years 1 to 9999."""
     if timestamp_ms == _NONE_MS or not _FIRST_MS <= timestamp_ms <= _LAST_MS:
         return b""
     seconds, ms = divmod(timestamp_ms, 1000)

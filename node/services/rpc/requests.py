@@ -1,7 +1,7 @@
 """Reads the request of a call only after its caller was checked, and within the limits of its method.
 
-gRPC reads and parses the request of a unary call before any handler runs. So every method is offered to it as one with
-a stream of requests, and an interceptor reads the request when those before it have let the call pass.
+gRPC reads and parses the request of a unary call before any handler runs. So every method is declared to gRPC as
+client-streaming, and `RequestReader` reads the request only after the interceptors before it have accepted the call.
 """
 
 from collections.abc import AsyncIterator, Callable
@@ -35,7 +35,7 @@ WITH_LONG_LISTS = frozenset(
 
 
 def max_request_bytes(method: str) -> int:
-    """Return the largest request of a public method, by its path."""
+    """Return the size limit for the requests of a public method, which is given by its path."""
     rule, name = RULES.get(method), method.rpartition("/")[2]
     if rule is None or rule.for_everybody:
         return MAX_OPEN_REQUEST_BYTES
@@ -49,7 +49,7 @@ class LimitedParser:
         self.max_bytes, self.is_stream = max_request_bytes(method), is_stream
         self._parse = parse
         self._most_objects = FEW_OBJECTS if self.max_bytes == MAX_OPEN_REQUEST_BYTES else most_objects
-        """The object limit. It is low for open methods, so an unauthenticated request never takes users' memory."""
+        """The most items in a request. It is low where anyone may call, so that strangers cannot use up the memory."""
         described = Default().FindMethodByName(method[1:].replace("/", "."))
         request = described.input_type
         if described.name in WITH_RECORDS:  # batches stay bytes
@@ -74,7 +74,7 @@ class LimitedParser:
         return objects
 
     def parse(self, data: bytes) -> Any:
-        """Return a request that was counted. Raises INVALID_ARGUMENT."""
+        """Parse a request that `count` has accepted. Raises INVALID_ARGUMENT."""
         try:
             return self._parse(data)
         except DecodeError as error:
@@ -88,12 +88,12 @@ class LimitedParser:
 
 
 class UnreadRequests(grpc.aio.ServerInterceptor):
-    """The outermost interceptor, which keeps gRPC from reading requests. A RequestReader must stand behind it."""
+    """The outermost interceptor, which keeps gRPC from reading requests. A RequestReader must come after it."""
 
     async def intercept_service(
         self, continuation: Continuation, handler_call_details: grpc.HandlerCallDetails
     ) -> "Handler | None":
-        """Return the same handler as one with a stream of requests."""
+        """Return the method's handler, declared as client-streaming."""
         handler = await continuation(handler_call_details)
         if handler is None or handler.request_streaming:
             return handler
@@ -107,7 +107,7 @@ class RequestReader(grpc.aio.ServerInterceptor):
     """The interceptor that reads the request of a unary call. Interceptors before it must not look at the request."""
 
     def __init__(self, most_objects: int | None = None) -> None:
-        """`most_objects` limits a public method's request. It is None for other nodes' requests: they have no limit."""
+        """`most_objects` is the most items in a client's request. It is None for other nodes, which have no limit."""
         self._most_objects = most_objects
 
     async def intercept_service(

@@ -49,7 +49,7 @@ MAX_CALLS = 10_000
 MAX_CONNECTIONS = 10_000
 """The limit on connections to one port. Further ones are closed at once."""
 HANDSHAKE_TIMEOUT_MS = 20_000
-"""Longest time until a connection has begun with TLS, if there is any, and HTTP/2."""
+"""The time limit for a new connection's TLS handshake, if there is one, and its HTTP/2 handshake."""
 LOOPBACK = "127.0.0.1"
 
 
@@ -103,7 +103,7 @@ def options_for_clients(limits: NodeLimits) -> ChannelOptions:
 
 
 def outermost_and(interceptors: Sequence[grpc.aio.ServerInterceptor]) -> Sequence[grpc.aio.ServerInterceptor]:
-    """Return a server's own interceptors, and before them those that they need."""
+    """Return a server's whole chain: `UnreadRequests` if needed, the mapping of errors, and then `interceptors`."""
     reads_late = any(isinstance(one, RequestReader) for one in interceptors)
     return (*((UnreadRequests(),) if reads_late else ()), ErrorStatusInterceptor(), *interceptors)
 
@@ -111,7 +111,7 @@ def outermost_and(interceptors: Sequence[grpc.aio.ServerInterceptor]) -> Sequenc
 def new_server(
     interceptors: Sequence[grpc.aio.ServerInterceptor] = (), overrides: ChannelOptions = (), *, on_loop: bool = False
 ) -> grpc.aio.Server:
-    """Return a server with the node's limits, which maps errors to statuses, also those of further interceptors.
+    """Return a server with the node's limits. It turns the errors of handlers and `interceptors` into gRPC statuses.
 
     With `on_loop`, it is our own gRPC server on the event loop instead of grpcio's.
     """
@@ -152,7 +152,7 @@ def cannot_listen(endpoint: Endpoint, key: str) -> str:
 
 
 class _HealthServicer(health.aio.HealthServicer):  # type: ignore[misc]  # has no types
-    """The library's service, with the method `List`, which its protocol has and its code does not."""
+    """grpc_health's service plus the method `List`, which the health protocol defines but the library lacks."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -190,15 +190,15 @@ class GrpcHealthStatus:
 class GrpcListener:
     """The ports of a gRPC server, with the TLS that the settings ask for. Starts and stops the server with them.
 
-    A port of grpcio has TLS or has none. To serve both kinds of clients at one, the node accepts the connections itself
+    A grpcio port serves either TLS or plaintext. To serve both on one port, the node accepts the connections itself
     and passes each on, unchanged, to one of two ports that grpcio's server has on loopback. The server sees such a
-    client at the node's own address; `host_of` in `node.guard.access` returns the client's. Loop thread only.
+    client at the node's own address; `host_of` in `node.network.addresses` returns the real one. Loop thread only.
     """
 
     def __init__(
         self, server: grpc.aio.Server, endpoint: Endpoint, key: str, security: ClientListenerTls | InterNodeTls | None
     ) -> None:
-        """Take the port. Raises ListenError, which names the address and its setting."""
+        """Bind the port. Raises ListenError, which names the address and its setting."""
         self._server, self._security = server, security
         self._acceptors: list[ConnectionAcceptor] = []
         self._proxy = GrpcProxy()
@@ -213,7 +213,7 @@ class GrpcListener:
             self.add_port(endpoint, key)
 
     def add_port(self, endpoint: Endpoint, key: str) -> None:
-        """Take a port, before `start`. All have the same TLS, and share the limits. Raises ListenError."""
+        """Bind another port, before `start`. All ports share the TLS settings and the limits. Raises ListenError."""
         if isinstance(self._server, LoopServer):
             _listen_on_loop(self._server, endpoint, key, self._security)
             return

@@ -27,7 +27,7 @@ Context = grpc.aio.ServicerContext[Any, Any]
 
 
 class _GrpcAbortArguments(NamedTuple):
-    """How a call ends: the arguments of gRPC's `abort`."""
+    """The arguments of gRPC's `abort`, which ends a call with an error."""
 
     code: grpc.StatusCode
     message: str
@@ -71,7 +71,7 @@ def _wrap(behavior: Any, method: str) -> Any:
     """Wrap a handler. Streaming handlers are generators, or write to the context.
 
     gRPC keeps the exception with which `abort` ends a call, in a cycle that only the garbage collector frees. So the
-    call ends after its request and the handler's error are forgotten: they may hold megabytes.
+    references to the request and to the handler's error are dropped before `abort`: they may hold megabytes.
     """
     if inspect.isasyncgenfunction(behavior):
         return _wrap_generator(behavior, method)

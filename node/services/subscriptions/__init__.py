@@ -1,4 +1,5 @@
-"""Subscribe: reading for clients that have nothing but generated stubs. The node follows leaders and groups for them.
+"""The Subscribe API, with which a client consumes using nothing but generated gRPC stubs.
 
-Each stream has a consumer of its own, the Python client's. Only this package of a node uses the client (ADR 31).
+The node finds partition leaders and joins consumer groups on the client's behalf: for each stream, it runs a consumer
+of the Python client library. Only this package of a node uses the client (ADR 31).
 """

@@ -1,4 +1,7 @@
-"""The Python client's consumer inside a node: its settings, its connections through peer listeners, and its start."""
+"""Configures and starts the consumer that a node runs for each Subscribe stream.
+
+It is the Python client's consumer, but it calls the other nodes at their peer (node-to-node) listeners.
+"""
 
 import contextlib
 from collections.abc import Callable, Mapping
@@ -24,13 +27,15 @@ from penstock.v1.group_service_pb2 import JoinResponse
 PREFETCH_BYTES = 1024 * 1024
 """The prefetch limit of each subscriber. One batch from each leader may exceed it."""
 POLL_MARGIN_MS = 60_000
-"""The stream ends before its member counts as dead for not asking for records."""
+"""Added to the acknowledge timeout for the max poll interval, so that the stream ends before the group drops it."""
 REFRESH_INTERVAL_MS = 60_000
-"""The metadata refresh interval, besides the watch. A client's 10 s would be a third of the idle work."""
+"""How often metadata is polled in addition to being watched. The client's default of 10 s would cause a third of an
+idle subscriber's work."""
 SESSION_MS = (10_000, 30_000)
 """The shortest and the longest session timeout of a subscriber."""
 SESSION_STEP_MS = 30
-"""Added to the session timeout per subscriber. Idle ones cost mostly heartbeats, so many send them less often."""
+"""Added to the session timeout per subscriber. Heartbeats are the main cost of idle subscribers, so the more
+subscribers there are, the less often each sends one."""
 JOIN = "/penstock.v1.GroupService/Join"
 NODE_PREFIX = "node-"
 
@@ -38,10 +43,10 @@ NODE_PREFIX = "node-"
 class PeerRelayChannel:
     """A channel on which the Python client calls a node at its peer listener, as if it were the listener for clients.
 
-    Has what the client uses of grpc.aio.Channel.
+    It implements the part of grpc.aio.Channel that the client uses.
 
-    Each call uses the node's present channel, which all subscribers share and which is another one after the node's
-    address or certificate has changed. So closing this does nothing: the client ends its calls itself.
+    Each call uses the current channel to the node. All subscribers share that channel, and it is replaced when the
+    node's address or certificate changes. So closing this does nothing: the client ends its calls itself.
     """
 
     def __init__(self, present: Callable[[], grpc.aio.Channel | None]) -> None:
@@ -93,7 +98,7 @@ class PeerRelayChannel:
 
 
 def join_response(data: bytes) -> JoinResponse:
-    """Parse a response, without the coordinator's interval of at most 3 s. The member then goes by its session."""
+    """Parse a response and drop its heartbeat interval (at most 3 s), so that the session timeout sets the interval."""
     response = JoinResponse.FromString(data)
     if response.HasField("joined"):
         response.joined.ClearField("heartbeat_interval")
@@ -147,7 +152,7 @@ def reading_for(
 
 
 async def start(reading: ConsumerRuntime, offsets: Mapping[tuple[str, int], int]) -> None:
-    """Begin to read. Without topics only the partitions of these `offsets` are read."""
+    """Start the consumer and seek to `offsets`. If it has no topics, it reads only the partitions in `offsets`."""
     await reading.start()
     starts = {TopicPartition(*partition): offset for partition, offset in offsets.items()}
     if not starts:
@@ -182,7 +187,7 @@ def _group(options: SubscribeOptions, client_id: str, session_ms: int) -> GroupC
 
 
 def _address_of(node_id: int, *_advertised: object) -> str:
-    """Return the consumer's name for a node. Advertised addresses will not do: all nodes may share one."""
+    """Return the consumer's name for a node. An advertised address is not unique: all nodes may share one."""
     return f"{NODE_PREFIX}{node_id}:1"
 
 

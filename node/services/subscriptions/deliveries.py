@@ -46,7 +46,7 @@ class UnacknowledgedDeliveryTracker:
         self._sent: dict[int, _UnacknowledgedResponse] = {}
         """The unacknowledged responses by number, oldest first."""
         self._waiting: dict[Partition, deque[tuple[int, ResponseEndOffset]]] = {}
-        """The responses with records of a partition whose end may not be committed yet. The oldest first."""
+        """For each partition, number and end offset of the responses that cannot be committed yet, oldest first."""
         self._done: dict[Partition, ResponseEndOffset] = {}
         """The offsets that may be committed and are not yet."""
 
@@ -77,7 +77,7 @@ class UnacknowledgedDeliveryTracker:
         return tuple(sorted(lost))
 
     def _advance(self, partition: Partition) -> None:
-        """Find the last response up to which all with records of this partition are acknowledged."""
+        """Advance a partition's committable offset up to its first unacknowledged response."""
         waiting = self._waiting[partition]
         while waiting and waiting[0][0] not in self._sent:
             self._done[partition] = waiting.popleft()[1]
@@ -89,13 +89,13 @@ class UnacknowledgedDeliveryTracker:
         return dict(self._done)
 
     def committed(self, ends: Mapping[Partition, ResponseEndOffset]) -> None:
-        """Note that this is committed."""
+        """Note that these offsets are committed."""
         for partition, end in ends.items():
             if self._done.get(partition) == end:
                 del self._done[partition]
 
     def lose(self, partitions: Iterable[Partition]) -> None:
-        """The member does not have these partitions any more. Others get what it has not acknowledged."""
+        """Forget partitions that the member has lost. Their next owners get the unacknowledged records again."""
         for partition in partitions:
             for number, _ in self._waiting.pop(partition, ()):
                 if number in self._sent:
@@ -117,7 +117,7 @@ class UnacknowledgedDeliveryTracker:
         return next((sent.sent_ms for sent in self._sent.values()), None)
 
 
-# ---- Whether records gather before the next response of a group's member.
+# ---- Lingering: how long a group member's next response waits for more records.
 # Many clients handle one response, acknowledge it, and read the next. If each record came in a response of its own,
 # they would wait for a commit after each, and fall behind. So while a response is not acknowledged, the next one waits
 # a little for more records. The more responses a client has not acknowledged, the longer it takes to reach a new one,
@@ -129,7 +129,7 @@ MOST_S = 0.25
 
 
 def gathering_s(unacknowledged: int, fetched: int, room: int) -> float:
-    """Return how long to wait, unless all responses are acknowledged before.
+    """Return how long to wait for more records. The caller stops waiting once all responses are acknowledged.
 
     `unacknowledged` counts responses, `fetched` the records that are ready, `room` those that fit in a response.
     """

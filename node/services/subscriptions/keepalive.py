@@ -1,6 +1,7 @@
-"""Sends empty responses on a quiet Subscribe stream. Proxies judge idleness by messages, and answer pings themselves.
+"""Sends empty responses on an idle Subscribe stream, so that proxies do not close it.
 
-Only a client that asks for it gets empty responses: others may rely on a record in each. Loop thread only.
+HTTP/2 pings do not help, because a proxy answers them itself and counts only messages as activity. Only a client that
+asks for empty responses gets them: others may expect a record in each. Use this on the event loop only.
 """
 
 import asyncio

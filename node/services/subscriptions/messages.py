@@ -37,7 +37,7 @@ _RECORDS, _POSITION = b"\x0a", b"\x12"  # the fields of SubscribeResponse
 
 
 def divided(records: Sequence[Any], most_bytes: int = RESPONSE_BYTES) -> Iterator[Sequence[Any]]:
-    """Divide the client's records among responses. Raises RECORD_TOO_LARGE."""
+    """Split the consumer's records into one slice for each response. Raises RECORD_TOO_LARGE."""
     first, room = 0, most_bytes
     for index, (_, _, _, _, key, value, headers, _) in enumerate(records):
         size = OVERHEAD_BYTES + (len(value) if value else 0) + (len(key) if key else 0)
@@ -64,7 +64,7 @@ def response(records: Sequence[Any], position: str = "", *, as_text: bool) -> by
     parts: list[bytes] = []
     current, time_ms, upper = None, None, -1
     opening = time = offset_end = b""
-    for topic, partition, offset, timestamp_ms, key, value, headers, _ in records:  # for each record: keep it short
+    for topic, partition, offset, timestamp_ms, key, value, headers, _ in records:  # the hot path
         if (topic, partition) != current:
             current = topic, partition
             opening = pb.SubscribedRecord(topic=topic, partition=partition).SerializeToString()

@@ -1,6 +1,7 @@
 """The calls of the public API that a node makes to other nodes on behalf of its subscribers.
 
-They arrive at the peer listener, where everything is allowed. The node that the client called checks its permissions.
+The consumer that a node runs for a Subscribe stream makes these calls. They go to the peer (node-to-node) listener,
+which checks no ACLs: the node that the client called has checked the client's permissions.
 """
 
 from collections.abc import Sequence
@@ -26,12 +27,12 @@ RELAYED = (
 
 
 def path_at_peers(method: str) -> str:
-    """Return the path of a public method at the peer listener: "/package.Service/Method" has another one there."""
+    """Return the path under which the peer listener serves the public method "/package.Service/Method"."""
     return f"/{SERVICE}/{method.rpartition('.')[2].replace('/', '')}"
 
 
 def reading_of_metadata(service: ClusterService) -> grpc.GenericRpcHandler:
-    """Return the calls of a service that the relayed ones include."""
+    """Return a handler for the two methods of ClusterService that are relayed: GetMetadata and WatchMetadata."""
     return grpc.method_handlers_generic_handler(
         "penstock.v1.ClusterService",
         {
@@ -46,7 +47,7 @@ def reading_of_metadata(service: ClusterService) -> grpc.GenericRpcHandler:
 
 
 def relayed(handlers: Sequence[grpc.GenericRpcHandler]) -> grpc.GenericRpcHandler:
-    """Return what the peer listener serves. `handlers`: of the public services."""
+    """Return the peer listener's handler for the RELAYED methods, taken from the public services' `handlers`."""
     found = {}
     for method in RELAYED:
         details: grpc.HandlerCallDetails = RpcHandlerCallDetails(method)  # type: ignore[assignment]  # gRPC reads only fields

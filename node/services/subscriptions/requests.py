@@ -1,4 +1,4 @@
-"""The requests of Subscribe and Acknowledge, read and checked. Pure."""
+"""Parses and validates the requests of the gRPC calls Subscribe and Acknowledge. Pure."""
 
 from collections.abc import Mapping
 from typing import Literal, NamedTuple, Self
@@ -131,7 +131,7 @@ def _invalid(text: str) -> PenstockError:
 
 
 class SubscribeAckToken(NamedTuple):
-    """Identifies one response of a stream for Acknowledge. Any node can tell from it which node to ask."""
+    """The `position` of a response, which the client passes to Acknowledge. It tells any node where the stream is."""
 
     group: str
     node_id: int
@@ -146,7 +146,7 @@ class SubscribeAckToken(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Return the position of a text. Raises INVALID_ARGUMENT."""
+        """Parse the `position` that a client has sent. Raises INVALID_ARGUMENT."""
         parts = text.rsplit(":", _PARTS - 1)  # only the group may have colons
         if len(parts) == _PARTS and all(part.isdecimal() and part.isascii() for part in (parts[1], parts[3])):
             group, node_id, subscription, number = parts
@@ -159,6 +159,6 @@ class SubscribeAckToken(NamedTuple):
 
 
 def over() -> PenstockError:
-    """Make the error for an acknowledgement that comes too late."""
+    """Make the error for an acknowledgement whose stream has already ended."""
     text = "the stream of this position has ended; what was not acknowledged is sent again to other members"
     return PenstockError(Reason.SUBSCRIPTION_ENDED, text)

@@ -1,8 +1,10 @@
-"""Subscribe and Acknowledge, on any node: access checks, the limit on streams, and finding a stream's node.
+"""The gRPC handlers of Subscribe, for which a node consumes on a client's behalf, and of Acknowledge.
+
+They check access, limit the number of streams, and forward an acknowledgement to the node that serves its stream.
 
 Invariant: however a stream ends, its consumer is closed. Until then it counts towards the limit on streams.
 
-Subscribers start, send and stop in turns. Thousands at once would block the event loop and delay the node's heartbeats.
+Only a few subscribers start, send or stop at a time. Thousands would block the event loop and delay heartbeats.
 """
 
 import asyncio
@@ -63,13 +65,13 @@ STARTING_S = 5.0
 CLOSING_S = 1.0
 """A consumer that takes longer to close makes room for the next one."""
 TURN_RESPONSES = 32
-"""The number of responses sent in one turn of the event loop."""
+"""The number of responses sent in one iteration of the event loop."""
 _log = logging.getLogger("penstock.node.services.subscriptions.service")
 
 
 @dataclass(slots=True)
 class _SubscribeStreamSlot:
-    """One stream, as it counts towards the node's limit. Without a subscription, the stream is beginning."""
+    """A stream's entry in the node's limited table of streams. `subscription` is None while the stream is starting."""
 
     group: str
     limit: asyncio.Timeout
@@ -90,7 +92,7 @@ class SubscriptionService:
         peers: PeerChannelPool,
         forwarder: Forwarder,
     ) -> None:
-        """`peers` has the channels that carry records, for the consumers. Subscribers may have many calls at a time."""
+        """`peers` has the channels for records, which the consumers use. They may make many calls at a time."""
         self._config = config
         self._locator = locator
         self._quotas = quotas
@@ -104,12 +106,12 @@ class SubscriptionService:
         self._next_check: asyncio.TimerHandle | None = None
 
     def handler(self) -> grpc.GenericRpcHandler:
-        """Return the calls for clients. The responses of Subscribe are already serialized."""
+        """Return the gRPC handler for clients. The responses of Subscribe are already serialized."""
         subscribe: Any = grpc.unary_stream_rpc_method_handler(self.subscribe, pb.SubscribeRequest.FromString, None)
         return _handler({"Subscribe": subscribe, "Acknowledge": _acknowledging(self.acknowledge)})
 
     def peer_handler(self) -> grpc.GenericRpcHandler:
-        """Return what other nodes pass on."""
+        """Return the gRPC handler for the acknowledgements that other nodes forward."""
         return _handler({"Acknowledge": _acknowledging(self.acknowledge_here)})
 
     async def subscribe(self, request: pb.SubscribeRequest, context: Context) -> None:
@@ -119,7 +121,7 @@ class SubscriptionService:
         self._locator.check_serving()
         self._check_room()
         if (call := budgeted(context)) is not None:
-            call.counts_responses = False  # `subscribers` bounds them, and their records may be acknowledged already
+            call.counts_responses = False  # limits.subscribers bounds them, and they may be acknowledged already
         name = secrets.token_hex(8)
         try:
             async with asyncio.timeout(None) as limit:
@@ -143,7 +145,7 @@ class SubscriptionService:
         ]
 
     def unacknowledged(self) -> list[tuple[str, int]]:
-        """Return the group of each stream that waits for an acknowledgement, and since when it does."""
+        """Return the group of each stream that waits for an acknowledgement, and the time when the wait began."""
         found = ((one.group, one.subscription and one.subscription.acknowledgements) for one in self._streams.values())
         return [(group, acks.oldest_ms) for group, acks in found if acks and acks.oldest_ms is not None]
 
@@ -219,7 +221,7 @@ class SubscriptionService:
             stream.is_over.set()
 
     def _topics(self, options: SubscribeOptions) -> tuple[str, ...]:
-        """Return what to read without a group. In a group, its coordinator follows the pattern."""
+        """Return the topics to read. A pattern is resolved here only without a group; else the coordinator does it."""
         if options.group or not options.pattern:
             return options.topics
         image = self._locator.image
@@ -248,7 +250,7 @@ class SubscriptionService:
     # -- acknowledging
 
     async def acknowledge(self, request: pb.AcknowledgeRequest, context: Context) -> pb.AcknowledgeResponse:
-        """Tell the stream, which may be at another node."""
+        """Pass an acknowledgement to its stream, and forward it if another node serves that stream."""
         position = SubscribeAckToken.parse(request.position)
         PERMISSIONS.get().check(OPERATION_READ, RESOURCE_TYPE_GROUP, position.group)
         if position.node_id == self._config.node_id:
@@ -272,12 +274,12 @@ class SubscriptionService:
         return await self._forwarder.call(owner, send, loop_s() + timeout_s, Effect.UNREPEATABLE)
 
     def _is_replaced(self, node_id: int) -> bool:
-        """Whether the cluster has continued without this node, so that its groups have dropped the members here."""
+        """Whether the given node is fenced or removed, so that the groups have dropped its subscribers."""
         node = self._locator.image.nodes.get(node_id)
         return node is None or node.fenced
 
     async def acknowledge_here(self, request: pb.AcknowledgeRequest, context: Context) -> pb.AcknowledgeResponse:
-        """Tell a stream of this node. Answers when the offsets are committed."""
+        """Pass an acknowledgement to a stream of this node. Return when the offsets are committed."""
         del context
         position = SubscribeAckToken.parse(request.position)
         stream = self._streams.get(position.subscription)
@@ -287,12 +289,12 @@ class SubscriptionService:
         await subscription.acknowledgements.acknowledge(position.number, all_before=request.all_before)
         return pb.AcknowledgeResponse()
 
-    # -- the end
+    # -- shutdown
 
     async def close(self) -> None:
         """End all streams, take no more, and wait until the consumers have left their groups.
 
-        This comes before leaderships move away: the next coordinator of a group would wait for a member that has ended.
+        Call this before leaderships move away. Otherwise a group's next coordinator would wait for a dead member.
         """
         self._is_stopping = True
         streams = list(self._streams.values())
@@ -325,7 +327,7 @@ def _check_permissions(permissions: CallerPermissions, options: SubscribeOptions
 
 
 def _pause_s(meter: QuotaMeter, size: int) -> float:
-    """Note the size of a response that was sent. Return for how many seconds the client gets no other."""
+    """Charge a sent response to the client's quota. Return for how many seconds the client is throttled."""
     return max(meter.charge(CONSUMED, size), meter.pause_s(REQUESTS)) if meter.is_noted else 0.0
 
 

@@ -29,7 +29,7 @@ from penstock.raft.metadata.image import ConsumerGroupMetadata
 from penstock.v1.group_service_pb2 import GROUP_STATE_STABLE
 
 LOOK_S = 1.0
-"""How often a member that waits for acknowledgements tells its group that it is there."""
+"""How often a member that waits for acknowledgements tells its group that it is still alive."""
 POLL_S = 0.5
 """How long to wait for records before a stream with `until_end` checks again whether it is at the end."""
 IDLE_POLL_S = 60.0
@@ -37,7 +37,7 @@ IDLE_POLL_S = 60.0
 
 
 class SubscriberAckHandler:
-    """The group's side of a stream: what it has sent, what the client has acknowledged, and what is committed for that.
+    """The acknowledgements of a stream in a consumer group: tracks the sent responses, and commits their offsets.
 
     Takes part in rebalances: a partition is given up when all its records that were sent are acknowledged, or when the
     rebalance timeout ends. Loop thread only.
@@ -64,7 +64,7 @@ class SubscriberAckHandler:
         return self._deliveries.send(ends, len(records), self._now_ms())
 
     async def acknowledge(self, number: int, *, all_before: bool) -> None:
-        """The client has processed a response. Returns when that is durable.
+        """Acknowledge a response that the client has processed. Return when the resulting offsets are committed.
 
         Raises SUBSCRIPTION_ENDED, PARTITION_NOT_OWNED, and other errors of commits.
         """
@@ -94,7 +94,7 @@ class SubscriberAckHandler:
         """Wait until more records may be sent. Return how many. Raises SUBSCRIPTION_ENDED after the timeout."""
         while self._deliveries.records >= self._most:
             self.check_time()
-            self._group.ask()  # else it would count as dead
+            self._group.ask()  # counts as a poll, or the member would exceed its max poll interval
             await self._wait(LOOK_S)
         self.check_time()
         return self._most - self._deliveries.records
@@ -131,7 +131,7 @@ class SubscriberAckHandler:
             raise PenstockError(Reason.SUBSCRIPTION_ENDED, f"{text}: other members get its records. Subscribe again")
 
     async def drain(self, partitions: tuple[TopicPartition, ...]) -> Mapping[TopicPartition, int | CommitPoint]:
-        """See RevocationDrainer."""
+        """Wait until these revoked partitions have no unacknowledged records. Return the offsets to commit."""
         while self._deliveries.has(partitions):
             await self._wait(None)
         due = {key: end for key, end in self._deliveries.due().items() if TopicPartition(*key) in partitions}
@@ -139,7 +139,7 @@ class SubscriberAckHandler:
         return _points(due)
 
     def lost(self, partitions: tuple[TopicPartition, ...]) -> None:
-        """See RevocationDrainer."""
+        """Forget partitions that the member has lost. With `drain`, this implements RevocationDrainer."""
         self._deliveries.lose(partitions)
         self._changed.set()
 
@@ -164,7 +164,7 @@ def _points(ends: Mapping[tuple[str, int], ResponseEndOffset]) -> dict[TopicPart
 
 @dataclass(frozen=True, slots=True)
 class SubscribeCallContext:
-    """What a stream needs of its call."""
+    """The callbacks through which a stream uses its gRPC call and its node."""
 
     send: Callable[[bytes], Awaitable[None]]
     """Sends a serialized response. Returns when the client has room for more."""
@@ -173,7 +173,7 @@ class SubscribeCallContext:
     check: Callable[[], None]
     """Raises if the stream may not go on."""
     position: Callable[[int], str]
-    """Returns the text that stands for a response."""
+    """Returns the `position` of the response with this number: the token with which the client acknowledges it."""
     group: Callable[[], ConsumerGroupMetadata | None]
     """Returns the group in the latest metadata."""
     turn: Callable[[], Awaitable[None]]
@@ -188,7 +188,7 @@ class SubscribeStreamHandler:
         self._reading = reading
         self._client = client
         self._ends: dict[TopicPartition, int] = {}
-        """Where the partitions ended when this stream began with them."""
+        """For `until_end`: each partition's end offset at the time when this stream first looked it up."""
         self.acknowledgements: SubscriberAckHandler | None = None
         if reading.group is not None:
             self.acknowledgements = SubscriberAckHandler(
@@ -204,7 +204,7 @@ class SubscribeStreamHandler:
 
     async def run(self) -> None:
         """Send records until there are no more to wait for. Raises PenstockError."""
-        await self._pause(0)  # for earlier streams
+        await self._pause(0)  # the client may still be throttled because of its earlier streams
         poll_s = POLL_S if self._options.until_end else IDLE_POLL_S
         while not (self._options.until_end and await self._is_at_end()):
             room = self._options.max_records
@@ -216,7 +216,7 @@ class SubscribeStreamHandler:
             await self._send(records)
 
     def look(self) -> None:
-        """Make the poll raise if the stream may not go on."""
+        """Check whether the stream may go on. If not, wake the waiting poll and make it raise the error."""
         fetcher = self._reading.fetcher
         try:
             self._client.check()
@@ -265,7 +265,7 @@ class SubscribeStreamHandler:
             await self._pause(len(payload))
 
     async def _send_in_time(self, payload: bytes) -> None:
-        """Send a response in a group, which does not wait for ever until the client takes it."""
+        """Send a group member's response. End the stream if the client does not read it in the acknowledge timeout."""
         try:
             async with asyncio.timeout(self._options.acknowledge_timeout_ms / 1000):
                 await self._client.send(payload)
@@ -274,7 +274,7 @@ class SubscribeStreamHandler:
             raise PenstockError(Reason.SUBSCRIPTION_ENDED, f"{text} (acknowledge_timeout). Subscribe again") from None
 
     async def _pause(self, size: int) -> None:
-        """Wait as long as the client is above a limit. Its group hears that the member is there."""
+        """Wait while a quota throttles the client. Meanwhile keep the member alive in its group."""
         left_s = self._client.pause_s(size)
         while left_s > 0:
             if self._reading.group is not None:
@@ -285,7 +285,7 @@ class SubscribeStreamHandler:
     # -- until_end
 
     async def _is_at_end(self) -> bool:
-        """Whether everything was sent, and acknowledged, that was there when this stream began with its partitions."""
+        """Whether all records up to the end offsets in `_ends` have been sent and acknowledged."""
         if self.acknowledgements is not None and not (self.acknowledgements.are_complete and self._has_its_share()):
             return False
         partitions = self._reading.assignment()
