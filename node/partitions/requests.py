@@ -1,4 +1,4 @@
-"""Requests of the API to a partition, the queue in which they wait for an acknowledgement, and their results."""
+"""The append and read requests that a partition gets, their results, and the queue where appends await their acks."""
 
 from collections import deque
 from collections.abc import Callable, Hashable
@@ -29,7 +29,7 @@ class AppendRequest(NamedTuple):
     leader_epoch: int | None = None
     timestamp_type: int = common_pb2.TIMESTAMP_TYPE_CREATE
     is_named: bool = False
-    """The producer names this partition when it ends the transaction of the batch (rule 33)."""
+    """Whether the producer will list this partition in its request to end the batch's transaction (rule 33)."""
     continues_sequence: bool = False
     """Whether the producer keeps its sequence in a new epoch (node/listeners/kafka/records/sequences.py)."""
 
@@ -73,9 +73,10 @@ class PartitionReadRequest(NamedTuple):
     leader_epoch: int | None = None
     last_fetched_epoch: int | None = None
     from_follower: bool = False
-    """The replica may serve it as a follower too."""
+    """Whether a follower may serve this read, too."""
     reader: Hashable | None = None
-    """The stream or connection that asks again when it is woken. Its reads never wait for the tier (rule 99)."""
+    """The stream or connection that asks again when it is woken. Its reads never wait for tiered storage: they return
+    nothing until the records are loaded (rule 99)."""
 
 
 class TimestampAndOffset(NamedTuple):
@@ -93,8 +94,8 @@ class OffsetWaitQueue(deque[tuple[int, int, int, T]]):
     Invariant: thresholds never fall from left to right, so appends are answered in the order in which they arrived.
 
     This class is the deque itself, so that checking whether anything waits costs no call. Change it only with the
-    methods below. An entry has the offset at which it is answered in order, the offset that it needs itself, its
-    deadline, and the item.
+    methods below. An entry is (threshold, end offset, deadline, item). The item needs only its end offset. The
+    threshold is the higher of that and the threshold of the entry before it.
     """
 
     _earliest_ms = NEVER_MS

@@ -11,7 +11,7 @@ from penstock.storage.types import PartitionKey
 
 
 class TransactionKey(NamedTuple):
-    """The identity of a transaction. Each end raises the epoch, so it never means another one (rule 32)."""
+    """The identity of a transaction. It is unique, since each commit or abort raises the producer epoch (rule 32)."""
 
     producer_id: int
     producer_epoch: int

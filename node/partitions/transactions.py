@@ -1,4 +1,6 @@
-"""The transactions in the log of one partition, as its leader sees them in one leadership. A pure core.
+"""Tracks the transactions in one partition's log, on its leader, during one leader epoch. It does no IO.
+
+The leader writes a marker when the coordinator orders it, or when it has asked the coordinator and learned the outcome.
 
 Owns: which transactions are open or undecided here, what their coordinators have said about them, when to ask again,
 and the last stable offset. Invariants: a producer has at most one open transaction (rule 37). A decision never changes.
@@ -8,8 +10,8 @@ A transaction is undecided until its marker is below the high watermark (rule 38
     open                its first batch                    its marker
     undecided           its first batch                    the high watermark has passed its marker
 
-What the log held when the leadership began is committed once the leader knows its end (rule 12). Before that nobody may
-rely on the last stable offset: markers from before the leadership may still be above the high watermark.
+The last stable offset is reliable only once the high watermark has reached the start of this leader epoch (rule 12).
+Until then, markers from earlier epochs may still be above the high watermark.
 """
 
 from bisect import bisect_right
@@ -27,8 +29,8 @@ from penstock.v1 import common_pb2
 ASK_AGAIN_MS = 60_000
 """How often a leader asks about a transaction that stays open. An answer may have been lost, or the decision missed."""
 ASK_NAMED_MS = 1_000
-"""How long a transaction whose producer names its partitions is open before the leader asks about it. Most have ended
-by then."""
+"""How long the leader waits before it asks about a transaction whose producer will list its partitions when it ends the
+transaction. Most have ended by then."""
 ASK_RETRY_MS = 100
 """Pause after an answer that did not help."""
 NEVER_MS = 1 << 62
@@ -52,7 +54,7 @@ class EndTransactionAction(Enum):
 
 
 class PartitionTransaction:
-    """One transaction in this log. Keep it to learn later how it stands."""
+    """One transaction in this log. The tracker updates it in place, so a caller may keep it to see its later state."""
 
     __slots__ = ("ask_ms", "first_offset", "is_asked", "is_named", "marker_offset", "standing", "transaction")
 
@@ -66,7 +68,7 @@ class PartitionTransaction:
         self.is_asked = False
         """An answer is on its way."""
         self.is_named = False
-        """Whether the producer names this partition when it ends the transaction."""
+        """Whether the producer will list this partition in its request to end the transaction."""
 
     @property
     def is_decided(self) -> bool:
@@ -77,7 +79,7 @@ class PartitionTransaction:
 class PartitionTransactionTracker:
     """The open and undecided transactions of one log, and its last stable offset.
 
-    Takes what happens to the log and what coordinators answer. The shell asks, and writes the markers.
+    It is told of changes of the log and of coordinators' answers. Its caller sends the queries and writes the markers.
     """
 
     def __init__(self, found: Iterable[OpenTransaction] = (), now_ms: int = 0) -> None:

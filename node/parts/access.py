@@ -1,4 +1,4 @@
-"""Connects the parts of access control in one node, and tells the cluster of administrators named in its files."""
+"""Wires up a node's authentication, authorization and audit log, and creates the administrators that its files name."""
 
 import asyncio
 import logging
@@ -81,7 +81,7 @@ class AccessControlSubsystem:
         return AuthenticationInterceptor(self.guard, subject_of_call), reader, access
 
     async def found(self) -> None:
-        """Tell the cluster of the administrator that was named when this node was formatted."""
+        """Create ("found") the cluster's first administrator, who was named when this node was formatted."""
         change = named_administrator(self._data_dir)
         while change is not None:
             try:

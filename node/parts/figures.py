@@ -1,4 +1,4 @@
-"""FiguresService: serves this node's statistics to the console of any node, and fetches those of other nodes."""
+"""FiguresService: serves this node's statistics ("figures") to any node's web console, and fetches other nodes'."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable
@@ -25,7 +25,7 @@ FiguresOrError = pb.GetFiguresResponse | PenstockError
 
 
 class FiguresService(services.FiguresServiceServicer):
-    """The source of a node's sizes, rates and readers. It answers also while the node does not serve."""
+    """Reports log sizes, traffic rates and the groups that read a topic, even while the node serves no clients."""
 
     def __init__(self, parts: BrokerComponents, usage: Callable[[], GetBrokerUsageResponse]) -> None:
         self._parts = parts

@@ -127,7 +127,7 @@ class ConsumerGroupSubsystem:
         return response.changes
 
     def counts(self) -> list[Count]:
-        """Return the counts of the groups that this node coordinates."""
+        """Return how much of each count limit is used by the groups that this node coordinates."""
         node = self._dependencies
         found = of_groups(node.view.image.groups_led_by(node.config.node_id))
         return [*found, *(count for coordinator in self.coordinators.all() for count in coordinator.counts())]

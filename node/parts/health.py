@@ -54,7 +54,7 @@ from penstock.raft.metadata.view import MetadataCache
 
 @dataclass(frozen=True, slots=True)
 class HealthSubsystemDependencies:
-    """The parts of a node that may be unwell, or know of others that are."""
+    """The parts of a node that the health monitors inspect."""
 
     config: NodeConfig
     platform: HostPlatform
@@ -81,7 +81,7 @@ class HealthSubsystemDependencies:
     raft: RaftNode
     links: LinkTable
     counted: Sequence[Callable[[], Iterable[Count]]]
-    """Parts that have counts with a limit."""
+    """Functions that return how much is used of limited things, such as groups or transactional ids."""
 
 
 class HealthSubsystem:
@@ -189,7 +189,10 @@ class HealthSubsystem:
         return [WatchedCoordinator(one.core, one.refusal) for one in found if one.state is CoordinatorState.ACTIVE]
 
     def _mirror_describer(self) -> Describe | None:
-        """Return what describes the mirrors: their states' coordinator, or the controller until there is one."""
+        """Return a function that describes a mirrored topic, or None if another node reports on mirrors.
+
+        The coordinator of the mirrors' states reports on them, or the controller until that coordinator exists.
+        """
         parts = self._parts
         if parts.group_coordinators.topic is None:
             is_controller = self._has_served() and parts.controller() == parts.config.node_id
@@ -200,11 +203,11 @@ class HealthSubsystem:
             return None
 
     def add_services(self, peers: grpc.aio.Server) -> None:
-        """Answer the other nodes."""
+        """Add the service by which other nodes ask for this node's health to the peer listener."""
         conditions_pb2_grpc.add_ConditionsServiceServicer_to_server(self._conditions, peers)
 
     def tick(self, now_ms: int) -> None:
-        """Look at the node, and at the metadata once it has been current."""
+        """Run all monitors. The metadata is checked only after the node has served once, so that it was up to date."""
         self._queues.tick(now_ms)
         self.mirrors.tick(now_ms)
         self.tiers.tick(now_ms)

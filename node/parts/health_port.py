@@ -1,4 +1,4 @@
-"""The listener for metrics and health: access to its pages, and what a node shows while it compacts its store."""
+"""Builds the HTTP listener for metrics and health probes, and the one that answers while the store is compacted."""
 
 from functools import partial
 
@@ -16,7 +16,7 @@ MAX_CONNECTIONS = 50
 def page_listener(
     pages: Routes, address: Endpoint, tls: ClientListenerTls | None, budget: NodeBudget | None = None
 ) -> HttpListener:
-    """Return a listener that shows these pages. Probes cannot show a certificate, so health never needs one."""
+    """Return a listener for these pages. Health pages need no client certificate, since probes cannot present one."""
     certified = [path for path in pages if not path.startswith(HEALTH)] if tls is not None and tls.must_show else []
     admitting = None if tls is None else tls.admitting_all()
     connect = partial(HttpPageConnection, pages, certified=certified)

@@ -95,7 +95,7 @@ class HostPlatform:
         return store, Committer(store)
 
     def clean_mark(self, config: NodeConfig, durability: str, start_ids: tuple[bytes, ...]) -> CleanShutdownFile:
-        """Return the mark that tells whether the previous starts ended with a clean stop."""
+        """Return the marker file that tells whether the node's previous runs ended with a clean shutdown."""
         return CleanShutdownFile(config.data_dir, durability, start_ids)
 
     def writer(
@@ -115,7 +115,7 @@ class HostPlatform:
         )
 
     def open_location(self, address: str) -> ObjectStore:
-        """Return the location of the tiers. It connects to nothing yet. Raises BackupError."""
+        """Return the object store (bucket or folder) of tiered storage. It does not connect yet. Raises BackupError."""
         return open_store(address)
 
     def compaction_planner(self, config: NodeConfig) -> CompactionPlanner:

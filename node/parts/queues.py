@@ -1,4 +1,4 @@
-"""Connects the parts of queues in one node: coordinators, reads, dead letters, calls to other nodes, the gRPC service.
+"""Wires up queues (Kafka's share groups) in one node: coordinators, reads, dead letters, forwarding, the gRPC service.
 
 Contains no other logic.
 """
@@ -62,7 +62,7 @@ class QueueSubsystemDependencies:
 
 
 class QueueSubsystem:
-    """The queue coordinators of one node, and the way to those of others.
+    """The queue coordinators of one node, and the router that also reaches those of other nodes.
 
     The listeners use `router` and `changes`. The broker passes sessions and time to `coordinators`.
     """
@@ -110,7 +110,7 @@ class QueueSubsystem:
         await self.router.await_metadata(version)
 
     def _check_letters(self, queue: QueueInfo, source: str, target: str) -> None:
-        """Dead letters are written with the rights of the user who has set their topic."""
+        """Raise ACCESS_DENIED unless the user who set the dead-letter topic may read `source` and write `target`."""
         identity = CallerIdentity(queue.settings.dead_letter_user, queue.settings.dead_letter_host)
         permissions = CallerPermissions(self._parts.authorizer(), identity, "DeadLetters")
         permissions.check(OPERATION_READ, RESOURCE_TYPE_TOPIC, source)

@@ -88,7 +88,8 @@ class StoreCompactionHandler:
     ) -> None:
         """`check_serving` raises unless the node serves and is not about to stop.
 
-        `begin` stops, copies and starts again. `reserved` objects if another node holds the reservation of a restart.
+        `begin` stops the node, compacts the store, and starts the node again. `reserved` returns objections if another
+        node has reserved a downtime.
         """
         self._node_id = node_id
         self._store = store
@@ -100,7 +101,7 @@ class StoreCompactionHandler:
     def request(self, *, validate_only: bool) -> Figures:
         """Start the compaction, or with `validate_only` just check that it is possible.
 
-        Return the store's current figures. Raises NOT_SERVING, NOT_ENOUGH_REPLICAS or STORE_FULL, each with the figures
+        Return the store's current sizes. Raises NOT_SERVING, NOT_ENOUGH_REPLICAS or STORE_FULL, each with the sizes
         in its metadata.
         """
         found = figures(self._store.environment, self._store.segments)
@@ -175,5 +176,5 @@ def _size(file: Path) -> int:
 
 
 def compact_closed(config: NodeConfig) -> tuple[Figures, Figures]:
-    """Compact the store of a stopped node. Return the figures before and after. Raises StorageError."""
+    """Compact the store of a stopped node. Return its sizes before and after. Raises StorageError."""
     return compact(config.store_dir, store_options(config), node_id=config.node_id)

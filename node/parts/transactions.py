@@ -103,7 +103,7 @@ class TransactionSubsystem:
 
     The broker passes metadata, sessions and time to `coordinators`.
 
-    Partitions and groups need the `registrar` before they exist; `connect` follows when they do.
+    It is built in two steps: partitions and groups are created with `registrar`, and then `connect` gets them.
     """
 
     coordinators: LocalTransactionCoordinators
@@ -227,7 +227,7 @@ class TransactionSubsystem:
         return await self.coordinators.of_transaction(transaction).ask(transaction, participant, abort_cause)
 
     async def _end(self, end: TransactionMarkerRequest) -> bool:
-        """End a transaction in a partition or group of this node. Return when it shows the end."""
+        """End a transaction in a partition or group of this node. Return once its committed log shows the end."""
         transaction, participant, committed = end
         if isinstance(participant, TransactionGroupParticipant):
             await self._parts.groups.end_transaction(participant.group_id, transaction, committed=committed)

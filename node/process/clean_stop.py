@@ -1,4 +1,4 @@
-"""Tells whether all starts before this one ended with every append durable (rule 9).
+"""Tells whether the node's earlier runs all ended in a clean shutdown, with every append synced to disk (rule 9).
 
 At durability `commit` that is always so. At `interval` and `os`, a clean stop writes a mark file, which the next start
 removes. A node that starts without the mark may have lost appends, and therefore is removed from the ISRs.
@@ -28,7 +28,7 @@ class CleanShutdownFile:
     def registered(self) -> None:
         """Note that the controller has accepted the registration.
 
-        It knows about earlier starts now, and this start is clean so far.
+        The controller now knows of any earlier unclean shutdown, so only this run counts from here on.
         """
         self.all_clean = True
 

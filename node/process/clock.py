@@ -1,4 +1,4 @@
-"""The node's clocks. Cores never read them; shells pass in `now_ms`."""
+"""The node's clocks. The state machines never read them: the code that does their IO passes in `now_ms`."""
 
 import asyncio
 import contextlib

@@ -4,7 +4,7 @@ For each event, gRPC's thread puts the event into a queue and writes a byte into
 socket, gRPC reads one byte and takes all events. So bytes are left behind where several events come in a turn of the
 loop, and each costs another turn. When the socket is full (after 278 bytes on Linux), gRPC's thread blocks until most
 of them were read. In a node whose turns are long because of Kafka's clients, consensus and replication then get no
-events for seconds. Therefore all bytes but one are read before gRPC reads.
+events for seconds. Therefore this loop drains all bytes but one before it calls gRPC's reader.
 
 uvloop closes the descriptor of a pipe twice: libuv does, and then the pipe's file object. If another thread has opened
 a file in between, such as a segment, that file is closed. Therefore libuv gets a descriptor of its own.
@@ -27,8 +27,8 @@ class NodeEventLoop(uvloop.Loop):
     """An event loop that drains gRPC's wake-up socket, and closes a pipe only once."""
 
     def add_reader(self, fd: Any, callback: Callable[[*_Arguments], Any], *args: *_Arguments) -> None:
-        """Watch a file descriptor. What gRPC registers is read as described above."""
-        if isinstance(fd, socket.socket) and _is_grpcs(callback):
+        """Watch a file descriptor. gRPC's wake-up socket is drained first, as the module's docstring explains."""
+        if isinstance(fd, socket.socket) and _is_grpc_callback(callback):
             super().add_reader(fd, partial(_read_most, fd, callback))
         else:
             super().add_reader(fd, callback, *args)
@@ -56,7 +56,7 @@ class _PipeDescriptor:
         """Do nothing: uvloop calls this after libuv has closed it."""
 
 
-def _is_grpcs(callback: Callable[..., object]) -> bool:
+def _is_grpc_callback(callback: Callable[..., object]) -> bool:
     function = getattr(callback, "func", None)
     return isinstance(getattr(function, "__self__", None), cygrpc.PollerCompletionQueue)
 

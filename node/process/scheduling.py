@@ -22,7 +22,7 @@ class PeriodicTaskRunner:
             self.tick(now_ms())
 
     def tick(self, now_ms: int) -> None:
-        """Call each step with the time. Each kind of error is told once, because it may come at every tick."""
+        """Call each step with the time. Each kind of error is reported once, since it may recur at every tick."""
         for what, step in self._steps.items():
             try:
                 step(now_ms)
@@ -40,7 +40,7 @@ class PeriodicTaskRunner:
 # Work is counted, not timed, so the same events give the same order. Loop thread only.
 
 TURN_ITEMS = 4_000
-"""The work that one turn may do. An item takes a few microseconds, such as a look at one partition."""
+"""The work that one turn may do. An item is work of a few microseconds, such as checking one partition."""
 
 
 class LoopWorkBudget:

@@ -1,6 +1,6 @@
 """The traffic of a node's topics in the last minutes, so that the console can plot it as soon as it is opened. Pure.
 
-The history begins anew with the process. Times are monotonic ms.
+The history has STEPS intervals ("steps") of STEP_MS each, and is lost when the process ends. Times are monotonic ms.
 """
 
 from collections import deque

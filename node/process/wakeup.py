@@ -6,8 +6,8 @@ import asyncio
 class Wakeup:
     """An event for one waiting task, which is cleared when that task wakes.
 
-    Unlike with asyncio.Event, asking whether it is set costs no call: where each batch wakes a writer, only the first
-    of a message needs to call `set`.
+    Unlike in asyncio.Event, `is_set` is an attribute, so testing it costs no call. When many batches wake a writer for
+    the same message, only the first one needs to call `set`.
     """
 
     __slots__ = ("_waiter", "is_set")
@@ -23,7 +23,7 @@ class Wakeup:
             self._waiter.set_result(None)
 
     async def wait(self) -> None:
-        """Wait until it is set, and clear it."""
+        """Wait until the event is set, and clear it."""
         if not self.is_set:
             self._waiter = asyncio.get_running_loop().create_future()
             await self._waiter

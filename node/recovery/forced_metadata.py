@@ -13,8 +13,8 @@ from penstock.raft.metadata.image import NO_LEADER, MetadataImage, NodeInfo, Par
 from penstock.v1.common_pb2 import DURABILITY_COMMIT
 
 NARROW_GAP = 10**6
-"""The jump for counters that have 31 bits in Kafka's protocol. Generations are doubled there, so it fits 1,000
-times."""
+"""The gap by which counters jump that have 31 bits in Kafka's protocol. Group generations are doubled in that protocol,
+which leaves room for 1,000 recoveries."""
 WIDE_GAP = 10**12
 """The gap for metadata versions, which are also node epochs."""
 PRODUCER_GAP = 10**8
@@ -22,7 +22,9 @@ PRODUCER_GAP = 10**8
 
 
 def eligible(info: PartitionInfo, node_id: int, lost: Collection[int], *, has_log: bool = True) -> tuple[int, ...]:
-    """Return the nodes that may lead: complete replicas before lagging ones, this node first or as a last resort.
+    """Return the nodes that may lead a partition: the surviving members of ISR and ELR, or else one other survivor.
+
+    If this node is among the best candidates, or no replica survives, it is the only one.
 
     Without its log, as after `replace-store`, this node counts as no replica, whatever the metadata says.
     """
@@ -63,7 +65,7 @@ def forced(
         name: replace(group, generation=group.generation + NARROW_GAP, members={}, emptied_ms=now_ms)
         for name, group in image.groups.items()
     }
-    gap = 0 if image.schemas.locked else NARROW_GAP  # a mirror's source gives out the ids, and the release skips some
+    gap = 0 if image.schemas.locked else NARROW_GAP  # if locked, the source assigns ids; unlocking skips some
     return replace(
         image,
         version=image.version + WIDE_GAP,

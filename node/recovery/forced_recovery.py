@@ -1,7 +1,9 @@
-"""Makes a stopped node the only voter of a cluster with a new UUID, after reporting what may be lost (ADR 65).
+"""`penstockd recover-cluster`: lets one stopped node carry on after a majority of the Raft voters is lost (ADR 65).
 
-Invariant: a node never starts with only a part of the change, because the marker file UNFINISHED exists meanwhile. Each
-step may be repeated on the result of any other.
+It reports which records may be lost, and then makes the node the only voter of a cluster with a new UUID.
+
+Invariant: a node never starts with only a part of the change, because the marker file UNFINISHED exists meanwhile.
+After a crash at any step, the recovery can be run again.
 """
 
 import contextlib
@@ -113,7 +115,10 @@ def _report(image: MetadataImage, store: Store, lost: Collection[int], damage: I
 
 
 def _commit_logs(image: MetadataImage, store: Store, lost: Collection[int]) -> Iterator[Write]:
-    """Commit all of the logs that this node will lead. Below min_insync_replicas it could not do that (rule 8)."""
+    """Yield the writes that move the high watermark to the log end in each log that this node will lead.
+
+    As a leader with fewer than min_insync_replicas, the node could not advance it (rule 8).
+    """
     for log in store.logs():
         info = image.partition(*log.key)
         if info is not None and info.elr == (store.identity.node_id,):
@@ -136,12 +141,13 @@ def _with_new_producer_ids(
 ) -> Iterator[tuple[bytes, bytes | None]]:
     """Yield a record for each transactional id that ends its transaction, and names the producer id that follows.
 
-    Other logs may have later epochs than this one knows. Their transactions would never end, or join the next ones.
-    `has_peer`: another survivor may repair what is damaged. The ids that may have a later state there are left alone.
+    New ids are needed because partitions may hold later producer epochs than this log knows. Those transactions would
+    never end, or would merge with the next ones. With `has_peer`, another survivor may repair damaged ranges of this
+    log, so the ids whose latest state may be in such a range are left alone.
     """
     latest: Latest = {}
     offset = log.state.log_start_offset
-    while offset < log.state.log_end_offset:  # damage must not lock all other records in
+    while offset < log.state.log_end_offset:  # skip damaged ranges, and read the records after them
         found = read_range(log, offset, log.state.log_end_offset)
         collect_latest(latest, [each.batch for each in found.batches])
         if found.damage and has_peer:

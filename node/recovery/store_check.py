@@ -1,4 +1,4 @@
-"""Checks the records of a stopped node."""
+"""`penstockd check-store`: reads all logs in the store of a stopped node, and reports the damaged ranges."""
 
 from contextlib import closing
 
@@ -16,7 +16,8 @@ from penstock.v1.cluster_service_pb2 import CheckStoreResponse
 
 
 def check_store(config: NodeConfig) -> list[str]:
-    """Return a line for each damaged range, and note them for the start. Raises JournalError, StorageError."""
+    """Return a line for each damaged range, and save them for the next start. Raises JournalError,
+    StorageError."""
     journal, found = RaftJournal.open(config.raft_dir, config.node_id), list[Damage]()
     try:
         image = read_metadata(journal)

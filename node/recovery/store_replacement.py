@@ -1,4 +1,4 @@
-"""Gives a stopped node an empty store or an empty consensus journal, and leaves the other one as it is.
+"""Replaces either the store (the partitions' data) or the Raft journal of a stopped node with an empty one.
 
 Invariants: the former store is never deleted. A crash leaves the former store, no store, or the new one in place, and
 the replacement can be repeated in each case. The new store has a new id, so the node is removed from all ISRs and ELRs
@@ -47,7 +47,10 @@ def replace_store(config: NodeConfig) -> StoreReplacement:
 
 
 def replace_journal(config: NodeConfig) -> Path | None:
-    """Move the Raft journal aside, say where, and format one that joins. The store keeps its id and its ISRs."""
+    """Move the Raft journal aside and format an empty one, with which the node joins an existing cluster.
+
+    Return where the former journal is now. The store keeps its id, so the node stays in its ISRs.
+    """
     with contextlib.closing(Store.open(config.store_dir, store_options(config), node_id=config.node_id)) as store:
         _check_same_store(config, store.identity.store_id)
         former = _move_aside(directory := config.raft_dir.resolve())
@@ -57,7 +60,10 @@ def replace_journal(config: NodeConfig) -> Path | None:
 
 
 def _check_same_store(config: NodeConfig, store_id: bytes) -> None:
-    """Check that the store is unchanged. The recovered node relies on its records: electing empty logs drops them."""
+    """Raise ConfigError if the store was replaced since the node last registered.
+
+    After `recover-cluster`, the recovered node counts on this store's records. Electing its empty logs would drop them.
+    """
     with contextlib.suppress(JournalError):  # a journal that cannot be read says nothing
         journal = RaftJournal.open(config.raft_dir, config.node_id)
         try:

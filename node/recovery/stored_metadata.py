@@ -1,4 +1,4 @@
-"""The metadata in the consensus journal of a stopped node. Changes nothing."""
+"""Reads the cluster's metadata from the Raft journal of a stopped node, for the recovery commands. Writes nothing."""
 
 from penstock.raft.errors import JournalError
 from penstock.raft.journal import RaftJournal

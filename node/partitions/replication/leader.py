@@ -1,4 +1,7 @@
-"""The leader's side of one partition during one leadership: offsets, high watermark, ISR. A pure core.
+"""The state machine of one partition's leader during one leader epoch. It does no IO: `shell` performs its outputs.
+
+A session is one follower's fetching of this partition, from its opening fetch until either side ends it. The view is
+the partition's metadata. Rule numbers refer to docs/replication-rules.md.
 
 Owns: the offsets that exist in this epoch, the progress of each follower, the high watermark, and the ISR change in
 progress. Invariants: the high watermark never goes back. It never passes the durable end of this log, nor the
@@ -44,6 +47,7 @@ NO_SESSION = ReplicaSessionKey(-1, -1, -1)
 FORGIVEN_LAGS = 10
 """A follower's relapses are forgotten once it has been in sync for this many times `lag_max_ms`."""
 LONGEST_TRIAL_LAGS = 8
+"""The longest time that a follower on trial must keep up before it may rejoin the ISR, in units of `lag_max_ms`."""
 
 
 @dataclass(slots=True)
@@ -75,7 +79,7 @@ class FollowerProgress:
     is_late: bool = False
     """The lag window had run out at the last tick."""
     relapses: Relapses | None = None
-    """The follower's relapses. None until it first joins the ISR in this leadership."""
+    """How often the follower has left the ISR soon after joining. None until it first joins in this leadership."""
     steady_ms: int | None = None
     """While the follower is on trial, the time since which it has kept up in this session."""
     is_on_trial: bool = False
@@ -92,7 +96,7 @@ class FollowerProgress:
         self.begin_trial()
 
     def begin_trial(self) -> None:
-        """Let a follower that has relapsed more than once prove itself from now on."""
+        """Put a follower that has relapsed more than once on trial: it must keep up for a while before it rejoins."""
         self.is_on_trial = self.relapses is not None and self.relapses.count > 1
         self.steady_ms = None
 
@@ -110,7 +114,7 @@ class FollowerProgress:
             self.is_on_trial = False
 
     def align(self, fetch_offset: int) -> None:
-        """The logs agree: send from here on."""
+        """Note that the follower's log is a prefix of the leader's, and send from `fetch_offset` on."""
         self.aligned = True
         self.next_offset = fetch_offset
 
@@ -120,7 +124,7 @@ class FollowerProgress:
         self.window_end = min(self.window_end, log_end)
 
     def end(self) -> None:
-        """Nothing more of this session counts. A later one must open."""
+        """End the session. The follower's acknowledgements count again only after it has opened a new one."""
         self.aligned = False
         self.acked = -1
 
@@ -142,7 +146,7 @@ class LogStartTracker:
         agreed      all possible next leaders still follow this one and have accepted the start: all delete now
         moved       the leader's own log begins there, durably; the followers report theirs
 
-    So a leader that was replaced without knowing it deletes nothing, and nobody deletes because of it.
+    So a leader that was replaced without knowing it cannot delete records, neither its own nor a follower's.
     """
 
     def __init__(self, log: LogBounds) -> None:
@@ -261,7 +265,7 @@ class LeaderCore:
         return tuple(node for node, progress in self._progress.items() if node in counted and progress.acked < offset)
 
     def keeps_elr_out(self, offset: int) -> bool:
-        """Whether this node is alone in the ISR, and a member of the ELR waits for records below an offset."""
+        """Whether this node is alone in the ISR, and an ELR member lacks only uncommitted records below `offset`."""
         waiting = (each.acked for node, each in self._progress.items() if node in self._view.elr and each.aligned)
         return len(self._counted()) == 1 and any(self._log.high_watermark <= acked < offset for acked in waiting)
 
@@ -321,7 +325,7 @@ class LeaderCore:
         return progress.next_offset
 
     def report(self, follower: int, session: ReplicaSessionKey) -> tuple[int, int, int, int, int] | None:
-        """Return what to tell a follower: its slot, high watermark, log start, passed offset and announced start.
+        """Return a follower's progress message: slot, high watermark, log start, `passed_offset`, announced start.
 
         Return None when `next_push` does. The high watermark means nothing to a log that may diverge (rule 2).
         """
@@ -385,7 +389,7 @@ class LeaderCore:
     def _settle_start(self) -> Outputs:
         """Move all log starts to the offset that every possible next leader has accepted (rule 22).
 
-        One of them may lead already, and then it does not answer.
+        If one of them has already replaced this leader, it never accepts, so nothing is deleted.
         """
         if self._start.is_settled:
             return []
@@ -396,9 +400,9 @@ class LeaderCore:
         return outputs if start is None else [*outputs, WriteLogStart(self.leader_epoch, start)]
 
     def _take_over_start(self) -> Outputs:
-        """A follower has a higher log start than was announced: a former leader's ISR had agreed to it (rule 22).
+        """Adopt a follower's log start if it is above the announced one: a former ISR had agreed to it (rule 22).
 
-        This leader's high watermark may be lower at first. Then the rest follows with `tick`.
+        The start moves only up to the high watermark, which may be lower at first. `tick` then moves it further.
         """
         highest = max(
             (progress.log_start_offset for progress in self._progress.values() if progress.aligned), default=-1
@@ -433,8 +437,8 @@ class LeaderCore:
     def set_repairing(self, tombstones_below: int) -> Outputs:
         """Note that a repair's batches lack tombstones below this offset, or with 0 that it has ended (rule 74).
 
-        A repair cannot wait until all followers have passed them, because the followers may be waiting for the repair.
-        Those followers start again.
+        A repair cannot wait until all followers have the tombstones, because they may be waiting for the repair. So the
+        sessions of followers below this offset are ended, and those followers start again.
         """
         self._repairing_below = tombstones_below
         behind = [
@@ -449,7 +453,7 @@ class LeaderCore:
         progress = self._progress.get(follower)
         if progress is None:
             return [RefuseReplicaSession(follower, session, ReplicaSessionRefusal.NOT_REPLICA)]
-        if position.leader_epoch != self.leader_epoch:  # rule 3: stale is fenced
+        if position.leader_epoch != self.leader_epoch:  # rule 3: another leader epoch is refused
             return [RefuseReplicaSession(follower, session, ReplicaSessionRefusal.NOT_LEADER)]
         if session <= progress.session:  # rule 11: this open belongs to an earlier session and arrived late
             return []
@@ -461,7 +465,7 @@ class LeaderCore:
         progress = self._progress.get(follower)
         if progress is None or progress.session != session or position.leader_epoch != self.leader_epoch:
             return []  # rules 3, 11: it belongs to another leadership or session
-        if not progress.aligned:  # rule 43: it is from before an order, or from before a refusal
+        if not progress.aligned:  # rule 43: the fetch was sent before the follower learned of the session's end
             return []
         if not agrees(self._log, position):
             return self._end_session(follower, progress)
@@ -476,7 +480,7 @@ class LeaderCore:
         return self._shrink({follower})
 
     def _begin(self, follower: int, progress: FollowerProgress, position: FollowerPosition) -> Outputs:
-        """A session opens. If the logs do not agree, answer with an order, and end the session (rules 2, 43)."""
+        """Open a session. If the logs diverge, order the follower to truncate or reset, and end it (rules 2, 43)."""
         outputs: Outputs = []
         if position.tombstones_below == ANY_START and follower in self._members():  # whatever HW is: it may lag
             return self._release(follower, progress) + self._end_session(follower, progress)
@@ -497,7 +501,8 @@ class LeaderCore:
     def _release(self, follower: int, progress: FollowerProgress) -> Outputs:
         """Let a member that must be copied anew leave the ISR and the ELR, as if it had lost its store (rule 76).
 
-        Only a member of the ISR can be named as lost. So one of the ELR joins first: it has all that is committed.
+        Only a member of the ISR can be named as lost. So a member of the ELR joins the ISR first: it has all committed
+        records.
         """
         self._lost.add(follower)
         if follower in self._view.isr or self._change.pending is not None:
@@ -509,7 +514,7 @@ class LeaderCore:
         return divergence(self._log, position)
 
     def _start_again(self, follower: int, position: FollowerPosition) -> LeaderEpochEnd | None:
-        """Give a replica back what it has deleted and others keep (rule 22).
+        """Return an order to copy the log anew if the replica has deleted records that the leader keeps (rule 22).
 
         Only members of the ISR and ELR can have a log start that this leader does not know of: the ISR had agreed to it
         in a former leadership.
@@ -526,12 +531,12 @@ class LeaderCore:
         return end_offset < self._log.high_watermark and follower in self._members()
 
     def _end_session(self, follower: int, progress: FollowerProgress) -> Outputs:
-        """Count and send nothing more. The follower opens a new session, and tells where it is then (rule 43)."""
+        """End a follower's session. The follower then opens a new one with its current position (rule 43)."""
         progress.end()
         return [RefuseReplicaSession(follower, progress.session, ReplicaSessionRefusal.SESSION_OVER)]
 
     def _count(self, progress: FollowerProgress, position: FollowerPosition) -> Outputs:
-        """The follower's log is a prefix of this one, up to its fetch offset, which is an acknowledgement."""
+        """Take a fetch as an acknowledgement: up to its fetch offset, the follower's log is a prefix of this one."""
         _, fetch_offset, _, start, _, accepted_start = position
         progress.log_start_offset = start
         progress.accepted_start = accepted_start if accepted_start > start else start

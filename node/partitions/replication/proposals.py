@@ -121,7 +121,7 @@ class AlterPartitionManager:
         return list(self._resignations.items())[:CHANGES_PER_REQUEST]
 
     def _settle(self, replica: ReplicaShell, proposal: IsrProposal, result: metadata_pb2.ChangeResult) -> bool:
-        """Take an answer. Return whether the change was refused for good."""
+        """Process the controller's answer to one change. Return whether the change was refused for good."""
         if self._changes.get(replica) == proposal:
             del self._changes[replica]
         if result.refusal in _BY_VIEW:

@@ -1,9 +1,9 @@
-"""One replica of one partition and its role. A pure core around the cores of the two roles.
+"""The state machine that switches a replica between leading and following. It does no IO: `shell` performs its outputs.
 
-Owns: the partition's newest metadata, changes of role, the log bounds, and opens that arrived too early.
-Invariants: a role begins only when its leader epoch is durably recorded and every write of the previous role has
-finished (rule 26). The replica never acts in a lower leader epoch than the last one it acted in. A node leads only in
-an epoch that was granted to its current node_epoch.
+Owns: the partition's newest metadata (`view`), changes of role, the log bounds, and followers' requests to open a
+session that arrived before this node leads their epoch ("early opens"). Invariants: a role begins only when its leader
+epoch is durably recorded and every write of the previous role has finished (rule 26). The replica never acts in a lower
+leader epoch than the last one it acted in. A node leads only in an epoch that was granted to its current node_epoch.
 
     from        to              when
     any         ENTERING        the metadata makes this node leader or follower in a new epoch (WriteLeaderEpoch)
@@ -89,9 +89,9 @@ class ReplicaCore:
         return [*outputs, WriteLeaderEpoch(view.leader_epoch), *self._review_early_opens()]
 
     def on_acted(self, leader_epoch: int, log: LogBounds | None, now_ms: int) -> Outputs:
-        """The ActIn of `leader_epoch` and all earlier writes are durable; `log` was read again.
+        """The write that records `leader_epoch` (ActIn) and all earlier writes are durable.
 
-        `log` is None if the ActIn failed.
+        `log` has the bounds that were read from the store afterwards. It is None if the write failed.
         """
         if log is not None:
             self.acted_epoch = max(self.acted_epoch, leader_epoch)
@@ -241,7 +241,7 @@ class ReplicaCore:
     # ---- the leader of this replica
 
     def connect(self, session: ReplicaSessionKey) -> Outputs:
-        """A new session in the stream to the leader.
+        """Open a new session in the stream to the leader.
 
         The shell calls this after BecomeFollower and after each CloseReplicaSession with retry.
         """
@@ -282,7 +282,7 @@ class ReplicaCore:
     def begin_removal(self, tombstones_below: int) -> bool:
         """Return whether tombstones below this offset may be removed now: every replica has passed them (rule 19).
 
-        What was true when a compaction began may be over. After the write, `end_removal` must be called.
+        The answer may have changed since the compaction began. After the write, `end_removal` must be called.
         """
         if self.leader is not None:
             return self.leader.begin_removal(tombstones_below)

@@ -1,7 +1,11 @@
-"""The shell of one replica. It performs the outputs of the replica's core, and reports events to the core.
+"""The IO side ("shell") of one replica: it passes events to the state machine ("core") and performs the core's outputs.
 
-Owns the core, the log handle, the tail, the slots of the replica's followers, and its session in the stream to its
-leader. Runs in the loop thread only.
+Owns the core, the log handle, the tail cache, the slots of the replica's followers, and its session in the stream to
+its leader. Runs in the loop thread only.
+
+All partitions that one node follows at another share a stream, in which each has a slot. A follower grants credit: the
+bytes that its leader may send. A follower that cannot continue its log starts anew from a seed: the leader epochs and
+producer states at the leader's log start, sent in portions. Rule numbers refer to docs/replication-rules.md.
 """
 
 import logging
@@ -98,7 +102,7 @@ class FollowerSessionSender(Protocol):
         ...
 
     def passed(self, offset: int) -> None:
-        """Tell the follower what every replica has passed, unless it knows."""
+        """Tell the follower the offset below which every replica has all records, unless it knows that offset."""
         ...
 
     def diverge(self, leader_epoch: int, end_offset: int) -> None:
@@ -110,7 +114,7 @@ class FollowerSessionSender(Protocol):
         ...
 
     def remind(self) -> None:
-        """Tell the log start again."""
+        """Send the log start to the follower again."""
         ...
 
     def refuse(self, reason: ReplicaSessionRefusal) -> None:
@@ -185,7 +189,7 @@ class ReplicaDependencies(Protocol[ReplicaT_contra]):
         ...
 
     async def read_cold(self, log: Log, start: int, end: int, max_bytes: int) -> list[LogBatch]:
-        """Read a log from the store without blocking the event loop."""
+        """Read batches from the store, not from the tail cache, without blocking the event loop."""
         ...
 
     async def read_decided(
@@ -209,7 +213,7 @@ class ReplicaListener(Protocol):
         ...
 
     def wake_readers(self) -> None:
-        """Let the readers that wait read again."""
+        """Wake the consumers that wait for records."""
         ...
 
     def advanced(self) -> None:
@@ -245,7 +249,7 @@ class RetentionPause:
 
     @contextmanager
     def seeding(self) -> Iterator[None]:
-        """Enclose a seed. Its follower then gets as long again, to copy the records that have become due meanwhile."""
+        """Pause retention while a seed is sent, and as long again, so the follower can copy what expired meanwhile."""
         began_ms = self._now_ms()
         self._seeds += 1
         try:
@@ -305,7 +309,7 @@ class ReplicaShell:
         """The kind of error that was logged last, so that repeated failures are logged once. Reset by a successful
         append."""
         self.is_quiescent = False
-        """Time changes nothing here, so `tick` only writes checkpoints."""
+        """Whether the replica is idle: no timer can change its state, so `tick` only writes checkpoints."""
         self.on_wake: Callable[[], None] = lambda: None
         """Called when something happens and the replica was quiescent."""
 
@@ -340,10 +344,10 @@ class ReplicaShell:
             self._wake()
 
     def perform(self, outputs: Outputs) -> None:
-        """Perform the outputs of an event. The streams pass a message's events to the core themselves, in one loop.
+        """Perform the outputs of an event. The replication streams call the core themselves, and then this method.
 
-        They need not call this without outputs, unless the replica leads and is quiescent. They call `stop_broken` if
-        the core raises InvariantViolationError.
+        They may skip this if there are no outputs, unless the replica leads and is quiescent. They call `stop_broken`
+        if the core raises InvariantViolationError.
         """
         try:
             for output in outputs:
@@ -457,7 +461,7 @@ class ReplicaShell:
     # ---- outcomes of writes
 
     def on_appends(self, outcomes: Sequence[AppendOutcome]) -> None:
-        """Take the outcomes of appends that follow each other in a commit. The core hears of them together."""
+        """Process the outcomes of consecutive appends of one commit. They reach the core as one event."""
         core, errors = self.core, []
         end = 0 if core is None else core.log.durable_end
         for write, _, error in outcomes:
@@ -613,7 +617,7 @@ class ReplicaShell:
         self._dependencies.on_damage(error)
 
     def wake_readers(self) -> None:
-        """Let the consumers of this follower read again: there may be more, or it may serve no longer (rule 89)."""
+        """Wake this follower's consumers: it may have new records, or may no longer serve them (rule 89)."""
         if self.has_readers:
             self._owner.wake_readers()
 
@@ -668,7 +672,7 @@ class ReplicaShell:
             self.perform(outputs)
 
     def on_seed_portion(self, link: FetchSender, session: ReplicaSessionKey, producers: SeedProducers) -> None:
-        """Producers of a seed arrived. They wait in the store, and the core hears only of the seed itself."""
+        """Stage a portion of a seed's producer states in the store. The core is told only of the complete seed."""
         follower = None if self.core is None else self.core.follower
         if follower is None or follower.session != session:
             link.return_seed_credit()
@@ -678,7 +682,7 @@ class ReplicaShell:
         self._portions += 1
 
     def _discard_portions(self) -> None:
-        """The session has ended. Nothing may be left of its seed, unless a reset has taken it."""
+        """Discard the staged seed portions of a session that has ended, unless a reset of the log has used them."""
         if self._portions:
             self._portions = 0
             self._submit(DiscardSeed(self._log()))

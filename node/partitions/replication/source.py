@@ -2,8 +2,11 @@
 
 Changes that arrive while a message is being written are sent together in the next one, without a timer. For a follower
 that has caught up, batches come from the tail cache and use hot credit. For one that is behind, they are read from the
-store in another thread and use cold credit, so that they cannot delay other partitions (rule 29). This module owns the
-streams and their slots. The replica cores implement the protocol.
+store in another thread and use cold credit, so that they cannot delay other partitions (rule 29). Credit is the number
+of bytes that the follower allows the leader to send; hot and cold credit are separate windows.
+
+This module owns the streams and their slots, one for each partition. The replicas' state machines (`leader`,
+`follower`) implement the protocol. A seed is the state at the log start, from which a follower starts its log anew.
 """
 
 import asyncio
@@ -138,8 +141,8 @@ class LogStartStateSender:
     """The sender of a stream's seeds: the state at the log start, for followers that must start anew (rule 14).
 
     Seeds are read in a thread and take turns, portion by portion, as credit allows. Invariant: the order to start anew
-    follows only portions that were all read in one leadership, for one log start. To the replica cores it is just an
-    order that takes its time (rule 43).
+    follows only portions that were all read in one leadership, for one log start. The state machines know nothing of
+    portions: to them a seed is a single order that arrives late (rule 43).
     """
 
     def __init__(self, stream: FollowerStreamWriter, reader: LogStartStateReader, credit: int) -> None:
@@ -151,7 +154,7 @@ class LogStartStateSender:
 
     def grant(self, credit: int) -> None:
         """Add credit for the portions that the follower has processed."""
-        for _ in range(min(credit, 2 * SEED_CREDIT)):  # those of its former stream may be among them
+        for _ in range(min(credit, 2 * SEED_CREDIT)):  # it may include portions of the follower's former stream
             self._credit.release()
 
     async def send(self, replica: ReplicaShell, leader: LeaderCore, log: Log, slot: int) -> None:
@@ -251,7 +254,7 @@ class FollowerSession:
             stream.start_progress_timer()
 
     def passed(self, offset: int) -> None:
-        """Tell the follower what every replica has passed, unless it was told with a high watermark."""
+        """Tell the follower the offset below which every replica has all records, unless it was sent already."""
         if self.reported is None or self.reported[_PASSED] != offset:
             self.advanced()
 
@@ -267,12 +270,12 @@ class FollowerSession:
             self.seeding = asyncio.create_task(self._stream.send_seed(self, leader, log))
 
     def remind(self) -> None:
-        """Tell the log start again."""
+        """Send the log start to the follower again."""
         self.reported = None
         self.advanced()
 
     def refuse(self, reason: ReplicaSessionRefusal) -> None:
-        """Send a refusal and close the slot. The end of a session waits for its seed."""
+        """Send a refusal and close the slot. While a seed is being sent, SESSION_OVER is left to `send_seed`."""
         if self.seeding is not None and reason is ReplicaSessionRefusal.SESSION_OVER:
             return
         self._stream.close_slot(self.session.slot)
@@ -443,7 +446,7 @@ class FollowerStream:
         self.changed.set()
 
     def start_progress_timer(self) -> None:
-        """Send progress in a message of its own, unless batches take it along within PROGRESS_DELAY_MS."""
+        """Send new high watermarks and log starts after PROGRESS_DELAY_MS, unless a message carries them earlier."""
         self.progress_timer = asyncio.get_running_loop().call_later(PROGRESS_DELAY_MS / 1000, self._on_progress_due)
 
     def _on_progress_due(self) -> None:

@@ -18,7 +18,7 @@ ORDER_ENTRY_BYTES = 100
 COMPACT_AT = 256
 """Number of evicted entries at the head of a tail's list after which the list may be shortened."""
 _EVICTED = cast("LogBatch", None)
-"""Takes the place of an evicted batch, whose memory is free at once. Nothing reads the list before its head."""
+"""Takes the place of an evicted batch, whose memory is free at once. No entry before index `_head` is read."""
 
 
 class TailCacheBudget:

@@ -1,6 +1,10 @@
 """Encoding and decoding of the replication messages, which internal/v1/replication.proto defines.
 
 Their per-batch fields are read and written as tuples (see protocol.messages). The generated classes do the rest.
+
+A slot is a partition's number in a stream. Credit is the bytes that a follower allows its leader to send: hot credit
+for batches from memory, cold credit for those from the store. A seed has the leader epochs and producer states at the
+leader's log start, from which a follower starts its log anew. It is sent in portions.
 """
 
 from collections.abc import Iterable, Sequence

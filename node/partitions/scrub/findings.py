@@ -1,4 +1,4 @@
-"""Stores the findings and the progress of checks in a file of the data directory. Losing it costs only a new check."""
+"""Saves the damage that the scrubber has found, and its progress, in a file. Losing it costs only a new check."""
 
 import logging
 import zlib
@@ -35,7 +35,7 @@ def save(path: Path, findings: CheckStoreResponse) -> None:
 
 
 def described(damage: Damage, image: MetadataImage) -> DamagedRange:
-    """Return damage as the API has it. A topic that is not known is named by its id."""
+    """Convert a damaged range to its API message. A topic that is not known is named by its id."""
     (topic_id, index), topic = damage.key, image.topics.get(damage.key.topic_id)
     found = DamagedRange(topic_id=topic_id, topic=topic.name if topic else topic_id.hex(), partition=index)
     found.start_offset, found.end_offset, found.file = damage.start, damage.end, damage.file

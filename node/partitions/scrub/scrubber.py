@@ -1,4 +1,8 @@
-"""Scrubs this node's store continuously, and on request. Damage goes to the repairer. Loop thread only."""
+"""Reads all logs of this node's store to find corruption early: in the background, and on request (CheckStore).
+
+Damage is reported to the repairer. A pass over the store consists of steps of about a second. A step reads several
+portions, and returns a page token at which the next step continues. Loop thread only.
+"""
 
 import asyncio
 import re
@@ -15,7 +19,7 @@ from penstock.storage.check import portions
 from penstock.v1.cluster_service_pb2 import CheckStoreResponse, DamagedRange
 
 REST = 14
-"""After each portion, all checks pause for this many times as long as it took. It takes longer on a busy node."""
+"""After each portion, all checks pause for this many times the read's duration, so they slow down on a busy node."""
 QUIET_S, QUIET_REST = 10.0, 0.5
 """After QUIET_S without an append, the pause factor drops to QUIET_REST."""
 STEP_S, PAUSE_S, SAVE_S, POLL_S = 1.0, 60.0, 300.0, 0.05
@@ -25,13 +29,13 @@ _POSITION = re.compile(r"|~|[0-9a-f]{32}/[0-9]+( [0-9]{1,19}){2}")  # "~" comes 
 
 
 class Scrubber:
-    """The checker of one store. Without a `file` for its findings it is not run, and only serves requests."""
+    """The scrubber of one store. Without a `file` for its findings it only serves requests, and makes no own passes."""
 
     def __init__(self, store: Store, repairer: Repairer, view: MetadataCache, file: Path | None, every_ms: int) -> None:
         self.repairer, self.file, self.every_ms = repairer, file, every_ms if file else 0
         self._store, self._view, self._turn = store, view, asyncio.Lock()
         self._appended = (-1, 0.0)
-        """What the store had appended at the last look, and when that had changed."""
+        """The store's count of appended bytes when it was last read, and the time when it last changed."""
         saved = load(file) if file else CheckStoreResponse()
         self.checked_ms, self.started_ms, self._position = saved.checked_ms, wall_ms(), saved.next_page_token
         self._earlier = [(PartitionKey(one.topic_id, one.partition), one) for one in saved.damaged]
@@ -39,7 +43,7 @@ class Scrubber:
             repairer.on_damage(DamagedBlockError(key, one.start_offset, one.end_offset, 0, "as before the start"))
 
     def damages(self) -> list[DamagedRange]:
-        """Return what this node cannot read. What an earlier start has found counts until it is tried again."""
+        """Return the ranges that this node cannot read. Those found before a restart count until they are retried."""
         known = [described(one, self._view.image) for one in self.repairer.damages()[:MAX_RANGES]]
         return [*(one for _, one in self._earlier), *known][:MAX_RANGES]
 
@@ -68,7 +72,7 @@ class Scrubber:
             save(file, self._findings(self._position))
 
     async def _go_on(self) -> float:
-        """Make a step. Return how long after its start the next is due, so that a pass takes half of its time."""
+        """Run one step. Return the seconds from its start to the next, so that a pass takes half of `every_ms`."""
         try:
             step = await self.step(b"", self._position)
         except PenstockError as error:
@@ -78,7 +82,8 @@ class Scrubber:
         return min(PAUSE_S, self.every_ms / 2000 * step.read_bytes / max(1, step.size_bytes))
 
     async def step(self, topic_id: bytes, position: str) -> CheckStoreResponse:
-        """Read for a moment, of one topic or of all. Raises INVALID_ARGUMENT, NOT_SERVING."""
+        """Check one topic, or all, from `position` on for about STEP_S. Raises INVALID_ARGUMENT,
+        NOT_SERVING."""
         if not _POSITION.fullmatch(position):
             raise PenstockError(Reason.INVALID_ARGUMENT, "page_token is not one that CheckStore has returned")
         if not position:
@@ -106,7 +111,11 @@ class Scrubber:
         return REST if loop_s() < self._appended[1] + QUIET_S else QUIET_REST
 
     async def _end(self, answer: CheckStoreResponse, until_s: float, topic_id: bytes) -> CheckStoreResponse:
-        """Wait for the repairer. With much unrepairable damage it is never idle, but then the result is known."""
+        """Finish a pass: wait for the repairer until `until_s`, and add the remaining damage to the answer.
+
+        While repairs still run, the page token is "~", so the caller asks again. That is not so if some damage is known
+        to be unrepairable: then the repairer may never be idle, but the result is known.
+        """
         while (is_busy := self.repairer.is_busy or bool(self._earlier)) and loop_s() < until_s:  # noqa: ASYNC110  it has no event
             await asyncio.sleep(POLL_S)
         self.checked_ms = answer.checked_ms = self.checked_ms if topic_id else wall_ms()

@@ -1,4 +1,7 @@
-"""Loads parts of objects from the tier's location, and caches them for all readers of a node. Loop thread only.
+"""The read cache of tiered storage: loads byte ranges of objects from the location (a bucket or folder).
+
+A range is a block of batches, a segment's table of its blocks, or a partition's index of segments. A block is "held" if
+it is pinned for a reader that has not taken it yet. Loop thread only.
 
 Invariants (rule 99): `get` never waits. What is loaded or being loaded fits into the limit, unless that is too small
 for two blocks. A reader pins at most WINDOW blocks against eviction, so a reader of many partitions does not evict its

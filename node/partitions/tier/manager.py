@@ -1,4 +1,7 @@
-"""Updates the tier pointers of the partitions that this node leads: for backups, trims, retention. Loop thread only.
+"""Manages tiered storage for the partitions that this node leads: applies backups, trims and retention to their tiers.
+
+A partition's tier is its records in remote storage. Backups write them, with an index of their segments. The tier's
+pointer is the entry in the cluster's metadata that names this index and the partition's start offset. Loop thread only.
 
 Invariant (rule 94): in a tiered partition, records are deleted by raising the start offset in its pointer, and the
 local log's start follows. Only local retention moves the log's start alone. So the records between the two starts are
@@ -70,7 +73,7 @@ class TierManager:
             return None
         return partition.tier or PartitionTier(partition.shell, partition.wake_readers, lambda: view.image, self.cache)
 
-    # ---- the start
+    # ---- the start offset
 
     def expire(self, partition: Partition, start: int) -> None:
         """Schedule the deletion of the records below `start`, on behalf of retention."""
@@ -88,7 +91,10 @@ class TierManager:
         await self._change(partition, decide, loop_s() + timeout_s)
 
     def _has_start(self, partition: Partition) -> bool:
-        """Return whether a pointer exists whose start is valid here: the log has passed it, or has its epoch there."""
+        """Return whether a pointer exists whose start offset is valid for this log.
+
+        It is valid if the local log starts at or after it, or has the pointer's leader epoch at that offset.
+        """
         pointer = (tier := _tier(partition)).pointer
         is_passed = pointer.start_offset <= partition.local_start
         return bool(pointer.version) and (is_passed or tier.log_has(pointer.start_offset, pointer.start_epoch))
@@ -104,7 +110,7 @@ class TierManager:
         pointer = copy(_tier(partition).pointer)
         pointer.topic_id, pointer.partition = partition.key
         start = max(start, self._start_of(partition))
-        # else keep the epoch: the log may forget it
+        # An unchanged start keeps its epoch, which the log may no longer know.
         if start != pointer.start_offset or not self._has_start(partition):
             pointer.start_offset, pointer.start_epoch = start, partition.shell.leading().log.epochs.epoch_below(start)
         return pointer
@@ -239,6 +245,7 @@ class TierManager:
                 partition.wake_readers()
 
     def _look(self, partition: Partition, tier: PartitionTier) -> None:
+        """Move the log start up to the pointer's, apply retention, and start a check of the tier if one is due."""
         if self._has_start(partition) and tier.pointer.start_offset > partition.local_start:
             partition.move_start(tier.pointer.start_offset)
         start, local_start = partition.log_start_offset, partition.local_start

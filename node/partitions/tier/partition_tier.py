@@ -1,4 +1,7 @@
-"""The tier of one partition, as its leader reads and searches it. Loop thread only.
+"""Reads and searches one partition's records in tiered storage (its "tier"), on its leader. Loop thread only.
+
+The tier's pointer in the metadata names an index, which lists segments. A segment has blocks of batches, and ends with
+a table of these blocks. The location is the bucket or folder that holds them all.
 
 Invariants: a record is returned only if the log and the tier have the same leader epochs up to it (rule 102). A record
 that cannot be read causes an error that clients retry; it is never skipped (rule 101).
@@ -74,7 +77,7 @@ class PartitionTier:
     def log_has(self, offset: int, leader_epoch: int) -> bool:
         """Return whether the log's record before `offset` has this epoch.
 
-        It is known for offsets from the log start.
+        The epochs are known only for offsets from the log start on.
         """
         core = self._shell.core
         return (
@@ -84,7 +87,7 @@ class PartitionTier:
         )
 
     def epoch_end(self, leader_epoch: int) -> int | None:
-        """See EpochEnd."""
+        """Return the log's end offset for a leader epoch, or None if it has no record of that epoch. See EpochEnd."""
         found = self._shell.leading().log.epochs.end_for_consumer(leader_epoch)
         return found.end_offset if found is not None and found.leader_epoch == leader_epoch else None
 
@@ -118,7 +121,7 @@ class PartitionTier:
             return None
 
     def keep_index(self, index: TierIndex) -> None:
-        """Take the index that was just attached."""
+        """Keep the index to which the pointer was just set, so that it need not be loaded again."""
         self._index = index
 
     def forget(self) -> None:
