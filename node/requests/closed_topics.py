@@ -1,7 +1,7 @@
 """Keeps the markers of transactions out of topics that are mirrored or being restored (rule 59).
 
-Such a topic refuses a producer's batches, but the producer names the partition when it aborts. A marker would take an
-offset that belongs to a record of the source.
+Such a topic is "closed": it refuses a producer's batches. But the producer still lists the partition when it aborts its
+transaction, and a marker would take an offset that belongs to a record of the source cluster or the backup.
 """
 
 from collections.abc import Awaitable, Callable
@@ -24,8 +24,8 @@ async def ends_without_marker(
 ) -> bool:
     """Return whether a transaction ends in this partition without a marker. Raises what a leader raises.
 
-    A committed marker would prove that this node still leads (rule 36). Here the latest metadata must do that: the
-    topic may be open already, and another leader may have the transaction's batches.
+    A committed marker would prove that this node still leads (rule 36). Without one, `barrier` fetches the latest
+    metadata as proof: the topic may accept producers by now, and another leader may have the transaction's batches.
     """
     if not _is_closed(locator, partition):
         return False

@@ -1,5 +1,8 @@
 """Appends a mirror's batches to the partitions that this node leads, moves their log starts, and reports their ends.
 
+A mirror is a process that copies another cluster's topics to this one, with their offsets. Its token, which is in the
+topic's settings, fences former mirror processes.
+
 Invariant: there is no await between a check of the token and the append or the move that it allows (rule 63). Long
 requests are spread over turns of the event loop, so the token is checked for each step. Loop thread only.
 """
@@ -32,7 +35,7 @@ PARTITION_ITEMS, BATCH_ITEMS, ITEM_BYTES = 10, 2, 4096
 
 
 class CopiedBatchWriter:
-    """The writer of what CopyBatches brings."""
+    """The handler of the partitions in a CopyBatches request."""
 
     def __init__(self, locator: PartitionLocator) -> None:
         self._locator = locator
@@ -102,7 +105,7 @@ class CopiedBatchWriter:
         return runs
 
     async def _trim(self, asked: twin.CopiedBatches, deadline_s: float) -> int:
-        """Move the start as far as is asked and committed. Return it when every in-sync replica has confirmed it."""
+        """Move the log start as asked, at most to the high watermark. Return it once the whole ISR has confirmed it."""
         partition = self._writable(asked)
         start = max(0, min(asked.log_start_offset, partition.high_watermark))
         return await partition.trim(start, None, deadline_s - loop_s())

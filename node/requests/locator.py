@@ -71,7 +71,7 @@ class PartitionLocator:
         return self._view.image
 
     def schemas(self) -> SchemaRegistryImage:
-        """Return the registry of schemas in the applied metadata. Any thread may call this."""
+        """Return the schema registry in the applied metadata. Any thread may call this."""
         return self._view.image.schemas
 
     def leader_of(self, topic_id: bytes, index: int) -> Partition:
@@ -185,7 +185,7 @@ def partition_of_topic(topic: TopicInfo, index: int) -> PartitionInfo:
 
 
 class NewPartitionWaiter:
-    """The wait until new partitions can be used: the first program after `create_topic` must not have to try again.
+    """Waits until new partitions can be used, so that a client's first request after `create_topic` needs no retry.
 
     Loop thread only.
     """
@@ -196,9 +196,9 @@ class NewPartitionWaiter:
         self._others = others
 
     async def until_usable(self, topic_id: bytes, version: int, timeout_s: float) -> None:
-        """Return when every node that may serve knows the topic and leads what it is to lead.
+        """Return when every serving node knows the topic, and has become the leader of its partitions.
 
-        Returns early enough for an answer within the caller's timeout, because the partitions exist.
+        Gives up without an error after half the caller's timeout at the latest, since the partitions do exist.
         """
         most_s = min(USABLE_S, timeout_s / 2)
         with contextlib.suppress(TimeoutError):

@@ -21,9 +21,9 @@ class UnknownSchemaBarrier:
     """The check that a schema is unknown, and not only late: a record may arrive before the metadata with its schema.
 
     The first batch with an unknown schema id is refused as METADATA_BEHIND, so its producer sends it again. Meanwhile
-    this node applies all metadata that was committed. Only then does a batch with this id get the refusal itself.
+    this node applies all metadata that was committed. Only then is a batch with this id refused as SCHEMA_MISMATCH.
 
-    Loop thread only. `barrier`: RaftNode.barrier.
+    Loop thread only. `barrier` (RaftNode.barrier) returns once this node has applied all committed metadata.
     """
 
     def __init__(self, barrier: Callable[[float], Awaitable[int]]) -> None:

@@ -1,4 +1,4 @@
-"""Logs that records were deleted at a client's request, in either protocol."""
+"""Writes a log line when a client has deleted a partition's oldest records (a trim), by gRPC or Kafka's protocol."""
 
 import logging
 from collections.abc import Sequence

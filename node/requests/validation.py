@@ -50,7 +50,7 @@ def check_batch_schemas(
 ) -> None:
     """Refuse a batch with a record that is not written with a schema of the topic. Raises PenstockError.
 
-    Reads the records as columns, which takes a tenth of the time, and each for itself only to name the wrong one.
+    Reads the records as columns, which takes a tenth of the time. They are read one by one only to name a wrong one.
     """
     if header.records_size > MAX_COMPACTED_RECORDS_SIZE:
         text = (
@@ -158,7 +158,7 @@ def no_schemas() -> SchemaRegistryImage:
 def admit(payload: bytes, topic: TopicInfo, now_ms: int, schemas: Schemas = no_schemas) -> BatchHeader:
     """Check a client's batch and return its header. Covers format, CRC, limits, and what clients must not send.
 
-    `schemas` is called if the topic checks with which ones the records are written.
+    `schemas` returns the schema registry. It is called only if the topic validates schemas.
     """
     refuse_producers(topic)
     check_size(topic, len(payload))
@@ -183,7 +183,7 @@ def admit_kafka(
 
     The batch must be appended with this `now_ms`, because the payload states it if the topic has append times. If the
     topic `reads_records`, this takes long for large batches: above RECORDS_IN_LOOP_BYTES call it in a thread.
-    Records that it reads are an INVALID_BATCH if they have more than `unpacked_bytes`.
+    If the records are read and exceed `unpacked_bytes` after decompression, it raises INVALID_BATCH.
     """
     refuse_producers(topic)
     check_size(topic, len(batch))
@@ -202,7 +202,7 @@ def admit_kafka(
 
 @contextmanager
 def _named() -> Iterator[None]:
-    """Name the reason why a batch is refused."""
+    """Turn an InvalidBatchError into a PenstockError with the matching reason."""
     try:
         yield
     except InvalidBatchError as error:
@@ -233,10 +233,10 @@ def _check_header(topic: TopicInfo, header: BatchHeader, now_ms: int) -> None:
 
 
 def check_transactions(image: MetadataImage) -> None:
-    """Refuse parts of transactions while there are no coordinators, which could end them.
+    """Refuse transactional writes while there are no transaction coordinators that could end them.
 
-    The first InitTransactions creates their topic, when all nodes know transactions. This node may hear of it later
-    than the client.
+    The first InitTransactions creates the coordinators' topic, once all nodes support transactions. This node may learn
+    of that topic later than the client does.
     """
     if TRANSACTIONS_TOPIC not in image.topic_ids:
         text = "this node knows of no transactions in the cluster yet: InitTransactions must come first"
@@ -362,7 +362,7 @@ def _check_keys(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordB
         )
         raise PenstockError(Reason.RECORD_TOO_LARGE, text)
     if not _are_all_keyed(header, batch):
-        _look_at_each(topic, header, batch)
+        _check_each_record(topic, header, batch)
 
 
 def _check_kafka_keys(topic: TopicInfo, header: BatchHeader, payload: bytes, most: int) -> None:
@@ -389,7 +389,7 @@ def _are_all_keyed(header: BatchHeader, batch: record_pb2.RecordBatch) -> bool:
     return len(columns.key) == count and list(columns.offset_delta) == deltas
 
 
-def _look_at_each(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordBatch) -> None:
+def _check_each_record(topic: TopicInfo, header: BatchHeader, batch: record_pb2.RecordBatch) -> None:
     """Check each record, and raise an error for the first invalid one."""
     try:
         records = read(batch)

@@ -1,4 +1,4 @@
-"""What a caller may see of the schema registry. Pure."""
+"""The ACL checks of the schema registry: which subjects and schemas a caller may see. Pure."""
 
 from collections.abc import Iterator
 
@@ -32,5 +32,5 @@ def listed(rights: CallerPermissions, subject: str) -> bool:
 
 
 def readable_places(rights: CallerPermissions, schema: SchemaInfo) -> Iterator[SubjectAndVersion]:
-    """Yield the versions with a schema whose subjects the caller may read."""
+    """Yield each subject and version that has this schema (its "places"), if the caller may read the subject."""
     return (version for version in schema.places if readable(rights, version.subject))

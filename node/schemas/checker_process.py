@@ -1,4 +1,4 @@
-"""The process that reads schemas: `python -m penstock.node.schemas.checker_process`, with tasks on stdin.
+"""The subprocess that parses schemas: `python -m penstock.node.schemas.checker_process`, with tasks on stdin.
 
 It is a process and not a thread, because a schema comes from a client: parsing one can take long and much memory, and
 nothing in Python can stop a thread. Its memory is limited, and so is the processor time of each task. Beyond that it

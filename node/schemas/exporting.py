@@ -1,4 +1,4 @@
-"""What a mirror reads of the registry: the subjects that have changed, page by page. Pure."""
+"""ExportSchemas: returns the registry's changed subjects in pages, for a mirror to copy to another cluster. Pure."""
 
 from collections.abc import Callable
 
@@ -8,7 +8,7 @@ from penstock.v1 import schema_service_pb2 as pb
 
 PAGE_VERSIONS = 1_000
 PAGE_BYTES = 2 * 1024 * 1024
-"""A page ends with the version that reaches this size. Making it holds the event loop."""
+"""A page ends with the version that reaches this size. Building a page blocks the event loop."""
 
 
 def export_page(

@@ -40,11 +40,11 @@ class ParsedSchema:
     content: object
     """The parsed form, which the format compares."""
     flaw: str = ""
-    """Why it may not be registered as a new schema, though it can be read and compared. Empty: it may.
+    """Why the schema may not be registered as a new one, though it can be parsed and compared. Empty if it may.
 
-    Registries have old schemas that were not checked as new ones are, and records that were written with them."""
+    Such a schema may still be imported: other registries were less strict, and records were written with it."""
     former: "ParsedSchema | None" = None
-    """What versions before 0.15 made of the same text, if that differs. A subject that has it keeps its id."""
+    """How Penstock before 0.15 parsed this text, if differently. A subject that has that form keeps its id."""
 
 
 class SchemaFormat(Protocol):
@@ -53,7 +53,7 @@ class SchemaFormat(Protocol):
     def parse(self, text: str, references: Sequence[ReferencedSchema]) -> ParsedSchema:
         """Parse a schema. Raises SchemaParseError if it cannot be read.
 
-        `references` has what the schema uses, directly or not: what another one uses stands before it.
+        `references` has the schemas that this one uses, directly or not, each after those that it uses itself.
         """
 
     def problems(self, reader: ParsedSchema, writer: ParsedSchema) -> Sequence[CompatibilityProblem]:

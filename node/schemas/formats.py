@@ -1,4 +1,4 @@
-"""The formats by their number in the API. Each is imported when it is first used, because the largest takes a while."""
+"""Finds the schema format (Avro, JSON Schema, Protobuf) for a schema type. Imports are lazy, as the largest is slow."""
 
 from functools import cache
 

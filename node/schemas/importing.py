@@ -1,4 +1,6 @@
-"""Adds the versions of another registry with their ids, for a mirror (rule 67).
+"""ImportSchemas: adds the schema versions that a mirror copies from another registry, keeping their ids (rule 67).
+
+A mirror can lock this registry, which then assigns no ids of its own until ReleaseSchemas.
 
 An existing id never gets other content. A version gets other content only if it was copied, the registry is locked, and
 the source has used its number again. Modes and compatibility do not restrict an import: the source has checked its
@@ -41,7 +43,7 @@ _LEFT_OUT, _CONFLICT = pb.IMPORT_OUTCOME_LEFT_OUT, pb.IMPORT_OUTCOME_CONFLICT
 
 
 def draft_of(schema: pb.Schema) -> SubmittedSchema:
-    """Read a schema of the gRPC API."""
+    """Convert a schema of the gRPC API to a SubmittedSchema, which this package calls a draft."""
     references = tuple(UnresolvedSchemaReference(ref.name, ref.subject, ref.version) for ref in schema.references)
     return SubmittedSchema(schema.type or pb.SCHEMA_TYPE_AVRO, schema.text, references)
 
@@ -138,7 +140,7 @@ class SchemaImporter:
         )
 
     async def release(self, timeout_s: float) -> bool:
-        """Let the registry give out ids, whatever a mirror does later. Return whether it was locked."""
+        """Unlock the registry, so that it assigns ids whatever a mirror does later. Return whether it was locked."""
         await self._registrar.catch_up()
         check_level(self._registrar.image, MIRROR_LEVEL)
         was_locked = self._registrar.registry.locked
@@ -169,7 +171,7 @@ class SchemaImporter:
     ) -> list[pb.ImportedVersion]:
         """Add all versions. `timeout_s` is for deleting those that arrive as deleted; with None, none is deleted."""
         outcomes: list[pb.ImportedVersion] = []
-        missing: dict[tuple[str, int], pb.ImportOutcome.ValueType] = {}  # these may have other schemas here
+        missing: dict[tuple[str, int], pb.ImportOutcome.ValueType] = {}  # the versions that could not be copied
         for version in request.versions:
             used = next((ref for ref in version.schema.references if (ref.subject, ref.version) in missing), None)
             if used is not None:
@@ -180,7 +182,7 @@ class SchemaImporter:
             if imported.outcome in {_CONFLICT, _LEFT_OUT}:
                 missing[version.subject, version.version] = imported.outcome
             if imported.outcome == _ADDED and timeout_s is not None:
-                await self._follow_deletion(version, timeout_s)  # now: later, others may refer to it
+                await self._follow_deletion(version, timeout_s)  # at once, before later versions refer to it
             outcomes.append(imported)
             await asyncio.sleep(0)
         return outcomes
@@ -194,7 +196,7 @@ class SchemaImporter:
                     return pb.ImportedVersion(outcome=_PRESENT)
                 if await into.register(command):
                     added = None if version.id in registry.schemas else into.registry.schemas.get(version.id)
-                    size, keeper = len(added.record) if added else 0, _keeper(registry, command)
+                    size, keeper = len(added.record) if added else 0, _subject_for_replaced(registry, command)
                     return pb.ImportedVersion(outcome=_ADDED, detail=flaw, replaced_in=keeper, stored_bytes=size)
             except ContentConflictError as error:
                 return pb.ImportedVersion(outcome=_CONFLICT, detail=error.message)
@@ -208,7 +210,7 @@ class SchemaImporter:
     async def _command_for(
         self, registry: SchemaRegistryImage, version: pb.SchemaVersion, last_version: int
     ) -> tuple[metadata.RegisterSchema | None, str]:
-        """Return the command that adds a version (None: it is there), and why its text cannot be parsed."""
+        """Return the command that adds a version, or None if it exists, and the parse error of its text, or ""."""
         subject = registry.subjects.get(version.subject)
         present = subject.version(version.version) if subject is not None else None
         replaced = _replaced_by(registry, version, last_version)
@@ -249,12 +251,12 @@ class SchemaImporter:
             if known.normalized == (await self._stored(registry, draft))[0].normalized:
                 return
         except SchemaRegistryError:
-            pass  # what cannot be stored is not what is stored
+            pass  # a schema that cannot be stored must differ from the stored one
         subject, number = known.places[0]
         raise ContentConflictError(f"this id has another schema here, version {number} of subject {subject!r}")
 
     async def _stored(self, registry: SchemaRegistryImage, draft: SubmittedSchema) -> tuple[metadata.StoredSchema, str]:
-        """Return a schema as serializers will look for it. If it cannot be parsed: as it is, and why."""
+        """Return a schema in the form that serializers look up, and "". If parsing fails: unchanged, and the error."""
         references = _references(registry, draft)
         try:
             return await self._registrar.parse(registry, draft, references), ""
@@ -308,7 +310,7 @@ def _replaced_by(registry: SchemaRegistryImage, version: pb.SchemaVersion, last_
     return [present.version, *sorted(later)]
 
 
-def _keeper(registry: SchemaRegistryImage, command: metadata.RegisterSchema) -> str:
+def _subject_for_replaced(registry: SchemaRegistryImage, command: metadata.RegisterSchema) -> str:
     """Return the subject to which a command moves schemas. Empty: it moves none."""
     versions = registry.subjects[command.subject].versions if command.replaced else ()
     moves = any(one.version in command.replaced and one[:2] != (command.version, command.schema_id) for one in versions)

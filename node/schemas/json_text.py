@@ -20,7 +20,7 @@ _TOKEN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?|[\[{]|[\]}]', re.DOTALL)
 
 
 def check_size(texts: Iterable[str]) -> None:
-    """Raise SchemaParseError if the texts together are too long, or no Unicode."""
+    """Raise SchemaParseError if the texts together are too long, or are not valid Unicode."""
     try:
         size = sum(len(text.encode()) for text in texts)
     except UnicodeEncodeError as error:

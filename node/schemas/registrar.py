@@ -1,10 +1,10 @@
-"""Reads and changes the schema registry for both of its APIs.
+"""Reads and changes the schema registry, for its gRPC API and its Confluent-compatible HTTP API.
 
 A read is answered from this node's metadata. Before it says that something does not exist, it makes sure that the node
 has applied everything that was committed, because a record may arrive faster than the metadata with its schema's id.
 
-A new schema is checked here, against this node's metadata. The command names what it was compared with, so the check is
-repeated if that has changed by the time the command is applied.
+A new schema is checked here, against this node's metadata. The Raft command that registers it carries the epochs of the
+subject and the settings, so the check is repeated if these have changed when the command is applied.
 """
 
 import asyncio
@@ -125,7 +125,8 @@ class IncompatibleVersionError(SchemaRegistryError):
 class SchemaRegistrar:
     """The schema registry as both APIs use it.
 
-    `is_current`: whether this node has been admitted since its start. `barrier`: RaftNode.barrier.
+    `is_current` says whether the controller has admitted this node since its start. `barrier` (RaftNode.barrier)
+    returns once this node has applied all committed metadata.
     """
 
     def __init__(
@@ -159,7 +160,7 @@ class SchemaRegistrar:
         return self._view.image
 
     async def read(self, answer: Callable[[SchemaRegistryImage], Answer]) -> Answer:
-        """Return an answer from the metadata. What is missing is looked for again after everything was applied."""
+        """Call `answer` with the registry. If it misses something, catch up with the metadata and call it again."""
         try:
             return answer(self.registry)
         except SchemaRegistryError as error:
@@ -233,7 +234,7 @@ class SchemaRegistrar:
     async def check(
         self, asked: SchemaRegistration, only: int | None = None
     ) -> tuple[list[VersionIncompatibility], int]:
-        """Return what keeps a schema from being registered, and the level that says so. Raises INVALID_SCHEMA.
+        """Return what keeps a schema from being registered, and the compatibility level. Raises INVALID_SCHEMA.
 
         `only`: compare with this version alone, which must exist. LATEST: with the latest one, if there is one.
         """
@@ -369,7 +370,7 @@ def _check_size(draft: SubmittedSchema) -> None:
 
 
 def _check_flaw(answer: schemas_pb2.SchemaAnswer) -> None:
-    """Refuse what only an import may bring: another registry has it, and perhaps records with its id."""
+    """Refuse a schema that parses, but is too faulty to be registered anew. Only an import may add such a schema."""
     if answer.flaw:
         raise SchemaRegistryError(RegistryErrorKind.INVALID_SCHEMA, answer.flaw)
 
@@ -380,7 +381,7 @@ def _same(
     *forms: metadata.StoredSchema,
     include_deleted: bool = False,
 ) -> VersionedSchema | None:
-    """Return the latest version with one of a schema's forms. If it was to be normalized, its text may differ there."""
+    """Return the subject's latest version that equals one of `forms`; with `normalize`, also after normalizing."""
 
     def same(schema: SchemaInfo) -> bool:
         is_equal = any(is_same_content(schema.fingerprint, one.fingerprint) for one in forms)

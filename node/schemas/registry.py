@@ -64,7 +64,7 @@ def check_subject(subject: str) -> None:
 
 
 def compatibility_of(registry: SchemaRegistryImage, subject: str) -> int:
-    """Return the level that applies to a subject."""
+    """Return the compatibility level that applies to a subject."""
     known = registry.subjects.get(subject)
     own = known.compatibility if known is not None else 0
     return own or registry.compatibility or v1.COMPATIBILITY_BACKWARD
@@ -83,7 +83,7 @@ def check_writable(registry: SchemaRegistryImage, subject: str) -> None:
 
 
 def check_unlocked(registry: SchemaRegistryImage, subject: str) -> None:
-    """Refuse a new version while a mirror copies another registry, which may give its id or number to another one."""
+    """Refuse a new version while this registry mirrors another, which may assign the same id or version number."""
     if registry.locked:
         text = (
             f"subject {subject!r} does not have this schema, and the registry is a mirror, which gives out no ids: "
@@ -118,7 +118,7 @@ def version_of(
 def find_version(
     registry: SchemaRegistryImage, subject: str, same: Callable[[SchemaInfo], bool], *, include_deleted: bool = False
 ) -> SubjectVersionInfo | None:
-    """Return the latest version whose schema is the same, one that is not deleted before others."""
+    """Return the latest version whose schema satisfies `same`, preferring versions that are not deleted."""
     known = registry.subjects.get(subject)
     versions = known.versions if known is not None else ()
     for deleted in (False, True) if include_deleted else (False,):
@@ -139,7 +139,7 @@ def schema_of(registry: SchemaRegistryImage, schema_id: int) -> SchemaInfo:
 def to_delete(
     registry: SchemaRegistryImage, name: str, number: int | None, *, permanent: bool
 ) -> tuple[SubjectVersionInfo, ...]:
-    """Return the versions that a deletion means. `number` None: all of the subject."""
+    """Return the versions that a request deletes: version `number`, or with None all versions of the subject."""
     subject = subject_of(registry, name, include_deleted=True)
     if number is None:
         if permanent and subject.live:

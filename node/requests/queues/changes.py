@@ -1,4 +1,4 @@
-"""Creates, changes and deletes queues, and waits until every node has applied the change. Loop thread only."""
+"""Creates, changes and deletes queues (share groups), and waits until all nodes know the change. Loop thread only."""
 
 import asyncio
 import contextlib
@@ -137,7 +137,10 @@ class QueueChanges:
             await self._submit(metadata.AlterQueue(name=name, queue_epoch=info.queue_epoch, delete=True), deadline_s)
 
     def _checked(self, settings: QueueSettings, former: QueueSettings, caller: CallerPermissions) -> QueueSettings:
-        """Return the settings to store. They record the caller if it sets the dead-letter topic, or if none is yet."""
+        """Validate settings, and return them as they are stored.
+
+        The caller becomes the user who writes dead letters if it changes their topic, or if no user is recorded yet.
+        """
         if settings.ordered != former.ordered:
             raise PenstockError(Reason.INVALID_ARGUMENT, "whether a queue is ordered cannot be changed: create another")
         if problem := settings_problem(settings):

@@ -1,4 +1,4 @@
-"""Reads for a queue's coordinator at a partition's leader, on this node or another. Loop thread only."""
+"""Fetches records for a queue's coordinator from a partition's leader, on this node or another. Loop thread only."""
 
 import asyncio
 from functools import partial
@@ -22,7 +22,7 @@ PEEK_BYTES = 1
 
 
 class LeaderReads:
-    """Both ends of a queue's reads. Each is one attempt, and raises PenstockError."""
+    """The coordinator's side (`ask`) and the leader's side (`answer`) of a read. One attempt; raises PenstockError."""
 
     def __init__(self, node_id: int, locator: PartitionLocator, forwarder: Forwarder, peers: MultiplexClient) -> None:
         self._node_id = node_id
@@ -31,7 +31,7 @@ class LeaderReads:
         self._peers = peers
 
     async def ask(self, request: pb.QueueReadRequest) -> pb.QueueReadResponse:
-        """Ask the leader. A leader older than the data already read must not answer: its log may be shorter."""
+        """Ask the leader. A leader of a lower epoch than the records read so far must refuse: it may lack them."""
         topic, info = self._locator.known(request.topic_id, request.partition)
         request.leader_epoch = max(info.leader_epoch, request.last_fetched_epoch)
         if info.leader == self._node_id:
@@ -56,7 +56,7 @@ class LeaderReads:
         if request.wait_ms:
             await _wait(partition, request)
         start, end = partition.log_start_offset, partition.latest(request.leader_epoch, ISOLATION_READ_COMMITTED).offset
-        if topic.config.deletes_finished:  # rule 82: no trim that is under way passes a read
+        if topic.config.deletes_finished:  # rule 82: a running trim must not delete the records being read
             partition.finished_limit = min(partition.finished_limit, offset := max(start, request.offset))
             if (leader := partition.shell.leading().leader) and leader.will_delete(offset):
                 raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"the start of partition {partition.name} is moving")
@@ -115,7 +115,7 @@ async def _wait(partition: Partition, request: pb.QueueReadRequest) -> None:
             end = partition.latest(request.leader_epoch, ISOLATION_READ_COMMITTED).offset
             if end != request.known_end or partition.log_start_offset > request.known_start:
                 return
-            partition.check_position(_read_of(request, partition.log_start_offset))  # another log may end there too
+            partition.check_position(_read_of(request, partition.log_start_offset))  # a diverged log may end there too
             progress.clear()
             await wait_with_timeout(progress, left_s)
     finally:

@@ -1,6 +1,7 @@
 """Sends the calls of workers and operators to a queue's coordinator, on this node or another. Loop thread only.
 
-A call is forwarded at most once. ACLs and quotas are checked before, by the protocol's own handlers.
+A queue is Kafka's share group: workers lease its records as jobs, and settle (acknowledge) each one. A call is
+forwarded at most once. ACLs and quotas are checked before, by the protocol's own handlers.
 """
 
 import asyncio
@@ -122,9 +123,10 @@ class QueueRouter:
     # ---- calls
 
     async def work(self, request: WorkerRequest, timeout_s: float) -> WorkerResponse:
-        """Make a worker's settlements, and take jobs. `timeout_s` must be longer than the request's wait.
+        """Apply a worker's settlements, and lease jobs. `timeout_s` must be longer than the request's wait.
 
-        Cancelling it withdraws the wait. It is repeated while the coordinator moves, also after an unknown outcome.
+        Cancelling the call ends its wait for jobs. The call is retried while the coordinator moves, also after an
+        unknown outcome.
         """
         began_s = loop_s()
         deadline_s = began_s + timeout_s
@@ -176,7 +178,11 @@ class QueueRouter:
         return await self._forwarder.retry(once, loop_s() + min(MOVING_S, 0.9 * timeout_s), _MOVING, method.effect)
 
     async def _handle(self, method: QueueMethod[Any, Response], request: Any, timeout_s: float) -> Response:
-        """Handle a call. If it can turn finished records into jobs, read each log after it, to stop trims (rule 82)."""
+        """Handle a call on this node.
+
+        If the call can turn finished records into jobs again, read from each partition afterwards: a read stops a trim
+        that is about to delete those records (rule 82).
+        """
         at, until_s = self._coordinators.find(request.queue), loop_s() + 0.9 * timeout_s
         response, ask = await method.handler(at, request, timeout_s), at.dependencies.reader.ask
         if method in {RESET, RESTORE_STATE, ATTACH} and not getattr(request, "validate_only", False):
@@ -188,7 +194,7 @@ class QueueRouter:
         return response
 
     async def attach(self, name: str, topic_ids: Iterable[bytes], timeout_s: float) -> None:
-        """Let a queue begin in topics now. Otherwise it does so when a worker first asks for them."""
+        """Fix a queue's start offsets in these topics now. Otherwise that happens when a worker first asks for them."""
         await self.call(ATTACH, pb.AttachTopicsRequest(queue=name, topic_ids=topic_ids), timeout_s)
 
     async def describe(self, name: str, timeout_s: float) -> v1.DescribeQueueResponse:

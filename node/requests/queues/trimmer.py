@@ -1,4 +1,8 @@
-"""Deletes the records that all queues have finished, in the logs that this node leads (rule 82). Loop thread only."""
+"""Deletes the records that all queues (share groups) have finished, in the logs that this node leads (rule 82).
+
+Each round asks every queue for its holds: for each partition, the first offset that the queue still needs. The log
+start then moves to the lowest hold. Loop thread only.
+"""
 
 import asyncio
 import contextlib
@@ -19,12 +23,12 @@ from penstock.raft.metadata.image import TopicInfo
 from penstock.storage import StorageError
 
 PAUSE_MS, PAUSE_FOR_EACH_MS, TIMEOUT_S = 2_000, 20, 10.0
-"""The pause between rounds grows with the queues that are asked, and with the logs."""
+"""The pause between rounds is PAUSE_MS, plus PAUSE_FOR_EACH_MS for each queue and each log."""
 
 
 @dataclass(slots=True)
 class FinishedRecordTrimmer:
-    """The deleter of finished records. `barrier`: RaftNode.barrier."""
+    """The deleter of finished records. `barrier` waits until this node has applied all committed metadata."""
 
     locator: PartitionLocator
     router: QueueRouter
@@ -67,7 +71,7 @@ class FinishedRecordTrimmer:
             with contextlib.suppress(PenstockError, StorageError):  # another node leads, or the repairer reports it
                 partition, age_ms = self.locator.leader_of(topic.topic_id, index), topic.config.finished_retention_ms
                 end = partition.latest(None, COMMITTED)
-                if age_ms and end.offset > partition.log_start_offset:  # rule 30: by a doubtful clock nothing is old
+                if age_ms and end.offset > partition.log_start_offset:  # rule 30: no trusted clock, no expiry
                     end = await partition.find_timestamp((self.wall.trusted_ms() or 0) - age_ms, None, COMMITTED)
                 if end.offset > partition.log_start_offset:
                     self._logs[partition], partition.finished_limit = (topic, end.leader_epoch), end.offset
@@ -75,7 +79,7 @@ class FinishedRecordTrimmer:
             partition.kept_for = ""
 
     async def _ask(self, *, committed: bool) -> dict[Partition, int]:
-        """Ask all queues, and return where the log starts can move. With `committed` answers, move them."""
+        """Ask all queues, and return where the log starts can move. With `committed` holds, also move the starts."""
         holds: dict[tuple[bytes, int], list[tuple[str, RecordHold]]] = {partition.key: [] for partition in self._logs}
         topic_ids, starts = sorted({topic_id for topic_id, _ in holds}), {}
         asked = (QueueHolds(queue=name, topic_ids=topic_ids, committed=committed) for name in self.locator.image.queues)
@@ -83,7 +87,7 @@ class FinishedRecordTrimmer:
             for hold in answer.holds:
                 holds.get((hold.topic_id, hold.partition), []).append((answer.queue, hold))
         for partition, (topic, epoch) in self._logs.items():
-            await asyncio.sleep(0)  # any time can pass, so session and settings are looked at again (rule 22)
+            await asyncio.sleep(0)  # any time can pass, so check the session and the settings again (rule 22)
             self.locator.check_serving()
             if self.locator.topic_of(topic.topic_id).config_epoch == topic.config_epoch:
                 start, why = _needed_from(partition, epoch, holds[partition.key])
@@ -97,7 +101,7 @@ class FinishedRecordTrimmer:
 
 
 def _needed_from(partition: Partition, epoch: int, holds: list[tuple[str, RecordHold]]) -> tuple[int, str]:
-    """Return where the log may start, and what keeps the record there."""
+    """Return the offset to which the log start may move, and a text that says why it cannot move further."""
     start, why = (partition.finished_limit, "") if holds else (0, "because no queue reads it")
     for queue, hold in holds:
         offset = max(hold.offset, partition.log_start_offset)

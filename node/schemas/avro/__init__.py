@@ -1,4 +1,4 @@
-"""Avro schemas, by the specification 1.12.
+"""The schema registry's support for Avro, as version 1.12 of the specification defines it.
 
 **What is a schema.** Names, unions, enums and defaults are checked as the specification defines them, and each error
 names its location. A schema that no finite value can match is refused: a record that must always contain itself, or a

@@ -57,7 +57,7 @@ def _names_match(reader: Type, writer: Type) -> bool:
 def _decimal_mismatch(reader: Type, writer: Type) -> tuple[str, str] | None:
     read, written = decimal_of(reader), decimal_of(writer)
     if read is None or written is None or (read[0] >= written[0] and read[1] == written[1]):
-        return None  # more digits than the specification allows, but the same number; Avro's libraries read it
+        return None  # unlike the specification, Avro's libraries accept a reader with a higher precision
     message = (
         f"The reader's decimal has precision {read[0]} and scale {read[1]}, the writer's {written[0]} and {written[1]}"
     )
@@ -113,7 +113,7 @@ MAX_PROBLEMS = 100
 """How many problems are reported. The first ones are enough to see what is wrong."""
 MAX_STEPS = 300_000
 """The most fields and branches that a comparison visits. A schema of 1 MiB has some 30 000. Only recursive types whose
-periods differ need more."""
+cycles differ in length need more."""
 
 
 def compare(reader: Type, writer: Type) -> Sequence[CompatibilityProblem]:

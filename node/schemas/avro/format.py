@@ -35,7 +35,7 @@ class AvroSchemaWriter:
         """Whether to write full names, and to sort attributes that have no order of their own."""
 
     def write(self, type_: Type, namespace: str = "") -> object:
-        """Return the JSON value of a type that stands in a type of that namespace."""
+        """Return the JSON value of a type. `namespace` is that of the enclosing type."""
         if isinstance(type_, AvroPrimitive):
             return {"type": type_.kind, **self._others(type_.attributes)} if type_.attributes else type_.kind
         if isinstance(type_, AvroUnion):
@@ -125,9 +125,10 @@ class AvroFormat:
 
 
 def _flaw(types: Sequence[AvroRecord | AvroEnum | AvroFixed], referred: int) -> str:
-    """Return what a new schema may not have, by the checks that Avro's libraries did not always make.
+    """Return why the types may not be registered as a new schema, or "". Older Avro libraries lack these checks.
 
-    The first types are those of references, which are registered already: their flaws are not those of the schema.
+    The first `referred` types come from references, which are registered already: their flaws are not those of the
+    schema.
     """
     own = types[referred:]
     records = [type_ for type_ in own if isinstance(type_, AvroRecord)]

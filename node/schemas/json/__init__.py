@@ -1,4 +1,4 @@
-"""JSON Schema: drafts 4, 6, 7, 2019-09 and 2020-12.
+"""The schema registry's support for JSON Schema: drafts 4, 6, 7, 2019-09 and 2020-12.
 
 **What is a schema.** What the meta-schema of its draft allows (`jsonschema-rs` checks it), without a `$ref` that
 leads nowhere or only back to itself. A `$ref` is looked up in the schema and its references; nothing is ever fetched.

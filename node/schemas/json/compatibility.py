@@ -1,4 +1,8 @@
-"""Compares two JSON Schemas, and explains which of the writer's values the reader rejects. Pure."""
+"""Compares two JSON Schemas, and explains which of the writer's values the reader rejects. Pure.
+
+It tries to prove the goal "every value of the writer fits the reader". `rules.needs` splits a goal into obligations
+("needs"). An obligation is met by any one of its ways, and a way is a list of subgoals that must all hold.
+"""
 
 from collections import deque
 from collections.abc import Generator, Sequence
@@ -35,11 +39,11 @@ class _ProofStackFrame:
 
     goal: Goal
     level: int
-    """How much deeper in the value it is than the first goal."""
+    """How many levels of nesting the goal's value lies below that of the first goal."""
     proven_before: int
     steps: Generator[Goal, bool, bool]
     rests_on: int = _NEVER
-    """The highest level of an open goal that it needs for the same value. It holds only deeper than that goal."""
+    """The highest level of an unfinished goal that this proof assumes. The proof is valid only at deeper levels."""
 
 
 class SchemaCompatibilityProver:
@@ -85,7 +89,7 @@ class SchemaCompatibilityProver:
         return bool(answer)
 
     def _answer(self, goal: Goal, level: int, user: _ProofStackFrame | None = None) -> bool | None:
-        """Return what is known of a goal."""
+        """Return True if a goal is proven or may be assumed, False if it fails, and None if it must be tried."""
         key = goal.key
         if key in self._refuted:
             return False

@@ -1,7 +1,8 @@
 """Derives constraints on a value from the schemas that it matches and those that it fails. Pure.
 
-`JsonValueConstraints` are sound but incomplete: what follows from them is true, and what does not follow may still be
-true.
+The compatibility check (`rules`) uses these "facts" to describe the values that a writer may write. A value "fits" a
+schema if it is valid by it. `JsonValueConstraints` are sound but incomplete: what follows from them is true, and what
+does not follow may still be true.
 """
 
 import re
@@ -54,10 +55,11 @@ class JsonValueConstraints:
         self.groups = groups
         """The choices that apply to the value: one case of each is true."""
         self.excluded = excluded
+        """The schemas that the value does not fit."""
 
     @cached_property
     def kinds(self) -> frozenset[str]:
-        """The kinds that the value can be of. None: there is no such value."""
+        """The JSON types that the value can have. Empty if there is no such value."""
         if any(part is other for part in self.parts for other in self.excluded):
             return frozenset()
         kinds = KINDS.intersection(*(part.kinds for part in self.parts))
@@ -152,7 +154,7 @@ class JsonConstraintCache:
         fails: Iterable[JsonSchemaNode] = (),
         decided: JsonSchemaChoice | None = None,
     ) -> JsonValueConstraints:
-        """Return the facts if the value fits some more nodes, fails others, and one group says nothing more."""
+        """Return `facts` for a value that also fits `fits` and fails `fails`. The choice `decided` is dropped."""
         parts = {id(part): part for part in facts.parts}
         groups = {id(group): group for group in facts.groups if group is not decided}
         excluded = {id(node): node for node in (*facts.excluded, *fails)}
@@ -174,12 +176,12 @@ class JsonConstraintCache:
         return self._facts[key]
 
     def cases(self, facts: JsonValueConstraints) -> Sequence[JsonValueConstraints]:
-        """Return the facts for each case of the first group. Together they are all that can be."""
+        """Return the facts for each case of the first choice in `groups`. Together they cover all possible values."""
         group = facts.groups[0]
         return [self.extend(facts, case.fits, case.fails, group) for case in group.cases]
 
     def made(self, key: Hashable, make: Callable[[], JsonSchemaNode]) -> JsonSchemaNode:
-        """Return a node that stands in no schema. The same for the same key."""
+        """Return a synthetic node, which is part of no schema. `make` is called once for each key."""
         if key not in self._made:
             self._made[key] = make()
         return self._made[key]

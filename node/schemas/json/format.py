@@ -26,7 +26,7 @@ class JsonSchemaFormat:
         )
 
     def problems(self, reader: ParsedSchema, writer: ParsedSchema) -> Sequence[CompatibilityProblem]:
-        """Return why a value of the writer's schema may be none of the reader's."""
+        """Return why a value that is valid by the writer's schema may be invalid by the reader's."""
         return compare(_content(reader), _content(writer))
 
 

@@ -1,6 +1,7 @@
-"""The parts of a JSON Schema, with every `$ref` resolved. Pure.
+"""The parsed form of a JSON Schema: a graph with one node for each subschema, and every `$ref` resolved. Pure.
 
-A node is compared by identity: a recursive schema contains itself. Nobody changes nodes after reading.
+A node is compared by identity: a recursive schema contains itself. Nodes do not change after parsing. A value "fits" a
+node if it is valid by that subschema.
 """
 
 from collections.abc import Hashable, Mapping, Sequence
@@ -17,7 +18,7 @@ Bound: TypeAlias = tuple[Fraction, bool]
 
 @dataclass(frozen=True, eq=False, slots=True)
 class JsonSchemaBranch:
-    """One of several things that are true of a value: it fits some schemas, and does not fit others."""
+    """One case of a JsonSchemaChoice: the value fits all schemas in `fits`, and none in `fails`."""
 
     fits: Sequence["JsonSchemaNode"]
     fails: Sequence["JsonSchemaNode"] = ()
@@ -81,7 +82,7 @@ class JsonSchemaNode:
     unevaluated_items: "JsonSchemaNode | None" = None
     unevaluated_properties: "JsonSchemaNode | None" = None
     unjudged: "Mapping[str, JsonSchemaNode]" = field(default_factory=dict)
-    """The schemas whose effect depends on more than the value, by keyword."""
+    """By keyword, the subschemas whose effect depends on their context. They can only be compared for equality."""
 
 
 ANYTHING = JsonSchemaNode()
@@ -102,7 +103,7 @@ def kind_of(value: object) -> str:
 
 
 def identity(value: object) -> Hashable:
-    """Return what is equal for equal JSON values: 1 is 1.0, but not true."""
+    """Return a key that is equal for equal JSON values: 1 equals 1.0, but not true."""
     if isinstance(value, bool):
         return ("boolean", value)
     if isinstance(value, list):

@@ -1,4 +1,4 @@
-"""Makes nodes from a JSON Schema and those that it refers to. Pure: a `$ref` is found among them, or nowhere.
+"""Parses a JSON Schema and its references into a graph of nodes. Pure: a `$ref` is looked up in these, never fetched.
 
 Nodes are read from a queue, so a long chain of definitions needs no recursion.
 """
@@ -50,7 +50,7 @@ _TEXTS = ("pattern", "format", "contentEncoding", "contentMediaType")
 
 
 def fill(node: JsonSchemaNode, schema: Mapping[str, Any], child: Child) -> None:
-    """Set what a schema demands. `schema` has only keywords of its draft."""
+    """Set a node's constraints from a schema object. `schema` has only keywords of its draft."""
     node.only_combines = schema.keys() <= _COMBINATIONS
     _any_kind(node, schema)
     if "multipleOf" in schema:
@@ -328,7 +328,7 @@ class JsonSchemaParser:
 
 @lru_cache(maxsize=10_000)
 def _simple(demands: str) -> JsonSchemaNode:
-    """Return the node of a schema that has no others in it. The same for the same demands, in all schemas."""
+    """Return the node of a schema without subschemas. Equal ones share a node, also across schemas."""
     node = JsonSchemaNode()
     fill(node, json.loads(demands), lambda _schema, _path: ANYTHING)
     return node
@@ -397,7 +397,7 @@ def _applied(node: JsonSchemaNode) -> Iterator[JsonSchemaNode]:
 
 
 def _members(node: JsonSchemaNode) -> Sequence[JsonSchemaNode]:
-    """Return a node, and all that a value must fit with it."""
+    """Return a node and all nodes that it includes through `all_of`, transitively."""
     found = {id(node): node}
     waiting = [node]
     while waiting:

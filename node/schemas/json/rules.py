@@ -3,6 +3,9 @@
 A reader's schema accepts all values of the writer's if each of its constraints follows from what is known of those
 values. The writer's alternatives are checked one by one. Of the reader's alternatives, a single one must cover all of
 them. The rules are sound but incomplete: what they cannot prove is refused.
+
+A value "fits" a node (a subschema) if it is valid by it. `facts` are what is known of the writer's values. A "need" is
+a ProofObligation; one without any way cannot be met, and so is an incompatibility.
 """
 
 from collections.abc import Iterator, Sequence
@@ -84,7 +87,7 @@ class ProofObligation:
     because: Sequence[Goal] = ()
     """Goals whose own problems explain why there is no way."""
     meant: Sequence[FitsSchemaGoal] = ()
-    """Alternatives. If values with the facts can fit only one of them, its problems explain it."""
+    """The reader's alternatives. If the writer's values can fit only one of them, its problems are reported."""
 
 
 def descend(goal: Goal, path: str = "") -> ProofObligation:
@@ -98,7 +101,7 @@ _SIDES = {"least": ("minimum", 1), "most": ("maximum", -1)}
 
 
 def scalar_needs(node: JsonSchemaNode, facts: JsonValueConstraints) -> Iterator[ProofObligation]:
-    """Yield what is missing in the facts for a value to fit what a node says of kinds, values, numbers and strings."""
+    """Yield an obligation for each constraint on types, values, numbers or strings that the facts do not imply."""
     missing = facts.kinds - node.kinds
     if missing:
         written, read = kinds_shown(missing), kinds_shown(node.kinds)
@@ -148,7 +151,7 @@ def _number_needs(node: JsonSchemaNode, facts: JsonValueConstraints) -> Iterator
 
 
 def _of_integer(bound: Bound) -> Bound:
-    """Return the bound that says the same of integers, without excluding it."""
+    """Return the inclusive bound that allows the same integers."""
     value, excluded = bound
     return (Fraction(floor(value) + 1) if excluded else Fraction(-floor(-value)), False)
 
@@ -198,7 +201,7 @@ def _bound_shown(bound: Bound | None, sign: int) -> str:
 def array_needs(
     node: JsonSchemaNode, facts: JsonValueConstraints, table: JsonConstraintCache
 ) -> Iterator[ProofObligation]:
-    """Yield what is missing in the facts for an array to fit what a node says."""
+    """Yield the obligations for an array with these facts to fit a node."""
     most = facts.most_items
     if node.min_items > facts.at_least("min_items"):
         message = f"The reader takes at least {node.min_items} items, the writer {facts.at_least('min_items')}"
@@ -245,7 +248,7 @@ def _contains_need(node: JsonSchemaNode, facts: JsonValueConstraints, table: Jso
 def object_needs(
     node: JsonSchemaNode, facts: JsonValueConstraints, table: JsonConstraintCache
 ) -> Iterator[ProofObligation]:
-    """Yield what is missing in the facts for an object to fit what a node says."""
+    """Yield the obligations for an object with these facts to fit a node."""
     for name in sorted(node.required - facts.required):
         message = "The reader requires the property, the writer may leave it out (a default does not help)"
         yield ProofObligation(rule="required_property_added", message=message, path=f".{name}")
@@ -377,7 +380,7 @@ MAX_VALUES = 1000
 
 
 def needs(goal: Goal, table: JsonConstraintCache) -> Iterator[ProofObligation]:
-    """Yield what must all be shown for a goal."""
+    """Yield the obligations of a goal. The goal holds if all of them are met."""
     if isinstance(goal, SameSchemaGoal):
         yield from same_needs(goal.one, goal.other)
     elif isinstance(goal, NoSuchValueGoal):

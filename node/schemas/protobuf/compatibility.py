@@ -125,7 +125,7 @@ def _compare_field(path: str, reader: FieldDescriptor, writer: FieldDescriptor) 
 
 
 def _leaves_oneof(field: FieldDescriptor, reader: Descriptor) -> bool:
-    """Whether the reader has the field's oneof, by another field of it."""
+    """Whether the writer's field is in a oneof, another field of which is in a oneof of the reader."""
     others = field.containing_oneof.fields if field.containing_oneof is not None else ()
     known = (reader.fields_by_number.get(other.number) for other in others)
     return any(other is not None and other.containing_oneof is not None for other in known)

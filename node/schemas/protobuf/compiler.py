@@ -1,4 +1,7 @@
-"""Compiles one schema with what it imports. Reads no file: imports are references or known files, by name alone."""
+"""Compiles a Protobuf schema and its imports into descriptors, as protoc would, for the schema registry.
+
+It reads no file: an import is looked up by name among the well-known files and the schema's references.
+"""
 
 import functools
 import importlib
@@ -265,7 +268,7 @@ class ProtoCompiler:
         return self._done[path]
 
     def _known(self, path: str) -> CompiledProtoFile | None:
-        """Known files come first: the classes of the options are made from them."""
+        """Return a well-known file, or None. No reference may replace one: the option classes are built from them."""
         if path in CONFLUENT:
             return self.compile(CONFLUENT[path], path)
         file = generated(path)

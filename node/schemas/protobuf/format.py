@@ -88,7 +88,7 @@ def _sort_fields(message: DescriptorProto) -> None:
 
 
 def drop_default_json_names(file: FileDescriptorProto) -> None:
-    """Some compilers write the JSON name of each field. Only those that differ from the default say something."""
+    """Remove the JSON names that equal the default. Some compilers write one for every field."""
     _drop(file.extension)
     for message in file.message_type:
         _drop_in(message)
@@ -184,5 +184,5 @@ def _decode(text: str) -> FileDescriptorProto:
     except (binascii.Error, DecodeError) as error:
         raise SchemaParseError("This is neither .proto text nor a descriptor in base64") from error
     file.name = _NAME
-    drop_default_json_names(file)  # `protoc -o` gives extensions one too, which no text may
+    drop_default_json_names(file)  # `protoc -o` gives extensions a JSON name too, which .proto text forbids
     return file

@@ -1,4 +1,4 @@
-"""Resolves what the parser has left as text: the names of types, and the values of options."""
+"""Links a parsed Protobuf schema: resolves the type names and option values that `parsing` has left as text."""
 
 from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any, Literal
@@ -46,7 +46,7 @@ def _collect(holder: Any, messages: Iterable[Any], prefix: str, found: dict[str,
 
 
 def find(names: Mapping[str, Kind], name: str, scope: str, kinds: Container[str | None]) -> str | None:
-    """Return the full name of what a name means in a scope. None: there is no such element."""
+    """Resolve a name in a scope to the full name of an element of one of `kinds`. Return None if there is none."""
     if name.startswith("."):
         return name[1:] if names.get(name[1:]) in kinds else None
     first, dot, rest = name.partition(".")

@@ -1,4 +1,7 @@
-"""Reads .proto text into a descriptor whose type names and options are still those of the text."""
+"""Parses .proto text into a descriptor, for the schema registry. `linking` then resolves its type names and options.
+
+A `mark` is the index of a token, from which an error gets its line and column.
+"""
 
 import dataclasses
 from collections.abc import Callable
@@ -130,7 +133,7 @@ def _value(tokens: ProtoTokenizer) -> str:
 
 
 def _message(tokens: ProtoTokenizer) -> str:
-    """Joins the tokens, because comments have another form in the text format."""
+    """Read an option's value in braces. It is rebuilt from tokens, since the text format has other comments."""
     parts: list[str] = []
     open_braces: list[str] = []
     while True:
@@ -350,7 +353,7 @@ def _read_member(source: ProtoParserState, message: DescriptorProto, scope: str,
 
 
 def _read_field(source: ProtoParserState, field: FieldDescriptorProto, messages: Any, scope: str, depth: int) -> None:
-    """Reads a field behind its label. A group adds its message to `messages`."""
+    """Read the part of a field after its label. A group adds its message to `messages`."""
     if source.tokens.peek == "group" and source.syntax == "proto2":
         _read_group(source, field, messages, scope, depth)
         return
@@ -526,7 +529,7 @@ def _read_method(source: ProtoParserState, method: MethodDescriptorProto, scope:
 
 
 def _read_message_name(source: ProtoParserState, method: MethodDescriptorProto, attribute: Any, scope: str) -> bool:
-    """Returns whether it is a stream."""
+    """Read a method's `(Name)` or `(stream Name)`. Return whether it is a stream."""
     tokens = source.tokens
     tokens.expect("(")
     stream = tokens.peek == "stream" and tokens.after not in (")", ".")

@@ -1,4 +1,4 @@
-"""Writes a descriptor as .proto text."""
+"""Prints a Protobuf descriptor as .proto text, the form in which the schema registry stores a schema."""
 
 import io
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
@@ -20,7 +20,7 @@ from penstock.node.schemas.protobuf.tokens import default_value, escaped, is_ide
 
 
 class ProtoOptionPrinter:
-    """The printer of options, with the extensions that a pool knows. Others are left out: nothing says their names."""
+    """The printer of options. Extensions that the pool does not know are left out, since their names are unknown."""
 
     def __init__(self, pool: DescriptorPool) -> None:
         self._pool = pool
@@ -67,7 +67,7 @@ class ProtoOptionPrinter:
 #
 # Writes the elements of a descriptor as .proto text, such that reading it gives the same descriptor.
 #
-# Raises SchemaParseError for what no text can say. Every name is checked, so a descriptor cannot smuggle in other
+# Raises SchemaParseError for what .proto cannot express. Every name is checked, so a descriptor cannot smuggle in other
 # text.
 
 _MAX_INT32 = 2**31 - 1
@@ -76,7 +76,7 @@ _LABELS = {FieldDescriptorProto.LABEL_REQUIRED: "required ", FieldDescriptorProt
 
 
 def name(text: str) -> str:
-    """Return a name, if it is one."""
+    """Return `text` if it is a valid identifier. Raises SchemaParseError otherwise."""
     if not is_identifier(text):
         raise SchemaParseError(f"`{text[:40]}` is no name")
     return text
@@ -125,7 +125,7 @@ class ProtoElementPrinter:
         return target if find(self.names, target, scope, ("message", "enum")) == target else f".{target}"
 
     def reserved(self, element: Any, beyond: int, last: int) -> Iterator[str]:
-        """Yield what is reserved. `beyond`: how far the end of a range is behind its last number."""
+        """Yield the `reserved` statements. `beyond` is 1 if range ends are exclusive. `last` prints as `max`."""
         ranges = [(found.start, found.end - beyond) for found in element.reserved_range]
         texts = [str(start) if start == end else f"{start} to {'max' if end == last else end}" for start, end in ranges]
         if texts:
@@ -207,8 +207,8 @@ def _default(field: FieldDescriptorProto) -> str:
 #
 # Writes messages as .proto text.
 #
-# The messages that belong to maps and groups stand among the others in the descriptor. Confluent's clients name a
-# message by its index there, so the text must have its fields at the right position among its messages.
+# A map or group field defines a nested message, which the descriptor lists among the declared ones. Confluent's clients
+# name a message by its index in that list, so such a field must be printed at the right place between the messages.
 
 _Unit = list[FieldDescriptorProto]
 """What one statement defines: a field, a oneof, or extensions of one message."""

@@ -49,7 +49,7 @@ def _is_token(text: str) -> bool:
 
 
 class ProtoTokenizer:
-    """A cursor over the tokens of a text. The last token is empty, and stays."""
+    """A cursor over the tokens of a text. The last token is "", and the cursor never moves past it."""
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -67,7 +67,7 @@ class ProtoTokenizer:
 
     @property
     def after(self) -> str:
-        """The token behind the next one."""
+        """The token after the next one."""
         return self._texts[min(self._next + 1, len(self._texts) - 1)]
 
     @property
@@ -215,7 +215,7 @@ _WRITTEN_ESCAPES = {10: "\\n", 13: "\\r", 9: "\\t", 34: '\\"', 39: "\\'", 92: "\
 def default_value(type_: int | None, text: str) -> str | None:
     """Return the descriptor's form of a default in .proto text. None: the type has no such value.
 
-    Without a type, the field has a named one: only enums have defaults then, by name.
+    `type_` is None for a message or enum type. Of these only enums have defaults, which are names of values.
     """
     if type_ is None:
         return text if is_identifier(text) else None

@@ -1,4 +1,4 @@
-"""The handlers of the HTTP API. Each turns a request into calls of the registry, and returns the answer."""
+"""The handlers of the schema registry's Confluent-compatible HTTP API. `routes` maps paths to them."""
 
 import json
 from collections.abc import Callable, Iterator
@@ -47,7 +47,7 @@ _MODE_NAMES = {number: name for name, number in _MODES.items()}
 
 
 class RegistryConfigHandlers:
-    """The handlers of /config and /mode. The path has the subject, or none for the rules of all."""
+    """The handlers of /config and /mode. A path without a subject means the registry's global setting."""
 
     def __init__(self, registrar: SchemaRegistrar) -> None:
         self._registrar = registrar
@@ -100,7 +100,7 @@ class RegistryConfigHandlers:
     def _own(
         self, request: RegistryRequest, subject: str, rule: str, effective: Callable[..., int], missing: Any
     ) -> int:
-        """Return a rule of a subject. Without one of its own, return the registry's, if the request wants that.
+        """Return a subject's setting `rule` (compatibility or mode), or with `defaultToGlobal` the global one.
 
         `missing` is the error code if there is no setting to return. If there is none to remove, the subject counts as
         unknown.

@@ -1,4 +1,4 @@
-"""The port of the registry's HTTP API, and its connections with their quotas. Loop thread only."""
+"""The listener of the schema registry's HTTP API, and its connections with their quotas. Loop thread only."""
 
 import asyncio
 import json
@@ -47,7 +47,7 @@ from penstock.protocol.errors import RETRY_AFTER, PenstockError
 
 # ---- quotas
 #
-# Limits of the HTTP API's clients. A request waits until its client has paid for the ones before it.
+# A request is delayed until its client's earlier requests no longer exceed its quota.
 #
 # If that takes too long, it is refused with the status 429. A client that waits or is refused is told so in a header.
 
@@ -116,7 +116,7 @@ class RegistryHttpContext:
 
 
 class _Refusal(NamedTuple):
-    """An error as it is answered. The exception would keep the request's body for as long as that takes."""
+    """An error to send. Unlike the exception, it does not keep the request's body in memory while it is sent."""
 
     code: RestErrorCode
     message: str
@@ -143,7 +143,7 @@ class RegistryHttpConnection(HttpBodyConnection):
     def __init__(self, shared: RegistryHttpContext, listener: HttpListener) -> None:
         super().__init__(listener)
         self._shared = shared
-        self._payer = HttpQuotaThrottle(shared.quotas)
+        self._throttle = HttpQuotaThrottle(shared.quotas)
 
     async def _exchange(self) -> bool:
         head: h11.Request | None = None
@@ -154,9 +154,9 @@ class RegistryHttpConnection(HttpBodyConnection):
                 return False
             identity = await self._shared.entrance.identify(head, self.host, self._subject)
             await self._admit()
-            await self._payer.begin(identity.user, head)
-            answer = await self._payer.work(self._shared.entrance.answer(await self._request(head), identity))
-            await self._send(head, 200, answer, told=self._payer.headers())
+            await self._throttle.begin(identity.user, head)
+            answer = await self._throttle.work(self._shared.entrance.answer(await self._request(head), identity))
+            await self._send(head, 200, answer, told=self._throttle.headers())
         except (OSError, TimeoutError, h11.LocalProtocolError):
             raise
         except Exception as error:  # noqa: BLE001  the boundary: every error is answered, and logged if unexpected
@@ -174,7 +174,7 @@ class RegistryHttpConnection(HttpBodyConnection):
         method = "GET" if method == "HEAD" else method
         most = MAX_BODY_BYTES if method == "POST" and WITH_SCHEMAS.intersection(path[:1]) else SMALL_BODY_BYTES
         data = await self._body(headers, most)
-        self._payer.received(len(data))
+        self._throttle.received(len(data))
         if method in {"POST", "PUT"}:
             media_type = headers.get("content-type", "").partition(";")[0].strip().lower()
             if media_type not in JSON_TYPES:
@@ -189,7 +189,7 @@ class RegistryHttpConnection(HttpBodyConnection):
             raise ConnectionResetError("an answer failed when a part of it was sent")
         is_read = self._http.their_state is h11.DONE
         message = {"error_code": error.code.code, "message": error.message}
-        told = self._payer.headers(error.metadata)
+        told = self._throttle.headers(error.metadata)
         await self._send(head, error.code.status, message, last=not is_read, told=told)
         if not is_read:
             await self._drop_body()
@@ -217,7 +217,7 @@ class RegistryHttpConnection(HttpBodyConnection):
         self._put(h11.Response(status_code=status, headers=headers))
         if head is None or head.method != b"HEAD":
             for part in parts:
-                self._payer.sent(len(part))
+                self._throttle.sent(len(part))
                 await self._write(part)
         await self._finish()
 

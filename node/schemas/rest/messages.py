@@ -1,4 +1,4 @@
-"""The messages of the HTTP API: errors, requests, and the JSON of schemas and versions. Pure."""
+"""The messages of the schema registry's HTTP API: errors, requests, and the JSON of schemas and versions. Pure."""
 
 import json
 from collections.abc import Iterator, Mapping
@@ -123,7 +123,7 @@ the registry does not allow. The last one is the default of some HTTP clients.""
 
 
 MAX_STRUCTURE = 128 * 1024
-"""The maximum bytes of a body outside its strings: brackets, commas, numbers. Parsing them holds the event loop, while
+"""The maximum bytes of a body outside its strings: brackets, commas, numbers. Parsing them blocks the event loop, while
 strings are parsed quickly. 1,000 references have 60 KiB."""
 MAX_TEXTS = 20_000
 MAX_FIELDS = 100

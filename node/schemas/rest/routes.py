@@ -1,4 +1,4 @@
-"""The routes of the HTTP API: which handler answers a request, and who may make it."""
+"""The routes of the schema registry's HTTP API: which handler answers a request, and who may make it."""
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Any, NamedTuple
@@ -114,7 +114,7 @@ def _schema(operation: int, segment: int) -> Needs:
 
 
 def _rules_of(request: RegistryRequest, operation: int) -> RequiredPermission:
-    """Return the need for the rules of a subject, or of all. `:.:` is the default context, which is all, too."""
+    """Return the permission for a subject's config or mode, or for the global ones. `:.:` means the global ones."""
     subject = subject_name(request.path[1]) if len(request.path) > 1 else ""
     return (
         RequiredPermission(operation, SUBJECT, subject)
@@ -169,7 +169,7 @@ RULES: dict[str, dict[str, RouteAccessRule]] = {
     "mode": _MODE,
     "mode/*": _MODE,
 }
-"""The rule of each route, by the pattern of its path, as in `routes`, and by method."""
+"""The rule of each route, by the pattern of its path, as in RegistryRouter, and by method."""
 
 
 class RegistryAuthorizer:
