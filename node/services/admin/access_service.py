@@ -135,7 +135,7 @@ class AccessService(services.AccessServiceServicer):
     # ---- tokens
 
     async def CreateToken(self, request: pb.CreateTokenRequest, context: Context) -> pb.CreateTokenResponse:  # noqa: N802
-        """Make a token. The answer alone contains it."""
+        """Create a token. Only this response contains its secret: the cluster stores a hash."""
         user = request.user or _caller()
         _check_name(user)
         if len(request.description) > MAX_DESCRIPTION:
@@ -163,7 +163,7 @@ class AccessService(services.AccessServiceServicer):
         return pb.CreateTokenResponse(token=text, created=created, user=user, metadata_version=self._version)
 
     def _tokens_to_remove(self, name: str) -> list[str]:
-        """Return the tokens that make room for a new one: those that expired first, by a trusted clock (rule 30)."""
+        """Return the expired tokens to drop so that a new one fits, oldest first. Needs a trusted clock (rule 30)."""
         user, now_ms = self._changes.table.users.get(name), self._wall.trusted_ms()
         if user is None or now_ms is None:
             return []

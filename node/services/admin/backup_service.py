@@ -1,4 +1,7 @@
-"""BackupService: reads and restores metadata that no other service exposes, records at their old offsets, and tiers.
+"""BackupService: the gRPC calls that backup and restore need besides the ordinary API.
+
+They read and restore users, ACLs, quotas and schemas, append records at their original offsets, and manage tiers. A
+tier is a partition's records in remote storage, which backups write. Its pointer in the metadata names its index.
 
 Restored batches are appended, replicated and synced as those of producers are.
 """
@@ -62,7 +65,7 @@ class BackupService:
     async def restore_metadata(
         self, request: pb.RestoreMetadataRequest, context: Context
     ) -> pb.RestoreMetadataResponse:
-        """Add what is not there yet."""
+        """Restore the backup's metadata entries that the cluster does not have yet."""
         await self._reader.at_least(0, context)
         timeout_s = _timeout(context)
         with after_write(may_have_written=not request.validate_only):
@@ -87,7 +90,7 @@ class BackupService:
         return pb.RestoreBatchesResponse(log_end_offset=partition.log_end_offset)
 
     async def list_tiers(self, request: pb.ListTiersRequest, context: Context) -> pb.ListTiersResponse:
-        """Return all pointers, from one image."""
+        """Return the tier pointers of all partitions, from one version of the metadata."""
         image = await self._reader.at_least(request.min_metadata_version, context)
         if request.is_latest:
             image = await self._reader.latest(context)
@@ -100,12 +103,12 @@ class BackupService:
         )
 
     async def describe_tier(self, request: pb.DescribeTierRequest, context: Context) -> pb.DescribeTierResponse:
-        """Answer as the partition's leader."""
+        """Return what a backup needs to continue a partition's tier. This node must lead the partition."""
         del context
         return self._tiers.describe(self._locator.leader_of(request.topic_id, request.partition))
 
     async def attach_tier(self, request: pb.AttachTierRequest, context: Context) -> pb.AttachTierResponse:
-        """Answer as the partition's leader, when the metadata has the index."""
+        """Point a partition's tier to a new index, and answer once that is committed. This node must be the leader."""
         try:
             partition = self._locator.leader_of(request.topic_id, request.partition)
             await self._tiers.attach(partition, request, _timeout(context))
@@ -114,7 +117,7 @@ class BackupService:
         return pb.AttachTierResponse()
 
     def handler(self) -> grpc.GenericRpcHandler:
-        """Return the service for a server. RestoreBatches uses twin messages, which keep batches as bytes."""
+        """Return the service for a server. RestoreBatches uses `twin`: the public messages, with batches as bytes."""
         respond: Callable[[Message], bytes] = lambda message: message.SerializeToString()  # noqa: E731
         unary = grpc.unary_unary_rpc_method_handler
         return grpc.method_handlers_generic_handler(

@@ -1,4 +1,4 @@
-"""ClusterService: the metadata that this node has applied, as a read or a watch; brokers, health, and this node."""
+"""ClusterService: the gRPC calls that read or watch the metadata, report health and usage, and administer brokers."""
 
 import asyncio
 import contextlib
@@ -51,8 +51,8 @@ SERVING_POLL_S = 0.01
 class UndrainBrokerHandler:
     """The handler of UndrainBroker: ends the drain of this node while it keeps running.
 
-    A drain belongs to one registration. So the node registers again, as the same process: it stays in its ISRs (rule
-    27).
+    A draining node gets no leaderships and no new partitions. That lasts as long as its registration with the
+    controller. So the node registers again, as the same process, which keeps it in its ISRs (rule 27).
     """
 
     node_id: int
@@ -135,7 +135,7 @@ def _usage(use: UsageCounters) -> pb.ClientUsage:
     )
 
 
-# ---- The logs of this node, as ListLogs shows them: sizes, offsets, progress of compaction, and strays (rule 28).
+# ---- ListLogs: sizes, offsets and compaction of this node's logs. A stray is a log not assigned to it (rule 28).
 
 
 class LocalLogLookup(Protocol):
@@ -341,7 +341,7 @@ class ClusterService(services.ClusterServiceServicer):
         )
 
     async def ListClients(self, request: pb.ListClientsRequest, context: Context) -> pb.ListClientsResponse:  # noqa: N802, ARG002
-        """Measure who uses this node."""
+        """Measure for a while which clients use this node, and how much."""
         return await list_clients(self._node_id, self._quotas, request)
 
     async def CompactStore(self, request: pb.CompactStoreRequest, _: Context) -> pb.CompactStoreResponse:  # noqa: N802
@@ -350,7 +350,7 @@ class ClusterService(services.ClusterServiceServicer):
         return pb.CompactStoreResponse(node_id=self._node_id, used_bytes=found.used_bytes, disk_bytes=found.disk_bytes)
 
     async def CheckStore(self, request: pb.CheckStoreRequest, _: Context) -> pb.CheckStoreResponse:  # noqa: N802
-        """Read the next part of this node's store."""
+        """Check the next part of this node's store for damage."""
         self.locator.topic_of(request.topic_id) if request.topic_id else self.locator.check_serving()
         return await self.scrubber.step(request.topic_id, request.page_token)
 
@@ -397,7 +397,7 @@ class ClusterService(services.ClusterServiceServicer):
         return pb.ReleaseDowntimeResponse(released=answer.released, metadata_version=answer.metadata_version)
 
     async def RetireBroker(self, request: pb.RetireBrokerRequest, context: Context) -> pb.RetireBrokerResponse:  # noqa: N802
-        """Take the leaderships of a node that is to leave, or forget one that has left."""
+        """Move the leaderships away from a node that is to leave the cluster, or unregister one that has left."""
         image = await self._reader.at_least(0, context)
         timeout_s = min(DEFAULT_TIMEOUT_S, context.time_remaining() or DEFAULT_TIMEOUT_S)
         version = await retire(self._client, image, request, timeout_s)

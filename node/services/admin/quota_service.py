@@ -20,7 +20,7 @@ class QuotaService(services.QuotaServiceServicer):
         self._changes = changes
 
     async def ListQuotas(self, request: pb.ListQuotasRequest, context: Context) -> pb.ListQuotasResponse:  # noqa: N802
-        """List all limits by entity."""
+        """List all quotas by entity."""
         quotas = (await self._reader.at_least(request.min_metadata_version, context)).quotas
         numbers = {f"{number:010}": entity for number, entity in enumerate(sorted(quotas, key=order_of))}
         shown, token = page(list(numbers), request.page_size or MAX_PAGE, request.page_token)
@@ -37,7 +37,7 @@ class QuotaService(services.QuotaServiceServicer):
         )
 
     async def AlterQuotas(self, request: pb.AlterQuotasRequest, context: Context) -> pb.AlterQuotasResponse:  # noqa: N802
-        """Set and remove limits: all of them, or none."""
+        """Set and remove quotas, atomically."""
         command = command_of(
             QuotaAlteration(
                 QuotaEntity(**{field.name: name for field, name in change.entity.ListFields()}),

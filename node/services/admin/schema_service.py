@@ -107,7 +107,7 @@ class SchemaService(services.SchemaServiceServicer):
     async def SetCompatibility(  # noqa: N802
         self, request: pb.SetCompatibilityRequest, context: Context
     ) -> pb.SetCompatibilityResponse:
-        """Set the level of a subject, or of all that have none of their own."""
+        """Set the compatibility level of a subject, or the default for subjects without their own."""
         if request.compatibility not in pb.Compatibility.values():
             raise PenstockError(Reason.INVALID_ARGUMENT, f"compatibility {request.compatibility} is unknown")
         command = metadata.ConfigureSchemas(subject=request.subject, compatibility=request.compatibility)
@@ -124,7 +124,7 @@ class SchemaService(services.SchemaServiceServicer):
         return pb.DeleteSchemasResponse(versions=[version.version for version in versions])
 
     async def ExportSchemas(self, request: pb.ExportSchemasRequest, context: Context) -> pb.ExportSchemasResponse:  # noqa: N802
-        """Return the subjects that have changed. Rule 67: a node that lags must not answer with less."""
+        """Return the subjects that have changed. Catch up first, so that a lagging node omits none (rule 67)."""
         del context
         await self._registrar.catch_up()
         return export_page(self._registrar.image, request, partial(readable, PERMISSIONS.get()))

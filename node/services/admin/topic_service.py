@@ -61,7 +61,7 @@ class TopicService(services.TopicServiceServicer):
         return response
 
     async def _check_level(self, mirror: str, context: Context, config: pb.TopicConfig) -> None:
-        """Refuse a request while the controller may be of a version that would ignore a part of it."""
+        """Refuse settings that need a higher feature level than the cluster's: an old controller would ignore them."""
         if level := FINISHED_LEVEL if config.HasField("finished_retention_time") else MIRROR_LEVEL if mirror else 0:
             check_level(await self._reader.at_least(0, context), level)
 

@@ -1,6 +1,6 @@
 """Removes from answers about groups and transactions what the caller may not describe, as Kafka does.
 
-The coordinator answers for all callers alike, also on another node. So this is done by the node that was called.
+The coordinator may be on another node, and ignores the caller's ACLs. So the node that the client called filters.
 """
 
 import re

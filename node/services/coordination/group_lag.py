@@ -53,7 +53,7 @@ def _query(behind: _LaggingPartition) -> consumer.OffsetQuery:
 
 
 def _stable_end(behind: _LaggingPartition, answer: OffsetOrError) -> int | None:
-    """Return the last stable offset if the group waits there, or None if there is a better answer."""
+    """Return the offset at which the group waits for an undecided transaction, or None if it waits for none."""
     if isinstance(answer, PenstockError):
         return behind.position if answer.reason is Reason.OFFSET_ABOVE_END else None
     return None if answer.HasField("timestamp_ms") or answer.offset >= behind.row.log_end_offset else answer.offset

@@ -1,4 +1,4 @@
-"""Groups as the API shows them, from the metadata and the committed offsets. Pure."""
+"""Builds the gRPC messages that describe consumer groups, from the metadata and the committed offsets. Pure."""
 
 from collections.abc import Collection, Mapping
 

@@ -1,4 +1,4 @@
-"""Sends calls about groups to their coordinators."""
+"""Routes calls about consumer groups to their coordinators, and collects the groups that use client-side assignment."""
 
 import asyncio
 from collections.abc import Awaitable, Iterable
@@ -37,7 +37,7 @@ def client_assigned_summary(
 
 
 def client_assigned_members(core: ClientAssignedGroupCore) -> list[pb.GroupMember]:
-    """Return the members. What they read is in bytes that only they understand."""
+    """Return the members, without partitions: their assignments are opaque bytes to the broker."""
     return [
         pb.GroupMember(
             member_id=member.member_id,

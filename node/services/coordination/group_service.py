@@ -1,6 +1,7 @@
-"""GroupService: Join streams at the coordinator, and calls about offsets and groups on any node.
+"""GroupService: the gRPC API of consumer groups. Any node answers calls about offsets and groups.
 
-On the peer listener, it answers the calls that other nodes forward.
+A member's Join stream must go to the group's coordinator. On the peer listener, the service answers the calls that
+other nodes forward.
 """
 
 import asyncio
@@ -387,7 +388,7 @@ class GroupService:
         return grpc.method_handlers_generic_handler(SERVICE, handlers)
 
     async def _list_client_assigned(self, request: pb.ListGroupsRequest, context: Context) -> pb.ListGroupsResponse:
-        """Tell another node what its metadata lacks for a list of groups."""
+        """Return this node's groups with client-side assignment to another node: the metadata lacks their members."""
         del request, context
         return pb.ListGroupsResponse(groups=(await self._calls.client_assigned_groups(self._image)).values())
 
@@ -635,7 +636,7 @@ def _readable(
     permissions: CallerPermissions,
     catalog: SubscribableTopics,
 ) -> pb.Subscription:
-    """Return the subscription without what its pattern selects and the user may not read."""
+    """Return the subscription, narrowed so that its pattern selects only topics that the user may read."""
     if permissions.is_open or not wanted.pattern:
         return wanted
     check_subscription(wanted.topics, wanted.pattern)

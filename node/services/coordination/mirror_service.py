@@ -1,4 +1,8 @@
-"""MirrorService: batches go to this node's partitions, offsets and states to their coordinators."""
+"""MirrorService: the gRPC calls by which a mirror process copies topics and group offsets from another cluster.
+
+Batches are appended to this node's partitions. Offsets go to their group's coordinator. The mirror's progress in each
+partition (its "state") goes to one group coordinator, which keeps all states.
+"""
 
 from collections.abc import Iterable, Sequence
 from functools import partial
@@ -59,7 +63,7 @@ class MirrorService:
         self._states = CoordinatorRequestRouter(coordinators, lambda _: MIRRORS_KEY, MirrorServiceStub, forwarder)
 
     async def copy_batches(self, request: twin.CopyBatchesRequest, context: Context) -> pb.CopyBatchesResponse:
-        """Append batches and move starts. Each partition has its own result."""
+        """Append batches and move log starts. Each partition has its own result."""
         _check_partitions(request.partitions)
         if (count := sum(len(one.batches) for one in request.partitions)) > MAX_REQUEST_BATCHES:
             text = f"the request has {count} batches, the limit is {MAX_REQUEST_BATCHES}: send several requests"
@@ -116,7 +120,7 @@ class MirrorService:
         return response
 
     def handler(self) -> grpc.GenericRpcHandler:
-        """Return the service for the client listener. CopyBatches uses twin messages, which keep batches as bytes."""
+        """Return the service for the client listener. `twin` has the public messages, with batches as bytes."""
         copy = grpc.unary_unary_rpc_method_handler(self.copy_batches, twin.CopyBatchesRequest.FromString, _serialized)
         return grpc.method_handlers_generic_handler(SERVICE, {"CopyBatches": copy, **self._routed()})
 

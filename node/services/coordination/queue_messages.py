@@ -1,4 +1,7 @@
-"""The messages of Take and Settle: checks them, and makes and reads receipts. Pure."""
+"""Validates and encodes the messages of Take and Settle, by which a queue's workers lease and acknowledge jobs. Pure.
+
+A job is a record. Its receipt identifies one delivery, and the worker sends it back in its settlement.
+"""
 
 import struct
 from collections.abc import Mapping, Sequence

@@ -1,4 +1,7 @@
-"""QueueService on any node: checks the calls, and passes them to the queue's coordinator or to the controller."""
+"""QueueService on any node: checks the calls, and passes them to the queue's coordinator or to the controller.
+
+A queue is Kafka's share group. Workers lease its records as jobs with Take, and acknowledge each with a settlement.
+"""
 
 import asyncio
 from collections.abc import MutableSequence, Sequence
@@ -118,7 +121,7 @@ class QueueService:
     # ---- workers
 
     async def Take(self, request: pb.TakeRequest, context: Context) -> bytes:  # noqa: N802
-        """Make settlements, and lease jobs. A client above its quota pauses before it gets leases, never after."""
+        """Apply settlements, and lease jobs. A client above its quota pauses before it gets leases, never after."""
         began_s, (lease_ms, wait_ms) = loop_s(), check_take(request)
         queue_ids, settlements = settlements_of(request.settlements)
         topics = {topic.topic_id: topic.name for topic in self._topics(request.topics)}
@@ -152,7 +155,7 @@ class QueueService:
         return take_response(info.queue_id, response, topics, as_text=request.text, settings=info.settings)
 
     async def Settle(self, request: pb.SettleRequest, context: Context) -> pb.SettleResponse:  # noqa: N802
-        """Make settlements. Those of a queue that was deleted are GONE."""
+        """Apply settlements. Those of a queue that was deleted are GONE."""
         queue_ids, settlements = settlements_of(request.settlements)
         info = await self._queue_of(request.queue, queue_ids)
         results: Sequence[Any] = [GONE] * len(settlements)
@@ -199,7 +202,7 @@ class QueueService:
     # ---- settings
 
     async def CreateQueue(self, request: pb.CreateQueueRequest, context: Context) -> pb.CreateQueueResponse:  # noqa: N802
-        """Create a queue, and let it begin in its topics."""
+        """Create a queue, and fix its start offsets in its topics."""
         check_count("topics", len(request.topics), MAX_QUEUE_TOPICS)
         topics, asked = self._topics(request.topics), changed_by(request.settings, QueueSettings())
         if asked.dead_letter_topic in request.topics:
@@ -238,7 +241,7 @@ class QueueService:
         await self._changes.delete(request.queue, timeout_s, force=request.force, validate_only=request.validate_only)
         return pb.DeleteQueueResponse(metadata_version=self._locator.image.version)
 
-    # ---- looking and operating
+    # ---- inspection and administration
 
     async def ListQueues(self, request: pb.ListQueuesRequest, context: Context) -> pb.ListQueuesResponse:  # noqa: N802
         """Return the queues that the caller may describe."""
@@ -261,7 +264,7 @@ class QueueService:
         return response
 
     async def ResetQueue(self, request: pb.ResetQueueRequest, context: Context) -> pb.ResetQueueResponse:  # noqa: N802
-        """Start anew. A request that names no topics means all, so it needs the rights on all."""
+        """Reset a queue's position. A request that names no topics means all, so it needs the rights on all."""
         permissions = PERMISSIONS.get()
         if not (request.topics or request.offsets or permissions.is_open):
             for partition in (await self._router.describe(request.queue, _timeout_s(context))).partitions:

@@ -25,7 +25,8 @@ from penstock.protocol.errors import from_status, to_status
 DEFAULT_TIMEOUT_S = 30.0
 """The timeout of calls without a deadline."""
 NEWS_S = 0.5
-"""How long to wait to learn that another node has created the internal topic. Without it, no id is known."""
+"""How long to wait to learn that another node has created the internal topic. Without that topic, every group or
+transactional id is unknown."""
 
 Response = TypeVar("Response", bound=Message)
 Coordinator = TypeVar("Coordinator")
@@ -93,7 +94,7 @@ class CoordinatorRequestRouter(Generic[Coordinator]):
         """
         timeout_s = min(DEFAULT_TIMEOUT_S, context.time_remaining() or DEFAULT_TIMEOUT_S)
         deadline = loop_s() + timeout_s
-        if (forwarder := self._forwarder) is None:  # the forwarding node knows the topic, so this one will hear of it
+        if (forwarder := self._forwarder) is None:  # the forwarding node knows the topic, so this one soon will
             await self._coordinators.await_topic(min(MOVING_S, 0.9 * timeout_s))
             return await here(self._coordinators.find(self._id_of(request)), timeout_s)
         if rpc.creates:

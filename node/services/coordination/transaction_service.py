@@ -34,7 +34,7 @@ LIST_SHARE = 0.8
 """The share of a call's time for asking other nodes, so that one silent node does not cost the others' answers."""
 SERVICE = "penstock.v1.TransactionService"
 STUCK_MS = 10_000
-"""A transaction is stuck if some partition or group does not show its end after this time."""
+"""A transaction is stuck if a partition or group has not recorded its commit or abort after this time."""
 STUCK_TIMEOUT_S = 2.0
 MAX_STUCK_SHOWN = 100
 """The maximum number of transactions that are checked for being stuck."""

@@ -1,4 +1,4 @@
-"""Puts the health of the cluster together, from the metadata and from what the nodes know of themselves."""
+"""Builds the GetHealth report, from the metadata and from each node's conditions: its own problems and warnings."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator
@@ -23,7 +23,7 @@ from penstock.raft.metadata.view import MetadataCache
 from penstock.v1 import cluster_service_pb2 as pb
 
 CONDITIONS_TIMEOUT_S = 4.0
-"""The timeout for asking a node. It is longer than a busy node may be silent without being fenced."""
+"""The timeout for asking a node. A node that is silent for this long has been fenced, not just busy."""
 RECENT_MS = 10 * 60 * 1000
 LOOK_MS = 1_000
 """How often the metadata is looked at for problems that have begun."""
@@ -74,7 +74,7 @@ class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
         return answer
 
     async def of_all(self, without: Container[int] = ()) -> conditions_pb2.ListConditionsResponse:
-        """Return the conditions of all nodes that are not fenced. One that does not tell them is a problem."""
+        """Return the conditions of all nodes that are not fenced. A node that does not answer is a problem."""
         found = conditions_pb2.ListConditionsResponse()
         for answer in await asyncio.gather(*(self._ask(one) for one in self.asked() if one not in without)):
             found.MergeFrom(answer)
@@ -98,13 +98,13 @@ class NodeConditionsService(conditions_pb2_grpc.ConditionsServiceServicer):
             if error.code() is grpc.StatusCode.UNIMPLEMENTED:  # an older version, which has a warning of its own
                 return conditions_pb2.ListConditionsResponse()
         node = self._view.image.nodes.get(node_id)
-        if node is None or node.fenced:  # meanwhile: that is a problem of its own
+        if node is None or node.fenced:  # fenced or removed since the call; reported elsewhere
             return conditions_pb2.ListConditionsResponse()
         return conditions_pb2.ListConditionsResponse(problems=[silent(node_id, self._node_id)])
 
 
 def silent(node_id: int, asked_by: int) -> pb.HealthProblem:
-    """Return the problem of a node that does not tell its conditions: what is unknown is not healthy."""
+    """Return the problem for a node that does not answer: a node in an unknown state does not count as healthy."""
     text = (
         f"broker {node_id} does not answer broker {asked_by}, "
         "so nothing is known of its partitions, disk, load and certificates"
@@ -145,7 +145,7 @@ class ClusterHealthReporter:
 
     def __init__(self, dependencies: ClusterHealthSources) -> None:
         self._parts = dependencies
-        self._onsets = HealthProblemAgeTracker()
+        self._problem_ages = HealthProblemAgeTracker()
         self._flapping = FlappingDetector()
         self._lasting = LastingProblemLog()
         self._due_ms = 0
@@ -156,11 +156,11 @@ class ClusterHealthReporter:
             return
         self._due_ms, parts = now_ms + LOOK_MS, self._parts
         if has_served:
-            self._onsets.observe(parts.view.image, parts.controller(), now_ms)
+            self._problem_ages.observe(parts.view.image, parts.controller(), now_ms)
             self._flapping.observe(parts.view.image, now_ms)
         own = parts.conditions.progress()
         unsteady = [*self._flapping.problems(now_ms), *self._flapping.warnings(now_ms)]
-        shared = with_links(self._onsets.summary, self._of_links())
+        shared = with_links(self._problem_ages.summary, self._of_links())
         self._lasting.observe([*shared, *unsteady, *own.problems, *own.warnings], now_ms)
 
     async def report(self) -> pb.GetHealthResponse:
@@ -193,9 +193,9 @@ class ClusterHealthReporter:
 
     def _of_metadata(self) -> pb.GetHealthResponse:
         image, controller, now_ms = self._parts.view.image, self._parts.controller(), monotonic_ms()
-        self._onsets.observe(image, controller, now_ms)
+        self._problem_ages.observe(image, controller, now_ms)
         found, warned = problems(image, controller), [*warnings(image), *unfinished(image)]
-        self._onsets.date([*found, *warned], now_ms)
+        self._problem_ages.date([*found, *warned], now_ms)
         found = [*with_links(found, self._of_links()), *self._flapping.problems(now_ms)]
         warned += self._flapping.warnings(now_ms)
         return pb.GetHealthResponse(problems=found, warnings=warned, metadata_version=image.version)

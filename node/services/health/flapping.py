@@ -1,7 +1,7 @@
 """Detects partitions and nodes that flap: their state keeps changing, so they look healthy half of the time. Pure.
 
-The difference of the epochs at two checks is the number of changes. A restart changes partitions too, so it resets the
-count.
+The difference of a partition's epochs at two checks is its number of changes. A node's restart changes partitions too,
+so it resets all counts.
 """
 
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ CHANGES = 8
 CALM_MS = 20_000
 """A series of changes ends after a pause of this length."""
 FOLLOWED = 5_000
-"""The limit on partitions tracked at a time. A node's failure changes all of them, and must not be slowed down."""
+"""The limit on partitions tracked at a time. A node's failure changes very many, and failover must stay fast."""
 STARTS, STARTS_MS = 4, 5 * 60_000
 """A node that starts this many times within this time is in a crash loop."""
 
@@ -29,7 +29,7 @@ class _Changes(NamedTuple):
     number: int = 0
     left: frozenset[int] = frozenset()
     deserted: int = 0
-    """The last leader that was left by all its followers. Its successor is not to blame."""
+    """The last leader whose followers all left the ISR. It is named as the cause, instead of its successor."""
 
 
 class FlappingDetector:
@@ -52,7 +52,7 @@ class FlappingDetector:
             self._count(former.topics.get(topic_id, topic), topic, now_ms)
 
     def _count(self, former: TopicInfo, topic: TopicInfo, now_ms: int) -> None:
-        """New settings and moves are left out: an operator has asked for them."""
+        """Count a topic's partition changes, except new settings and reassignments: an operator asked for those."""
         if former is topic or former.config_epoch != topic.config_epoch:
             return
         rows = self._rows
@@ -73,7 +73,7 @@ class FlappingDetector:
                 yield HealthProblem(reason="BROKER_RESTARTS", message=text, metadata=names, age_ms=now_ms - times[0])
 
     def problems(self, now_ms: int) -> Iterator[HealthProblem]:
-        """Yield a problem for each node that partitions flap with: their one unsteady replica, or else their leader."""
+        """Yield a problem for each node blamed for flapping: the only replica that left the ISR, or else the leader."""
         by_node: dict[int, list[tuple[int, str, int]]] = {}
         for (topic_id, index), row in self._rows.items():
             if row.number >= CHANGES and (topic := self._image.topics[topic_id]).partitions[index].isr:

@@ -1,7 +1,7 @@
-"""Measures how far the consumer groups that this node coordinates are behind.
+"""Measures the lag of the consumer groups that this node coordinates, for metrics and health.
 
 The leaders of their partitions must be asked for that, so the work has a limit: one round at a time, each for a limited
-number of partitions, and rarely unless somebody reads the metrics. The groups whose figures are oldest come first.
+number of partitions, and rarely unless somebody reads the metrics. The groups measured longest ago come first.
 """
 
 import asyncio

@@ -1,4 +1,7 @@
-"""Describes the link table's problems: which nodes cannot connect to each other, and which cannot work. Pure."""
+"""Turns the results of the probes between nodes (LinkTable) into problems of the health report. Pure.
+
+A link is broken if one node cannot connect to another. A node is unfit if it reports that it cannot work.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -9,7 +12,7 @@ from penstock.v1.cluster_service_pb2 import HealthProblem
 
 
 def link_problems(table: LinkTable, image: MetadataImage, now_ms: int) -> Iterator[HealthProblem]:
-    """Yield a problem for each unfit node and each broken link. It is about the end that has more broken links."""
+    """Yield a problem for each unfit node and each broken link. A link's problem names the end with more of them."""
     for node_id, why, age_ms in table.unfit(now_ms):
         text = f"broker {node_id} cannot work: {why}"
         yield HealthProblem(reason="BROKER_UNFIT", message=text, metadata={"node_id": str(node_id)}, age_ms=age_ms)
@@ -26,7 +29,7 @@ def link_problems(table: LinkTable, image: MetadataImage, now_ms: int) -> Iterat
 
 
 def with_links(of_metadata: Iterable[HealthProblem], of_links: list[HealthProblem]) -> Iterator[HealthProblem]:
-    """Merge both kinds of problems. A fenced node with a link problem is known to run, so it needs no start."""
+    """Merge both kinds of problems. A fenced node with a link problem is running, so it is reported as cut off."""
     running = {node_id for problem in of_links for node_id in problem.metadata.values()}
     yield from of_links
     for one in of_metadata:

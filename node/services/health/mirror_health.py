@@ -1,7 +1,7 @@
 """Tracks the status and lag of all mirrored topics, for health and metrics, and describes their problems.
 
-Only one node has this data: the coordinator of the mirrors' states. No IO and no clock. The topics are checked in
-rounds, some at each tick.
+A mirrored topic is one that a mirror process copies from another cluster. Only one node has this data: the coordinator
+of the mirrors' states. No IO and no clock. The topics are checked in rounds, some at each tick.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -49,7 +49,7 @@ class MirrorHealthMonitor:
         self.conditions: Sequence[HealthCondition] = ()
 
     def _look(self) -> Iterator[int]:
-        """Make a round. Yields the work that each topic has taken."""
+        """Check all mirrored topics once. Yields the cost of each topic, so that RoundRunner can pause."""
         found, now_ms = [], self._rounds.now_ms
         if (describe := self._describer()) is not None:
             for topic in mirrored_topics(self._image()):

@@ -1,4 +1,4 @@
-"""Logs each problem once when it has lasted for a minute, and again when it ends. A flapping one counts as lasting."""
+"""Logs each health problem once it has lasted for a minute, and when it ends. A flapping one counts as lasting."""
 
 import logging
 from collections.abc import Iterable
@@ -25,13 +25,13 @@ class _Sighting:
 
 
 class LastingProblemLog:
-    """The log of lasting problems. Those with the same reason and subject are one, whatever their partitions."""
+    """The log of lasting problems. Those with the same reason and broker, group or transactional id count as one."""
 
     def __init__(self) -> None:
         self._seen: dict[str, _Sighting] = {}
 
     def observe(self, problems: Iterable[HealthProblem], now_ms: int) -> None:
-        """Take all that is wrong now."""
+        """Record the current problems, and log those that have lasted or ended."""
         for problem in problems:
             subjects = (
                 f" of {word} {name!r}" for key, word in _SUBJECTS.items() if (name := problem.metadata.get(key))

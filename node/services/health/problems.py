@@ -1,4 +1,4 @@
-"""Finds the problems and warnings that GetHealth reports in the metadata image, and dates them. Pure."""
+"""Finds the problems and warnings that GetHealth reports in the metadata image, and tracks their age. Pure."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -186,7 +186,7 @@ def _why(nodes: Mapping[int, NodeInfo], missing: Sequence[int]) -> str:
     return "".join(f"; {node_ids} {cause}" for cause, node_ids in causes.items() if node_ids)
 
 
-# ---- Work that was begun and may wait for somebody: restores, drains, moves and votes for nodes that are down.
+# ---- Unfinished operations: restores, drains, and reassignments or voter changes that wait for a node that is down.
 
 NAMED = 3
 """The maximum number of topics that a message names."""
@@ -247,7 +247,7 @@ class HealthProblemAgeTracker:
     """The times since which this node has seen each problem that the metadata shows, in monotonic ms.
 
     The metadata has no times. So a problem that was there when the node began to look may be older than it knows. The
-    tracker is shown the metadata about once a second, and before each question.
+    tracker is shown the metadata about once a second, and before each report.
     """
 
     def __init__(self) -> None:
@@ -258,7 +258,7 @@ class HealthProblemAgeTracker:
         self._of_topics: dict[str, dict[Key, int]] = {}
         self._of_spread: dict[Key, int] = {}
         self.summary: list[pb.HealthProblem] = []
-        """The problems of the metadata that was observed last, with one for all partitions that have the same."""
+        """The problems in the metadata that was observed last. Partitions with the same reason share one entry."""
 
     def observe(self, image: MetadataImage, controller: int | None, now_ms: int) -> None:
         """Note what has begun, and forget what is over."""

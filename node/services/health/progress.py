@@ -49,7 +49,7 @@ class ProgressMonitor:
         self._node = sources
         self._rounds = RoundRunner(self._look, ROUND_MS)
         self._former: dict[Hashable, tuple[int, int]] = {}
-        """Since when each thing is waited for; in a partition also the offset that the high watermark must reach."""
+        """The previous round's waits: when each began, and for a partition the offset that its HW must reach."""
         self._present = self._former
         self._next = self._found = ListConditionsResponse()
         self._served_ms: int | None = None
@@ -63,7 +63,7 @@ class ProgressMonitor:
         self._rounds.tick(now_ms)
 
     def found(self) -> ListConditionsResponse:
-        """Return that the node does not serve, or else what the last complete round has found. Do not change it."""
+        """Return BROKER_NOT_SERVING if that applies, or else the last round's findings. Do not change the result."""
         age_ms = 0 if self._served_ms is None else self._rounds.now_ms - self._served_ms
         if age_ms < STALL_MS or self._node.is_serving():
             return self._found
@@ -111,7 +111,7 @@ class ProgressMonitor:
             self._report("PARTITION_STALLED", text, max(alike)[0], is_problem=True, **names)
 
     def _stalled_ms(self, key: PartitionKey, replica: Partition | None) -> int:
-        """Return the age of the oldest append that waits, if it is high. Too few replicas are another problem."""
+        """Return how long the oldest append has waited, or 0 if that is below STALL_MS or the ISR is too small."""
         mark, end = (0, 0) if replica is None else (replica.high_watermark, replica.log_end_offset)
         lacks_replicas = replica is not None and replica.lacks_replicas
         if key in self._former and mark >= self._former[key][1]:
@@ -121,7 +121,7 @@ class ProgressMonitor:
         waited_ms = self._waited_ms(key, max(end, mark + 1))
         return waited_ms if waited_ms >= STALL_MS and not lacks_replicas else 0
 
-    # ---- what coordinators have
+    # ---- coordinators, with their groups and transactions
 
     def _of_coordinator(self, coordinator: BaseCoordinator) -> Iterator[int]:
         partition = coordinator.partition

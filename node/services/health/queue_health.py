@@ -1,4 +1,4 @@
-"""Detects and describes the problems of the queues that this node coordinates. No IO and no clock.
+"""Detects and describes the problems of the queues (share groups) that this node coordinates. No IO and no clock.
 
 A change of leaders makes reads and writes fail for some seconds. So a condition is reported when it has lasted, under
 one coordinator, for longer than such a change takes. The queues are checked in rounds, some at each tick.
@@ -23,7 +23,7 @@ read that follows a failed one and waits for records."""
 ROUND_MS = 1_000
 """The minimum time from the start of one round to the next."""
 VANISHED_MS = 10 * 60_000
-"""Vanished jobs are reported for this long after the last of them."""
+"""A job has vanished if its record was deleted before a worker settled it. That is reported for this long."""
 NAMED_QUEUES = 10
 """The number of conditions per reason that a node reports individually. One more summarizes the rest."""
 QUEUE_ITEMS = 3
@@ -55,7 +55,7 @@ class _Vanished(NamedTuple):
     risen_ms: int = 0
 
 
-class _Memory:
+class _RoundObservations:
     """What one round has seen. Nothing else is kept, so what is over, or has moved to another node, is forgotten."""
 
     def __init__(self) -> None:
@@ -73,15 +73,15 @@ class QueueHealthMonitor:
         self._node_id = node_id
         self._coordinators = coordinators
         self._patience_ms = PATIENCE_MS + session_timeout_ms
-        self._former, self._present = _Memory(), _Memory()
+        self._former, self._present = _RoundObservations(), _RoundObservations()
         self._rounds = RoundRunner(self._look, ROUND_MS)
         self.tick = self._rounds.tick
         self.conditions: Sequence[HealthCondition] = ()
 
     def _look(self) -> Iterator[int]:
-        """Make a round. Yields the work that each queue has taken."""
+        """Check all queues once. Yields the cost of each queue, so that RoundRunner can pause."""
         found: list[HealthCondition] = []
-        self._present = _Memory()
+        self._present = _RoundObservations()
         for core, write_error in list(self._coordinators()):
             self._present.cores.add(core)
             queues = list(core.queues.values())
@@ -89,7 +89,7 @@ class QueueHealthMonitor:
                 found.append(_cannot_write(queues, write_error))
             for queue in queues:
                 found += self._of_vanished(queue, is_loaded=core not in self._former.cores)
-                if write_error is None:  # otherwise no step is made, and what the queue shows is old
+                if write_error is None:  # otherwise the coordinator is stuck, and the queue's state is stale
                     found += (*self._of_room(queue), *self._of_letters(queue), *self._of_reads(queue))
                     found += (_about(queue, *one) for one in queue.warnings() if self._has_lasted((queue, one[0])))
                 yield QUEUE_ITEMS + sum(map(len, queue.partitions.values()))
@@ -101,7 +101,10 @@ class QueueHealthMonitor:
         return self._rounds.now_ms - since_ms >= self._patience_ms
 
     def _of_room(self, queue: Queue) -> Iterator[HealthCondition]:
-        """Check whether a queue is full. A full node fills all its queues, and is reported once, as a reached limit."""
+        """Check whether a queue has reached its limit of open jobs, or of unwritten dead letters ("dying" jobs).
+
+        The node's limit of open jobs stops all its queues, so it is not reported here but once, as a reached limit.
+        """
         context, most = queue.context, queue.info.settings.max_open
         if context.dying >= MAX_DYING:
             why = f"{context.dying} dead letters are not written yet, and the limit is {MAX_DYING}"

@@ -1,4 +1,4 @@
-"""Estimates whether a restore is still running, from when it last sent records to any node.
+"""Estimates for the health report whether a restore of a backup still runs, from when it last sent records to any node.
 
 A restore is a client, and has no session in the cluster. Nothing here is stored. Pure; times are monotonic ms.
 """
@@ -28,7 +28,7 @@ class RestoreActivityTracker:
         self._latest[backup] = (topic_id, now_ms)
 
     def sights(self, image: MetadataImage, now_ms: int) -> list[pb.RestoreSight]:
-        """Return this node's latest sighting of each restore that is not complete."""
+        """Return for each unfinished restore whether it has sent records to this node, and how long ago."""
         found = []
         for backup in _backups(image):
             topic_id, at_ms = self._latest.get(backup, (b"", self._began_ms))

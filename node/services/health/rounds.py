@@ -1,4 +1,4 @@
-"""Spreads a monitor's checks of many items over several ticks of its node. No IO and no clock."""
+"""Spreads a health monitor's pass over many items (a "round") across ticks, so as not to block the event loop."""
 
 from collections.abc import Callable, Iterator
 
@@ -6,7 +6,11 @@ from penstock.node.process.scheduling import TURN_ITEMS
 
 
 class RoundRunner:
-    """The runner of a monitor's rounds. `look` makes one, and yields the work that each of its pieces has taken."""
+    """Runs a round at most every `every_ms`. No IO and no clock.
+
+    `look` is a generator that makes one round, and yields the cost of each piece of work. A tick runs it until the
+    costs add up to TURN_ITEMS.
+    """
 
     def __init__(self, look: Callable[[], Iterator[int]], every_ms: int) -> None:
         self._look = look

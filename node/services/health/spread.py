@@ -1,4 +1,4 @@
-"""Finds the partitions and voters that are spread badly over machines or racks. Pure."""
+"""Finds partition replicas and Raft voters that are spread badly over machines or racks, for GetHealth. Pure."""
 
 from collections.abc import Iterator
 from functools import cache
@@ -29,7 +29,7 @@ class BadlySpreadPartition(NamedTuple):
 
 
 def on_shared_machines(image: MetadataImage) -> Iterator[BadlySpreadPartition]:
-    """Yield the partitions with two replicas on a machine. The ends of a move that count as one copy are one."""
+    """Yield the partitions with two replicas on a machine. A replica that moves within a machine counts once."""
     topology = ClusterTopology.of(image.nodes.values())
     if not topology.machines:
         return
@@ -45,7 +45,7 @@ def on_shared_machines(image: MetadataImage) -> Iterator[BadlySpreadPartition]:
 
 
 def in_too_few_racks(image: MetadataImage) -> Iterator[BadlySpreadPartition]:
-    """Yield the other partitions for which a node in a further rack could take a replica now."""
+    """Yield the partitions that could use one more rack now, except those with two replicas on a machine."""
     topology = ClusterTopology.of(image.nodes.values())
     if topology.rack_count(image.nodes) <= 1:
         return

@@ -1,4 +1,8 @@
-"""Follows whether the tiers of this node's partitions are saved and can be read, for health and metrics. No IO."""
+"""Monitors tiered storage on this node, for health and metrics: whether backups keep up, and reads succeed. No IO.
+
+A partition's tier is its records in remote storage. Backups write it; records that it still lacks are "unsaved". The
+tier's pointer in the metadata has its end offset, and a sequence number that rises with each new index.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -37,8 +41,8 @@ class TierHealthMonitor:
     def __init__(self, sources: TierHealthSources) -> None:
         self._node = sources
         self._waiting: dict[PartitionKey, tuple[int, int]] = {}
-        """For partitions with unsaved records: the sequence of the pointer, and since when. Followers keep it too, so
-        that a new leader does not begin to count anew."""
+        """For partitions with unsaved records: the pointer's sequence, and since when they wait. Followers track this,
+        so that a new leader does not begin to count anew."""
         self._rounds = RoundRunner(self._look, ROUND_MS)
         self.tick = self._rounds.tick
         self.unsaved_bytes: Mapping[str, int] = {}

@@ -1,4 +1,8 @@
-"""ConsumerService: the Consume stream and ListOffsets."""
+"""ConsumerService: the gRPC API for reading partitions, with the Consume stream and ListOffsets.
+
+On a Consume stream the client assigns partitions and grants credit, in records and bytes. The node pushes batches while
+there is credit. `twin` has the public messages with batches as bytes, so that batches need not be parsed.
+"""
 
 import asyncio
 from collections import OrderedDict
@@ -81,7 +85,7 @@ _BATCHES = bytes([6 << 3 | 2])  # ConsumedPartition.batches
 
 
 def partition_parts(head: twin.ConsumedPartition, batches: Iterable[LogBatch] = ()) -> list[bytes]:
-    """Return one `partitions` field of the response, in parts to be joined. `head` has no batches of its own."""
+    """Return one `partitions` field of the response, in parts to be joined. `head` has all but the batches."""
     body = [head.SerializeToString()]
     for batch in batches:
         body += (_BATCHES, client_prefix_of(batch), batch.payload)
@@ -102,7 +106,7 @@ MAX_CREDIT = 2**62
 MAX_ASSIGNMENTS = 10_000
 SMALL_RESPONSE_BYTES = 64 * 1024
 MAX_REFUSED_PARTS = 1_000
-"""A stream is not read while more parts of refusals wait for its client."""
+"""A stream's requests are not read while more than this many encoded parts of errors wait to be sent."""
 MAX_READ_BYTES = 1024 * 1024
 """The maximum number of bytes read from one partition at a time.
 
@@ -164,7 +168,7 @@ class ConsumeStreamHandler:
         self._refused: list[bytes] = []  # parts of the next response
         self._records = 0  # credit
         self._bytes = 0  # credit
-        self._changed, self._has_taken = asyncio.Event(), asyncio.Event()
+        self._changed, self._refusals_taken = asyncio.Event(), asyncio.Event()
         self._is_writing = self._is_over = False
         self._last_bytes = MAX_MESSAGE_BYTES  # of the last response; the first one may have any size
 
@@ -199,8 +203,8 @@ class ConsumeStreamHandler:
             del request  # an idle stream would keep it
             self._changed.set()
             while len(self._refused) > MAX_REFUSED_PARTS:
-                self._has_taken.clear()
-                await self._has_taken.wait()
+                self._refusals_taken.clear()
+                await self._refusals_taken.wait()
 
     def _start(self, request: pb.ConsumeRequest) -> None:
         if request.WhichOneof("request") != "start":
@@ -336,11 +340,12 @@ class ConsumeStreamHandler:
     async def _gather(self, *, is_reserved: bool) -> bytes | None:
         """Return the next serialized response; None if there is nothing to send or no credit.
 
-        Only its first batch may exceed its size. Without a reservation, it ends as soon as it is not small.
+        Only the first batch may exceed the size limit. Without reserved memory, it ends once above
+        SMALL_RESPONSE_BYTES.
         """
         parts, self._refused = self._refused, []
         if parts:
-            self._has_taken.set()
+            self._refusals_taken.set()
         room, size = self._meter.at_once(CONSUMED, self._response_bytes), 0
         while room > 0 and self._records > 0 and self._bytes > 0 and self._ready:
             assignment_id, _ = self._ready.popitem(last=False)
@@ -363,7 +368,7 @@ class ConsumeStreamHandler:
             assignment.partition.traffic.sent_records += records
             assignment.partition.traffic.sent_bytes += sent
             self._locator.counters.sent_bytes[self._locality] += sent
-            if batches and not records:  # what was left out took as long to read: let the client know how far it is
+            if batches and not records:  # empty batches also take time to read, so report the position now
                 break
             if batches and room < len(batches[-1].payload):  # a further batch like it would be read in vain
                 break

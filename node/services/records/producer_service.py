@@ -1,4 +1,4 @@
-"""ProducerService: the Produce stream, producer ids, and Publish.
+"""ProducerService: the gRPC API for writing. Produce streams encoded batches; Publish takes plain records.
 
 A Produce stream has a reader, which passes each batch to its partition, and a writer. Results that arrive while the
 writer is sending go into its next response together. Only the header of a batch is read, except for compacted topics
@@ -120,8 +120,8 @@ MAX_RESULTS = 2_000
 MAX_REFUSALS = 200
 """A stream is not read while more results than this wait for its client. An error takes ten times the memory."""
 ALIVE_S = 1.0
-"""While a request waits for room, a response this often tells the client that the node is not dead, and how long the
-queue is. A request that is expected to wait longer than this gets the first one at once."""
+"""While a request waits for memory, the client gets a response at this interval, which shows that the node is alive,
+and states the expected wait. A request that is expected to wait longer than this gets the first one at once."""
 
 
 _ACKS = frozenset({common_pb2.ACKS_NONE, common_pb2.ACKS_LEADER, common_pb2.ACKS_ALL})
@@ -204,6 +204,7 @@ class ProduceStreamHandler:
         if self._lease is not None:
             self._lease.told["last_batch"] = "none"
         self._of_node = unanswered
+        """The node's limit on unanswered bytes, which all streams share."""
         self._unanswered_bytes = 0
         self._has_room = Wakeup()
         """Set when the unanswered bytes fall below the stream's limit, and when results are sent."""
@@ -273,12 +274,13 @@ class ProduceStreamHandler:
         self._changed.set()
 
     async def _note(self, busy_s: float) -> None:
-        """Read nothing more as long as the client is above a limit, so that its flow control slows it down."""
+        """Charge a request to the quota, and read no more while the client is above it, so flow control slows it."""
         self._meter.count_request()
         self._meter.charge_time(busy_s)
         await paid(self._meter, PRODUCED, self._tell)
 
     def _tell(self, pause_s: float, quota: str) -> None:
+        """Tell the client that a quota throttles it, and release the request's memory reservations meanwhile."""
         set_aside(self._context)
         self._pause_ms, self._quota = ceil(1000 * min(pause_s, LONGEST_PAUSE_S)), quota
         self._changed.set()

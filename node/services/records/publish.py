@@ -1,4 +1,4 @@
-"""Publish: builds batches from plain records and appends them on the leaders of their partitions.
+"""The gRPC call Publish, on any node: builds batches from plain records, and appends them at their partitions' leaders.
 
 A call with a request_id can be repeated safely: partition and producer fields depend on the request alone.
 """
@@ -141,7 +141,7 @@ def _error_of_call(failures: list[BaseException], parts: int) -> BaseException:
 # ---- The handlers
 
 TURN_BYTES = 16 * 1024
-"""How much goes to a partition before records without keys go to the next one."""
+"""Records without keys stick to one partition for this many bytes, and then go to the next one."""
 STUBS_KEPT = 64
 FORWARD_METHOD = "ForwardPublish"
 """The name of the method in MultiplexService."""
@@ -279,7 +279,7 @@ class PublishHandler:
         topic, info = self._locator.known(batch.topic.topic_id, batch.partition)
         if info.leader != self._node_id:
             return self._pass_on(batch, effect, info)
-        if batch.is_shared:  # it has waited for another leader; in a queue, its callers could not leave it
+        if batch.is_shared:  # it was built for another leader; if queued again, its calls could not leave it
             return self._append(batch)
         return self._led.publish(PublishBatch(batch.request, batch.take(), batch.size, topic, batch.deadline))
 
@@ -289,7 +289,7 @@ class PublishHandler:
         try:
             first = await self._forwarder.call(owner, partial(send, batch), batch.deadline, effect)
         except PenstockError as error:
-            if error.reason is Reason.UNSUPPORTED:  # it went back to an older version, and has not registered yet
+            if error.reason is Reason.UNSUPPORTED:  # the leader was downgraded, and has not registered yet
                 raise PenstockError(Reason.LEADER_NOT_AVAILABLE, f"node {info.leader} is starting") from error
             if error.reason not in _GONE:
                 raise
@@ -341,7 +341,7 @@ class PublishHandler:
         if stamp is not NOT_STAMPED:
             await self._locator.leader_of(topic_id, request.partition).recall_producer(stamp.producer_id)
         topic = self._locator.topic_of(topic_id)
-        if batch.is_shared:  # it waits for no late schema: after a refusal, each call does that by itself
+        if batch.is_shared:  # do not wait for an unknown schema: after a refusal, each call does so alone
             check_records(topic, records, wall_ms, self._locator.schemas)
         elif not self._passes(topic, records):
             await self._check_again(topic, records)

@@ -24,7 +24,8 @@ MAX_CALL_BYTES = 64 * 1024
 MAX_SHARED_BYTES = 1024 * 1024
 """The total size limit of the calls that share a batch. The rest goes into another batch."""
 NEAR_S = 0.125
-"""Calls whose deadlines lie in the same span of this length share a timer, until that span begins."""
+"""Deadlines are rounded down to a multiple of this, so that calls share a timer. Only a call that still waits when that
+timer fires gets one for its exact deadline."""
 
 Records = list[pb.PublishRecord]
 _Key = tuple[bytes, int]
@@ -316,7 +317,7 @@ def _leave(call: _PendingPublishCall) -> None:
 
 
 def _error_at_deadline(call: _PendingPublishCall) -> PenstockError:
-    """Return what has kept a call until its deadline."""
+    """Return the error for a call whose deadline has passed, which says what it was waiting for."""
     if call.batch is not None and call.batch.sent:
         return PenstockError(Reason.OUTCOME_UNKNOWN, "the replicas did not acknowledge the records in time")
     ahead = call.queue.under_way if call.batch is None else [call.batch]

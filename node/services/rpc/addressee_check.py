@@ -1,4 +1,8 @@
-"""Refuses calls that are meant for another node or cluster, on either listener, before any handler sees them."""
+"""Refuses gRPC calls that are meant for another node or cluster, before any handler sees them.
+
+A caller names the intended node and cluster (the "addressee") in the call's metadata. An address alone may lead to the
+wrong node. The client listener and the peer listener each have an interceptor for the check.
+"""
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
@@ -101,7 +105,7 @@ def client_refusal(own: NodeAddressee, named: Mapping[str, Any]) -> PenstockErro
     own_id = own.cluster_id.encode()
     cluster_id, cluster_uuid = named.get(CLUSTER_ID_KEY, own_id), named.get(CLUSTER_UUID_KEY, ASKING)
     cluster_uuid = UNKNOWN if cluster_uuid == ASKING else cluster_uuid
-    # A node that knows less than the caller may lag, or be in another cluster of that name. So it does not serve.
+    # If the caller names a UUID that this node lacks, the node may lag or be in another cluster of that name: refuse.
     if cluster_id != own_id or (own.cluster_uuid != UNKNOWN and not _is_named(own.cluster_uuid, cluster_uuid)):
         text = other_cluster(cluster_id.decode(errors="replace"), cluster_uuid)
         told = {SUCCESSOR: own.cluster_uuid} if succeeds(own.cluster_uuid, cluster_uuid) else {}
@@ -142,7 +146,7 @@ class ClientTargetCheckInterceptor(grpc.aio.ServerInterceptor):
         return guarded(handler, partial(self._check, method, tells=tells))
 
     async def _check(self, method: str, context: Context, *, tells: bool) -> None:
-        """Check a call's target. With `tells`, the answer names the cluster on request; errors have other trailers."""
+        """Check a call's target. With `tells`, a successful call's trailers name the cluster if the caller asks."""
         own, named = self._own(), dict(iter(context.invocation_metadata() or ()))
         if forwarded_to(method, named) is not None:
             del named[NODE_ID_KEY]

@@ -1,6 +1,6 @@
 """Forwards a call to the specific node that must answer it, for a client that reaches only a load balancer.
 
-The node that the client called checks its rights, its quota and its request, and writes the audit log. The other node
+The node that the client called checks the client's ACLs, quota and request, and writes the audit log. The other node
 serves the call at its peer listener, where everything is allowed. So a method may be listed here only if its access
 rule is the whole check, and its handler does not consult the caller's permissions.
 """
@@ -107,7 +107,7 @@ class AddresseeForwardingInterceptor(grpc.aio.ServerInterceptor):
         )
 
     def _check_rights_are_known(self, method: str, request: Message) -> None:
-        """Raise NOT_SERVING unless this node can judge the call for the other one.
+        """Raise NOT_SERVING unless this node knows enough to authorize the call on behalf of the target node.
 
         If this node does not know a topic, the access rules leave the check to the handler. But the other node may know
         the topic.
