@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import UTC, datetime
+from itertools import takewhile
 from pathlib import Path
 from typing import IO, Any
 
@@ -110,13 +111,13 @@ class AuditLog:
         self._failed = False
 
     def _rotate(self) -> None:
-        self._file.close()
-        for number in range(KEPT_FILES - 1, 0, -1):
-            older = self._path.with_name(f"{self._path.name}.{number}")
-            if older.exists():
-                older.replace(self._path.with_name(f"{self._path.name}.{number + 1}"))
-        self._path.replace(self._path.with_name(f"{self._path.name}.1"))
-        self._file = self._open()
+        """Begin a new file. If a step fails, the next line tries again, and no step that was done is repeated."""
+        files = [self._path.with_name(f"{self._path.name}.{number}") for number in range(1, KEPT_FILES + 1)]
+        moved = list(takewhile(Path.exists, [self._path, *files[:-1]]))
+        for source, target in reversed(list(zip(moved, files, strict=False))):
+            source.replace(target)
+        full, self._file = self._file, self._open()
+        full.close()
 
 
 class ChangesOnlyAuditLog(AuditLog):
