@@ -23,3 +23,10 @@ def test_a_denial_holds_in_any_spelling_and_is_removed_in_any(users: Users) -> N
         (result,) = root.call("DeleteAcls", filters=[(ANY, None, ANY, None, "127.0.0.1", ANY, ANY)]).filter_results
         assert [acl.host for acl in result.matching_acls] == ["0:0:0:0:0:FFFF:7F00:1"]
         assert asked() == UNKNOWN_TOPIC
+
+
+def test_filters_beyond_the_limit_are_refused_and_not_passed_over(users: Users) -> None:
+    nothing = (TOPIC, "no-such-topic", LITERAL, None, None, ANY, ANY)
+    with users.connect() as root:
+        results = root.call("DeleteAcls", filters=[nothing] * 1_002).filter_results
+    assert [result.error_code for result in results] == [0] * 1_000 + [INVALID_REQUEST] * 2

@@ -141,7 +141,9 @@ async def describe_acls(request: DescribeAclsRequest, context: RequestContext) -
 
 async def delete_acls(request: DeleteAclsRequest, context: RequestContext) -> DeleteAclsResponse:
     """Delete the ACLs that match the filters. Each filter has its own result."""
-    return DeleteAclsResponse(0, [await _delete(asked, context) for asked in request.filters[:MAX_FILTERS]])
+    results = [await _delete(asked, context) for asked in request.filters[:MAX_FILTERS]]
+    refused = DeleteAclsFilterResult(ErrorCode.INVALID_REQUEST, f"more than {MAX_FILTERS} filters")
+    return DeleteAclsResponse(0, results + [refused] * (len(request.filters) - len(results)))
 
 
 async def _delete(asked: DeleteAclsFilter, context: RequestContext) -> DeleteAclsFilterResult:
