@@ -57,7 +57,7 @@ def format_of(path: Path) -> Format | None:
 _JSON_WORDS = frozenset(
     ("$schema", "$id", "$ref", "$defs", "definitions", "properties", "anyOf", "oneOf", "allOf", "const", "enum")
 )
-_JSON_TYPES = frozenset(("object", "integer", "number"))
+_JSON_TYPES = ("object", "integer", "number")
 _JSON_BEGINS = ("{", "[", '"')
 _SIGNS_OF_PROTO = (";", "{", "\n")
 """A .proto text has one of these characters, and the path of a file has none."""
@@ -241,7 +241,9 @@ def _format_of_schema(schema: Any) -> Format:
         return "avro"
     if "symbols" in schema or "fields" in schema:
         return "avro"
-    inside = schema.get("items")
+    kind, inside = schema.get("type"), schema.get("items")
+    if isinstance(kind, list):  # Avro writes a union as a bare list
+        return "json"
     if inside is not None:
         return "avro" if isinstance(inside, str) else _format_of_schema(inside)
-    return "json" if _JSON_WORDS & schema.keys() or schema.get("type") in _JSON_TYPES else "avro"
+    return "json" if _JSON_WORDS & schema.keys() or kind in _JSON_TYPES else "avro"
