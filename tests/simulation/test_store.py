@@ -24,7 +24,8 @@ def test_a_store_recovers_all_that_was_acknowledged():
 
 @pytest.mark.long
 def test_more_worlds():
-    failed = {seed: failure for seed in (*range(6, 16), 25, 35, 45) if (failure := store.run(seed).failure) is not None}
+    seeds = (*range(6, 16), 25, 35, 45, 118)  # 118 appends after a compaction for which there was no room
+    failed = {seed: failure for seed in seeds if (failure := store.run(seed).failure) is not None}
     assert not failed, "replay: make replay WORLD=store SEED=..."
 
 

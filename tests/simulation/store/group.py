@@ -99,9 +99,9 @@ class MemoryGroup:
         return Outcome(write, log, None)
 
     def refuse(self, write: Write, error: StorageError) -> Outcome:
-        """Let a write fail, and those of this group that rely on it."""
+        """Let a write fail, and those of this group that rely on it. None relies on a compaction that had no room."""
         refused = real.log_of(write)
-        if refused is not None:
+        if refused is not None and not (isinstance(write, Compact) and isinstance(error, StoreFullError)):
             self._failed.add(refused.local)
         return Outcome(write, refused, error)
 
