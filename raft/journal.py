@@ -50,7 +50,6 @@ class RaftJournal:
         self._state = self._clamped(image.state)
         self._check_continuity()
         self._clean_to = self.last_index  # entries up to here are the same on disk
-        self._disk_first = self._entries[0].index if self._entries else FIRST_INDEX
         self._dirty = self._soft = self._urgent = False
         self._new_snapshot: StoredSnapshot | None = None
         if not self._entries:

@@ -158,7 +158,7 @@ def expiry_key(timestamp_ms: int, local: int, producer_id: int) -> bytes:
 
 
 def read_expiry_key(key: bytes) -> tuple[int, int, int]:
-    """Return timestamp, local id and producer id."""
+    """Return timestamp, data id and producer id."""
     timestamp, local, producer_id = EXPIRY_KEY.unpack(key)
     return timestamp - _SIGN, local, producer_id - _SIGN
 
@@ -169,7 +169,7 @@ def producer_key(local: int, producer_id: int) -> bytes:
 
 
 def read_producer_key(key: bytes) -> tuple[int, int]:
-    """Return local id and producer id."""
+    """Return data id and producer id."""
     local, producer_id = OFFSET_KEY.unpack(key)
     return local, producer_id - _SIGN
 
@@ -185,7 +185,7 @@ def abort_key(local: int, offset: int, producer_id: int) -> bytes:
 
 
 def read_abort_key(key: bytes) -> tuple[int, int, int]:
-    """Return local id, offset of the marker and producer id."""
+    """Return data id, offset of the marker and producer id."""
     local, offset, producer_id = MARKER_KEY.unpack(key)
     return local, offset, producer_id - _SIGN
 

@@ -63,9 +63,9 @@ class EndWatcher(Process):
                 if self._options.one_by_one:
                     one = self.rng.choice(self.common.partitions(self._options.topics))
                     await self._ask(admin, one.topic, [one.partition])
-                    continue
-                for name in self._options.topics:
-                    await self._ask(admin, self.common.topic(name))
+                else:
+                    for name in self._options.topics:
+                        await self._ask(admin, self.common.topic(name))
 
                 for name in self._options.starts:
                     with contextlib.suppress(PenstockError):

@@ -356,7 +356,10 @@ class WorkloadOptions:
         return sum(group.count * group.rate for group in self.senders)
 
     def only(self, *parts: str) -> Self:
-        """Return options with only these parts, by the names of their fields."""
+        """Return options with only these parts, by the names of their fields.
+
+        `kafka_senders`, `program_senders` and `remakers` always stay.
+        """
         return replace(
             self,
             senders=self.senders if "senders" in parts else (),

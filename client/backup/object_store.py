@@ -7,6 +7,7 @@ from typing import Protocol
 
 from penstock.client.backup.backup_plan import StoredObjectInfo
 from penstock.client.backup.errors import BackupError
+from penstock.client.backup.folder_store import FolderObjectStore
 
 
 class ObjectStore(Protocol):
@@ -55,6 +56,4 @@ def open_store(address: str) -> ObjectStore:
         return S3ObjectStore(address)
     if separator:
         raise BackupError(f"{address!r} is neither a folder nor s3://BUCKET/PREFIX")
-    from penstock.client.backup.folder_store import FolderObjectStore  # noqa: PLC0415  both import this module
-
     return FolderObjectStore(Path(address))

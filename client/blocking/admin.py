@@ -549,11 +549,11 @@ class Admin(BlockingClient):
         )
 
     def retry_jobs(self, queue: str, *, max_jobs: int | None = None, validate_only: bool = False) -> RetriedJobs:
-        """Open the jobs again whose dead letters were not retried yet, at most `max_jobs`, or else a million.
+        """Put jobs back into the queue whose dead letters were not retried yet: at most `max_jobs`, or a million.
 
-        Nothing is published, and the letters stay. It takes as many calls as it needs, and ends early if the queue
-        is full. No call is retried: a lost answer raises OutcomeUnknownError, and some jobs may be open again then, as
-        after any error. Raises InvalidRequestError if the queue has no dead-letter topic.
+        No record is published, and the dead letters stay in their topic. This makes as many calls as it needs, and
+        ends early if the queue is full. No call is retried: a lost answer raises OutcomeUnknownError. After any error,
+        some jobs may be back in the queue. Raises InvalidRequestError if the queue has no dead-letter topic.
         """
         return self._run(self._inner.retry_jobs(queue, max_jobs=max_jobs, validate_only=validate_only))
 

@@ -12,7 +12,7 @@
 `nouns` imports them on demand, `options` and `settings` have the global options, and `common` what else they share.
 
 Results go to standard output, progress and errors to standard error. Exit codes: 0 success, 1 failure of any item,
-2 wrong usage, 10 unhealthy, 11 a mirror was replaced, 130 interrupted. Uses only `penstock.client`.
+2 wrong usage, 10 unhealthy, 11 a mirror was replaced, 130 interrupted. It imports nothing of the node.
 """
 
 import functools

@@ -2,7 +2,7 @@
 
 A Produce stream has a reader, which passes each batch to its partition, and a writer. Results that arrive while the
 writer is sending go into its next response together. Only the header of a batch is read, except for compacted topics
-(`validation`).
+and those that check schemas (`validation`).
 """
 
 import asyncio
