@@ -47,13 +47,13 @@ _added = set[str]()
 
 def add(program: typer.Typer, noun: str, verb: str = "") -> None:
     """Add a noun with its verbs to the program. The modules after the one that has `verb` are left out."""
-    own, *others = [f"penstock.client.cli.{module}" for module in _NOUNS[noun][1].split()]
-    first = import_module(own)
+    main_name, *extra_modules = [f"penstock.client.cli.{module}" for module in _NOUNS[noun][1].split()]
+    main_module = import_module(main_name)
     if noun in _COMMANDS:
-        first.register(program)
+        main_module.register(program)
         return
-    for module in others:
-        if module not in _added and all(one.name != verb for one in first.app.registered_commands):
-            import_module(module).register(first.app)
+    for module in extra_modules:
+        if module not in _added and all(one.name != verb for one in main_module.app.registered_commands):
+            import_module(module).register(main_module.app)
             _added.add(module)
-    program.add_typer(first.app, name=noun)
+    program.add_typer(main_module.app, name=noun)

@@ -126,8 +126,10 @@ class AclOptions:
         """Return filters for the ACLs that the same options have added. An option left out matches anything."""
         if not (self.allowed or self.denied or self.uses):
             raise typer.BadParameter("say which, as in `alice` or `--read topic:orders`")
-        whose: list[tuple[str | None, bool | None]] = [(who, False if self.uses else None) for who in self.allowed]
-        whose += [(who, True) for who in self.denied]
+        principal_filters: list[tuple[str | None, bool | None]] = [
+            (who, False if self.uses else None) for who in self.allowed
+        ]
+        principal_filters += [(who, True) for who in self.denied]
         return [
             AclFilter(
                 principal=who,
@@ -138,7 +140,7 @@ class AclOptions:
                 denies=denies,
                 host=self.host,
             )
-            for who, denies in whose or [(None, None)]
+            for who, denies in principal_filters or [(None, None)]
             for operation, resource in self.uses or [(None, None)]
         ]
 
@@ -234,7 +236,7 @@ def list_(settings: Settings, principals: Principals = None, resource: Resources
       penstock acl list alice
       penstock acl list --resource topic:orders
     """
-    whose: list[str | None] = [principal_of(one) for one in principals or ()]
+    principal_filters: list[str | None] = [principal_of(one) for one in principals or ()]
     named: list[AclResourcePattern | None] = [resource_of(text) for text in resource or ()]
     filters = [
         AclFilter(
@@ -243,14 +245,14 @@ def list_(settings: Settings, principals: Principals = None, resource: Resources
             resource_name=one and one.name,
             affecting=one is not None and not one.prefixed,
         )
-        for who in whose or [None]
+        for who in principal_filters or [None]
         for one in named or [None]
     ]
 
     async def once(admin: Admin) -> int:
-        found = list(dict.fromkeys([acl for asked in filters for acl in await admin.list_acls(asked)]))
-        show(settings, {"acls": [_document(acl) for acl in found]}, _table(found))
-        _warn(found)
+        acls = list(dict.fromkeys([acl for acl_filter in filters for acl in await admin.list_acls(acl_filter)]))
+        show(settings, {"acls": [_document(acl) for acl in acls]}, _table(acls))
+        _warn(acls)
         return EXIT_OK
 
     return ask(settings, once)
@@ -298,15 +300,15 @@ def remove(settings: Settings, principals: Principals = None, **given: Any) -> i
     filters = selection(principals or (), given).filters()
 
     async def once(admin: Admin) -> int:
-        found = await admin.remove_acls(filters, validate_only=True)
-        if found and not settings.dry_run:
-            confirm(settings, f"Remove {_count(found)}?" if len(found) > 1 else f"Remove what {acl_text(found[0])}?")
-            found = await admin.remove_acls(found)
-        document = {"removed": [_document(acl) for acl in found], "dry_run": settings.dry_run}
-        show(settings, document, _table(found))
-        if not found:
+        acls = await admin.remove_acls(filters, validate_only=True)
+        if acls and not settings.dry_run:
+            confirm(settings, f"Remove {_count(acls)}?" if len(acls) > 1 else f"Remove what {acl_text(acls[0])}?")
+            acls = await admin.remove_acls(acls)
+        document = {"removed": [_document(acl) for acl in acls], "dry_run": settings.dry_run}
+        show(settings, document, _table(acls))
+        if not acls:
             say("penstock: there is no such ACL")
-        return EXIT_OK if found else EXIT_FAILED
+        return EXIT_OK if acls else EXIT_FAILED
 
     return ask(settings, once)
 
@@ -326,25 +328,25 @@ def check(
     \b
     Example: penstock acl check alice read topic:orders
     """
-    name, asked = user.removeprefix("User:"), resource_of(resource)
-    wanted = cast("Operation", operation.value.replace("-", "_"))
+    name, pattern = user.removeprefix("User:"), resource_of(resource)
+    operation_name = cast("Operation", operation.value.replace("-", "_"))
 
     async def once(admin: Admin) -> int:
-        found = await admin.check_access(wanted, asked.type, asked.name, user=name, host=host)
+        decision = await admin.check_access(operation_name, pattern.type, pattern.name, user=name, host=host)
         enforced = (await admin.identity()).access_control
-        why = _why(found.decided_by, administrator=found.administrator)
+        why = _why(decision.decided_by, administrator=decision.administrator)
         document = {
-            "allowed": found.allowed,
-            "administrator": found.administrator,
-            "decided_by": found.decided_by and _document(found.decided_by),
+            "allowed": decision.allowed,
+            "administrator": decision.administrator,
+            "decided_by": decision.decided_by and _document(decision.decided_by),
             "access_control": enforced,
         }
-        lines = [f"{name} {'may' if found.allowed else 'may not'} {operation.value} {resource}: {why}"]
-        if found.decided_by is None and not found.allowed:
-            lines.append(f"to allow it: {grant_command(name, wanted, resource)}")
+        lines = [f"{name} {'may' if decision.allowed else 'may not'} {operation.value} {resource}: {why}"]
+        if decision.decided_by is None and not decision.allowed:
+            lines.append(f"to allow it: {grant_command(name, operation_name, resource)}")
         lines += [] if enforced else ["access control is off: everybody may do everything"]
         show(settings, document, *lines)
-        return EXIT_OK if found.allowed else EXIT_FAILED
+        return EXIT_OK if decision.allowed else EXIT_FAILED
 
     return ask(settings, once)
 

@@ -58,17 +58,19 @@ def create(
     folder, now = folder.absolute(), datetime.now(UTC).replace(microsecond=0)
     lifetimes = CertificateLifetimes(timedelta(days=days), timedelta(days=ca_days))
     nodes, users = [parse_node(text) for text in node or ()], user or []
-    made = CertificateFolder(folder, now, lifetimes)
-    written = describe(made.add(nodes, users), now)
-    renewed = [Path(one.file) in made.renewed for one in written]
+    certificate_folder = CertificateFolder(folder, now, lifetimes)
+    written = describe(certificate_folder.add(nodes, users), now)
+    renewed = [Path(one.file) in certificate_folder.renewed for one in written]
     document = {
         "folder": str(folder),
-        "certificates": [one | {"renewed": again} for one, again in zip(_documents(written), renewed, strict=True)],
+        "certificates": [
+            one | {"renewed": is_renewed} for one, is_renewed in zip(_documents(written), renewed, strict=True)
+        ],
         "nodes": {str(one.node_id): node_settings(folder, one.node_id) for one in nodes},
         "users": {name: user_environment(folder, name) for name in users},
     }
     table = _table(written)
-    rows = [(*row, "renewed" if again else "created") for row, again in zip(table.rows, renewed, strict=True)]
+    rows = [(*row, "renewed" if is_renewed else "created") for row, is_renewed in zip(table.rows, renewed, strict=True)]
     show(
         settings, document, _summary(renewed), OutputTable((*table.columns, "state"), rows), *_use(folder, nodes, users)
     )
@@ -108,9 +110,9 @@ def show_(
     check_installed()
     from penstock.client.certificates.pem import describe  # noqa: PLC0415  needs cryptography
 
-    found = describe(files, datetime.now(UTC))
-    show(settings, {"certificates": _documents(found)}, _table(found))
-    return EXIT_UNHEALTHY if any(one.days_left < 0 for one in found) else EXIT_OK
+    certificates = describe(files, datetime.now(UTC))
+    show(settings, {"certificates": _documents(certificates)}, _table(certificates))
+    return EXIT_UNHEALTHY if any(one.days_left < 0 for one in certificates) else EXIT_OK
 
 
 def _documents(certificates: Sequence["CertificateDescription"]) -> list[dict[str, Any]]:

@@ -89,19 +89,19 @@ def show_clients(settings: Settings, found: Sequence[BrokerClients]) -> int:
 _FIGURES = ("produced_bytes_per_s", "consumed_bytes_per_s", "requests_per_s", "busy_percent")
 
 
-def _document(used: ClientUsage) -> dict[str, Any]:
-    return asdict(used) | {name: round(getattr(used, name), 1) for name in _FIGURES}
+def _document(usage: ClientUsage) -> dict[str, Any]:
+    return asdict(usage) | {name: round(getattr(usage, name), 1) for name in _FIGURES}
 
 
-def _row(used: ClientUsage, who: tuple[str, str | None], *, exact: bool) -> tuple[Cell, ...]:
+def _row(usage: ClientUsage, who: tuple[str, str | None], *, exact: bool) -> tuple[Cell, ...]:
     """Return a client's row. With `exact`, the row has all addresses, for programs to read."""
-    addresses = used.addresses if exact else used.addresses[:SHOWN_ADDRESSES]
-    more = ", ..." if len(addresses) < len(used.addresses) else ""
+    addresses = usage.addresses if exact else usage.addresses[:SHOWN_ADDRESSES]
+    more = ", ..." if len(addresses) < len(usage.addresses) else ""
     return (
         *who,
-        used.protocol or None,
+        usage.protocol or None,
         ", ".join(addresses) + more or None,
-        used.connections or None,
-        *(round(getattr(used, name)) for name in _FIGURES),
-        ", ".join(used.slowed_by) or None,
+        usage.connections or None,
+        *(round(getattr(usage, name)) for name in _FIGURES),
+        ", ".join(usage.slowed_by) or None,
     )

@@ -85,16 +85,16 @@ def set_(  # noqa: PLR0913  the options of the command
       penstock quota set consumer_byte_rate=5M --user-defaults
     """
     entity = _entity_of((user, client_id, ip), (user_defaults, client_defaults, ip_defaults))
-    wanted = dict(_limit(text) for text in limits)
+    new_limits = dict(_limit(text) for text in limits)
 
     async def once(admin: Admin) -> int:
         await admin.set_quota(
-            wanted, user=entity.user, client_id=entity.client_id, ip=entity.ip, validate_only=settings.dry_run
+            new_limits, user=entity.user, client_id=entity.client_id, ip=entity.ip, validate_only=settings.dry_run
         )
-        said = ", ".join(f"{name}={_number(value)}" for name, value in wanted.items())
+        limits_text = ", ".join(f"{name}={_number(value)}" for name, value in new_limits.items())
         verb = "could have" if settings.dry_run else "has"
-        document = {**_document(entity), "limits": wanted, "dry_run": settings.dry_run}
-        show(settings, document, f"{_said(entity)} {verb} {said}")
+        document = {**_document(entity), "limits": new_limits, "dry_run": settings.dry_run}
+        show(settings, document, f"{_said(entity)} {verb} {limits_text}")
         return EXIT_OK
 
     return ask(settings, once)

@@ -99,16 +99,20 @@ def create_token(
     lifetime_ms = None if expires is None else _lifetime_ms(expires, SystemClock().wall_ms())
 
     async def once(admin: Admin) -> int:
-        made = await admin.create_token(user, lifetime_ms=lifetime_ms, description=description)
-        document = {"token": made.token, "user": made.user, **token_document(made.details)}
+        created = await admin.create_token(user, lifetime_ms=lifetime_ms, description=description)
+        document = {"token": created.token, "user": created.user, **token_document(created.details)}
         show(
             settings,
             document,
-            OutputTable(("token",), [(made.token,)]) if settings.format is Format.TSV else made.token,
+            OutputTable(("token",), [(created.token,)]) if settings.format is Format.TSV else created.token,
         )
         if not settings.is_json:
-            until = f"until {time_text(made.details.expires_ms)}" if made.details.expires_ms else "until it is revoked"
-            say(f"token {made.details.token_id} says that a program is {made.user}; it is valid {until}")
+            until = (
+                f"until {time_text(created.details.expires_ms)}"
+                if created.details.expires_ms
+                else "until it is revoked"
+            )
+            say(f"token {created.details.token_id} says that a program is {created.user}; it is valid {until}")
         return EXIT_OK
 
     return ask(settings, once)
@@ -147,12 +151,12 @@ def revoke_token(
     \b
     Example: penstock user token revoke 3f9c2a71d04be856
     """
-    wanted = list(dict.fromkeys(tokens))
+    token_ids = list(dict.fromkeys(tokens))
     if not settings.dry_run:
-        confirm(settings, f"Revoke {', '.join(wanted)}? Programs that use them lose their access at once.")
+        confirm(settings, f"Revoke {', '.join(token_ids)}? Programs that use them lose their access at once.")
 
     async def once(admin: Admin) -> int:
-        owners = await _owners(admin, wanted)
+        owners = await _owners(admin, token_ids)
         revoked: list[str] = []
 
         async def end(token_id: str) -> None:
@@ -162,7 +166,7 @@ def revoke_token(
                 await admin.revoke_token(token_id, owners[token_id])
             revoked.append(token_id)
 
-        errors = await each(wanted, end)
+        errors = await each(token_ids, end)
         verb = "could be revoked" if settings.dry_run else "revoked"
         document = {"revoked": [] if settings.dry_run else revoked, "dry_run": settings.dry_run}
         show(settings, with_errors(document, errors), *(f"token {token_id} {verb}" for token_id in revoked))
@@ -331,14 +335,14 @@ def delete(
     \b
     Example: penstock user delete alice --yes
     """
-    wanted = list(dict.fromkeys(names))
+    user_names = list(dict.fromkeys(names))
     if not settings.dry_run:
-        confirm(settings, f"Delete {', '.join(wanted)}? Programs that use their tokens lose their access at once.")
+        confirm(settings, f"Delete {', '.join(user_names)}? Programs that use their tokens lose their access at once.")
 
     async def once(admin: Admin) -> int:
         deleted, errors = await delete_each(
             settings,
-            wanted,
+            user_names,
             lambda name: _delete(admin, name, dry_run=settings.dry_run),
             ignored=(UnknownUserError,) if if_exists else (),
             label=lambda name: f"user {name}",
@@ -363,8 +367,10 @@ def whoami(settings: Settings) -> int:
     """
 
     async def once(admin: Admin) -> int:
-        found = await admin.identity()
-        show(settings, {name: getattr(found, name) for name in type(found).__dataclass_fields__}, *_lines(found))
+        identity = await admin.identity()
+        show(
+            settings, {name: getattr(identity, name) for name in type(identity).__dataclass_fields__}, *_lines(identity)
+        )
         return EXIT_OK
 
     return ask(settings, once)
@@ -403,13 +409,13 @@ def _row(user: UserDescription) -> tuple[str | int | None, ...]:
     return user.name, administrator, roles, "yes" if user.passwords else None, len(user.tokens)
 
 
-def _lines(found: Identity) -> list[str]:
-    how = f"by {found.method}" if found.method else "the cluster does not know you"
-    lines = [f"{found.user} ({how}, from {found.host})"]
-    if found.administrator:
+def _lines(identity: Identity) -> list[str]:
+    how = f"by {identity.method}" if identity.method else "the cluster does not know you"
+    lines = [f"{identity.user} ({how}, from {identity.host})"]
+    if identity.administrator:
         lines.append("administrator: may do everything")
-    if found.roles:
-        lines.append(f"roles: {', '.join(found.roles)}")
-    if not found.access_control:
+    if identity.roles:
+        lines.append(f"roles: {', '.join(identity.roles)}")
+    if not identity.access_control:
         lines.append("access control is off: everybody may do everything")
     return lines

@@ -49,13 +49,13 @@ def resource_of(text: str) -> AclResourcePattern:
     if text == "cluster":
         return AclResourcePattern("cluster", CLUSTER_NAME)
     kind, _, name = text.partition(":")
-    known = "group" if kind == "queue" else kind.replace("-", "_")
-    if known not in RESOURCE_TYPES or known == "cluster" or not name:
+    type_name = "group" if kind == "queue" else kind.replace("-", "_")
+    if type_name not in RESOURCE_TYPES or type_name == "cluster" or not name:
         raise typer.BadParameter(f"{text!r} is not a resource: {_TYPES}, queue:NAME, or cluster")
     if name.endswith(f"*{LITERAL}"):
-        return AclResourcePattern(cast("ResourceType", known), name.removesuffix(LITERAL))
+        return AclResourcePattern(cast("ResourceType", type_name), name.removesuffix(LITERAL))
     is_prefix = name != ANYTHING and name.endswith("*")
-    return AclResourcePattern(cast("ResourceType", known), name.removesuffix("*") if is_prefix else name, is_prefix)
+    return AclResourcePattern(cast("ResourceType", type_name), name.removesuffix("*") if is_prefix else name, is_prefix)
 
 
 def resource_text(acl: Acl) -> str:
@@ -96,9 +96,9 @@ def grant_command(user: str, operation: str, resource: str) -> str:
 
 def hint(error: PenstockError) -> str | None:
     """Return the command that grants the missing permission, or None if the error has another cause."""
-    refused = error.metadata
-    if not isinstance(error, AccessDeniedError) or refused.get("user", NOBODY) == NOBODY:
+    details = error.metadata
+    if not isinstance(error, AccessDeniedError) or details.get("user", NOBODY) == NOBODY:
         return None
-    user, operation = refused["user"], refused["operation"].lower()
-    acl = Acl(principal_of(user), operation, refused["resource_type"].lower(), refused["resource"])
+    user, operation = details["user"], details["operation"].lower()
+    acl = Acl(principal_of(user), operation, details["resource_type"].lower(), details["resource"])
     return grant_command(user, operation, resource_text(acl))

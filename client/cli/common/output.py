@@ -68,8 +68,8 @@ def _show_text(parts: Sequence[OutputTable | str]) -> None:
         if isinstance(part, str):
             print(without_controls(part))  # also in a pipe: this format is for people
             continue
-        head, *rows = table_lines(part)
-        print(f"{_BOLD}{head}{_PLAIN}" if sys.stdout.isatty() else head, file=unguarded(sys.stdout))
+        header, *rows = table_lines(part)
+        print(f"{_BOLD}{header}{_PLAIN}" if sys.stdout.isatty() else header, file=unguarded(sys.stdout))
         for row in rows:
             print(row)
 
@@ -88,8 +88,8 @@ def table_lines(table: OutputTable) -> list[str]:
 
 
 def _padded(text: str, width: int, *, to_the_right: bool) -> str:
-    room = " " * (width - cell_len(text))
-    return room + text if to_the_right else text + room
+    padding = " " * (width - cell_len(text))
+    return padding + text if to_the_right else text + padding
 
 
 def _text(cell: Cell, absent: str) -> str:

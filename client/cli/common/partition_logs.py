@@ -44,10 +44,10 @@ class PartitionLogSizes:
         """Ask the leaders of the topics' partitions, or all nodes with a replica."""
         nodes = {node for topic in topics for one in topic.partitions for node in _asked(one, all_replicas)}
         try:
-            found = await admin.list_logs(nodes, topics=[topic.name for topic in topics]) if nodes else []
+            broker_logs = await admin.list_logs(nodes, topics=[topic.name for topic in topics]) if nodes else []
         except PenstockError:  # a topic was deleted or a node has left since the topics were listed
-            found = []
-        return cls({(log.topic_id, log.partition, log.node_id): log for one in found for log in one.logs})
+            broker_logs = []
+        return cls({(log.topic_id, log.partition, log.node_id): log for one in broker_logs for log in one.logs})
 
     def of_leader(self, topic: TopicDescription, partition: PartitionDescription) -> LogDescription | None:
         """Return the leader's log; None if the leader did not answer."""
@@ -71,9 +71,9 @@ class PartitionLogSizes:
 
     def totals(self, topic: TopicDescription) -> tuple[int | None, int | None]:
         """Return the number of records and bytes in all partitions; None if a leader did not answer."""
-        found = [self.of_leader(topic, partition) for partition in topic.partitions]
-        logs = [log for log in found if log is not None]
-        if len(logs) < len(found):
+        leader_logs = [self.of_leader(topic, partition) for partition in topic.partitions]
+        logs = [log for log in leader_logs if log is not None]
+        if len(logs) < len(leader_logs):
             return None, None
         return sum(log.record_count for log in logs), sum(log.size_bytes for log in logs)
 
@@ -121,6 +121,7 @@ def show_logs(settings: Settings, found: Sequence[BrokerLogs], compacted: Mappin
     document: dict[str, Any] = {"logs": [log_document(log) for one in found for log in one.logs]}
     if errors:
         document["errors"] = {node: error_document(error) for node, error in errors.items()}
+    # The first four of REPLICA_COLUMNS are the same, in another order. The rest are the figures of a log.
     columns = ("node", "topic", "partition", "role", *REPLICA_COLUMNS[4:])
     show(settings, document, OutputTable(columns, rows))
     if not settings.is_json:

@@ -31,7 +31,7 @@ Wait = Annotated[bool, typer.Option("--wait", help="Wait until the moves are com
 
 async def until_moved(admin: Admin, partitions: Collection[TopicPartition]) -> None:
     """Return when none of the partitions is moving. A cluster that does not answer for a while is asked again."""
-    told = ""
+    last_text = ""
     while True:
         try:
             moving = [one for one in await admin.list_reassignments() if (one.topic, one.partition) in partitions]
@@ -40,9 +40,9 @@ async def until_moved(admin: Admin, partitions: Collection[TopicPartition]) -> N
             moving, text = None, str(error)
         if moving == []:
             return
-        if text != told and sys.stderr.isatty():
+        if text != last_text and sys.stderr.isatty():
             say(text)
-        told = text
+        last_text = text
         await asyncio.sleep(POLL_S)
 
 
@@ -98,10 +98,10 @@ def show_plan(
     rows = [(one.topic, one.partition, nodes(one.former), nodes(one.replicas), one.copy_bytes) for one in plan.moves]
     table = OutputTable(("topic", "partition", "from", "to", "copy_bytes"), rows)
     count = len(plan.moves) - len(refused)
-    done = (
+    outcome = (
         "could move" if settings.dry_run else "moved" if complete else "moving; `penstock topic reassignments` shows it"
     )
-    head = f"{count} partition{'s' * (count != 1)} {done}" if plan.moves else "no partition has to move"
+    summary = f"{count} partition{'s' * (count != 1)} {outcome}" if plan.moves else "no partition has to move"
     document: dict[str, Any] = {
         "moves": [
             {
@@ -118,14 +118,14 @@ def show_plan(
         "complete": complete or not plan.moves,
         **refusals(refused),
     }
-    show(settings, document, *([table] if settings.format is Format.TSV or plan.moves else []), head)
+    show(settings, document, *([table] if settings.format is Format.TSV or plan.moves else []), summary)
 
 
 def refusals(refused: Sequence[ChangedPartition]) -> dict[str, Any]:
     """Return the errors as a part of a JSON object."""
     errors: dict[str, PenstockError | None] = {f"{one.topic}-{one.partition}": one.error for one in refused}
-    found = {name: error_document(error) for name, error in errors.items() if error is not None}
-    return {"errors": found} if found else {}
+    documents = {name: error_document(error) for name, error in errors.items() if error is not None}
+    return {"errors": documents} if documents else {}
 
 
 def nodes(node_ids: Sequence[int]) -> str | None:

@@ -116,10 +116,12 @@ class ProgressBar:
         self._state = state
         self.size = size
         """The total, which may change while the bar is shown."""
-        shown = sys.stderr.isatty() and (size is not None or not sys.stdin.isatty())
+        is_visible = sys.stderr.isatty() and (size is not None or not sys.stdin.isatty())
         times = (TimeElapsedColumn(), TimeRemainingColumn()) if shows_times else ()
         columns = (BarColumn(), TextColumn("{task.description}"), *times)
-        self._bar = Progress(*columns, console=Console(file=unguarded(sys.stderr)), transient=True, disable=not shown)
+        self._bar = Progress(
+            *columns, console=Console(file=unguarded(sys.stderr)), transient=True, disable=not is_visible
+        )
         self._task: TaskID | None = None
         self._timer: TimerHandle | None = None
 

@@ -32,6 +32,7 @@ def parse_time(text: str, option: str) -> int:
 def parse_duration(text: str) -> int | None:
     """Parse 30s or 1h30m into ms. Return None if the text is not a duration."""
     try:
+        # "-30s" is the time 30 s before now. With now = 0, that is the negated duration.
         return -parse_moment(f"-{text}", 0) if text[-1:].isalpha() else None
     except PositionSyntaxError:
         return None
@@ -71,6 +72,6 @@ async def offsets_at(
 ) -> dict[int, int]:
     """Return the offset of a position in each partition. An offset is returned as it is, even outside the log."""
     chosen = None if partitions is None else tuple(partitions)
-    ask = "latest" if isinstance(place, int) else place
-    found = await admin.list_offsets(topic, ask, partitions=chosen, isolation=isolation)
-    return {one.partition: place if isinstance(place, int) else one.offset for one in found}
+    lookup = "latest" if isinstance(place, int) else place
+    offsets = await admin.list_offsets(topic, lookup, partitions=chosen, isolation=isolation)
+    return {one.partition: place if isinstance(place, int) else one.offset for one in offsets}

@@ -112,10 +112,10 @@ def describe(settings: Settings, names: Names = None, group: GroupsOption = None
     \b
     Example: penstock group describe billing --watch
     """
-    wanted = some_groups(names, group, every=every)
+    group_ids = some_groups(names, group, every=every)
 
     async def once(admin: Admin) -> int:
-        groups, errors = await _described(admin, wanted)
+        groups, errors = await _described(admin, group_ids)
         document = with_errors({"groups": [group_document(one) for one in groups]}, errors)
         show(settings, document, *_shown(settings, groups))
         return finish(settings, errors)
@@ -132,10 +132,10 @@ def lag(settings: Settings, names: Names = None, group: GroupsOption = None, eve
     \b
     Example: penstock group lag --all --format tsv
     """
-    wanted = some_groups(names, group, every=every)
+    group_ids = some_groups(names, group, every=every)
 
     async def once(admin: Admin) -> int:
-        groups, errors = await _described(admin, wanted)
+        groups, errors = await _described(admin, group_ids)
         unanswered = [(one, part, part.error) for one in groups for part in one.partitions if part.error is not None]
         errors |= {f"{one.group_id}: {part.topic}[{part.partition}]": error for one, part, error in unanswered}
         document = with_errors({"groups": [lag_document(one) for one in groups]}, errors)
@@ -152,16 +152,16 @@ def members(settings: Settings, name: Name = None, group: GroupOption = None) ->
     \b
     Example: penstock group members billing
     """
-    wanted = one_group(name, group)
+    group_id = one_group(name, group)
 
     async def once(admin: Admin) -> int:
-        found = await admin.describe_group(wanted, lag=False)
-        document = {"group_id": wanted, "members": [member_document(one) for one in found.members]}
+        description = await admin.describe_group(group_id, lag=False)
+        document = {"group_id": group_id, "members": [member_document(one) for one in description.members]}
         exact = settings.format is Format.TSV
-        if found.members or exact:
-            show(settings, document, members_table(found.members, exact=exact))
+        if description.members or exact:
+            show(settings, document, members_table(description.members, exact=exact))
         else:
-            show(settings, document, f"group {wanted} has no members")
+            show(settings, document, f"group {group_id} has no members")
         return EXIT_OK
 
     return ask(settings, once)
@@ -179,16 +179,16 @@ def delete(
     \b
     Example: penstock group delete billing --yes
     """
-    wanted = list(dict.fromkeys([*(names or ()), *(group or ())]))
-    if not wanted:
+    group_ids = list(dict.fromkeys([*(names or ()), *(group or ())]))
+    if not group_ids:
         raise typer.BadParameter("name the groups to delete")
     if not settings.dry_run:
-        confirm(settings, f"Delete {', '.join(wanted)} with all committed offsets?")
+        confirm(settings, f"Delete {', '.join(group_ids)} with all committed offsets?")
 
     async def once(admin: Admin) -> int:
         _, errors = await delete_each(
             settings,
-            wanted,
+            group_ids,
             lambda name: admin.delete_group(name, validate_only=settings.dry_run),
             ignored=(UnknownGroupError,) if if_exists else (),
             label=lambda name: f"group {name}",
@@ -203,17 +203,17 @@ async def _described(
 ) -> tuple[list[GroupDescription], dict[str, PenstockError]]:
     """Describe the wanted groups, or all, in order. Also return the error of each named group that failed."""
     names = [group.group_id for group in await admin.list_groups()] if wanted is None else wanted
-    found: dict[str, GroupDescription] = {}
+    descriptions: dict[str, GroupDescription] = {}
 
     async def add(name: str) -> None:
         try:
-            found[name] = await admin.describe_group(name)
+            descriptions[name] = await admin.describe_group(name)
         except UnknownGroupError:
             if wanted is not None:
                 raise  # otherwise it was deleted after it was listed
 
     errors = await each(names, add, at_once=ASKED_AT_ONCE)
-    return [found[name] for name in names if name in found], errors
+    return [descriptions[name] for name in names if name in descriptions], errors
 
 
 def _shown(settings: Settings, groups: Sequence[GroupDescription]) -> list[OutputTable | str]:
@@ -321,7 +321,7 @@ def seek(  # noqa: PLR0913  the options of the command
       penstock group seek billing --topic orders --to -100 --yes
       penstock group seek billing --topic orders --to latest-100
     """
-    wanted, selection = one_group(name, group), parse_topics(topic)
+    group_id, selection = one_group(name, group), parse_topics(topic)
     points = [parse_point(to)] if to is not None else []
     points += _KafkaResetOptions(to_earliest, to_latest, to_offset, to_datetime, shift_by).points()
     if len(points) != 1:
@@ -329,19 +329,19 @@ def seek(  # noqa: PLR0913  the options of the command
 
     async def move(admin: Admin, *, dry: bool) -> list[OffsetReset]:
         return await admin.reset_offsets(
-            wanted, points[0], topics=selection.topics, partitions=selection.partitions, validate_only=dry
+            group_id, points[0], topics=selection.topics, partitions=selection.partitions, validate_only=dry
         )
 
     async def once(admin: Admin) -> int:
-        would = await move(admin, dry=True)
-        going = [one for one in would if one.error is None and one.offset != one.previous_offset]
-        await _warn_of_open_transactions(admin, going)
+        planned = await move(admin, dry=True)
+        changes = [one for one in planned if one.error is None and one.offset != one.previous_offset]
+        await _warn_of_open_transactions(admin, changes)
         if settings.dry_run:
-            return _show(settings, wanted, would, "could move")
-        if not going:
-            return _show(settings, wanted, would, "moves")
-        _ask(settings, wanted, going)
-        return _show(settings, wanted, await move(admin, dry=False), "moved")
+            return _show(settings, group_id, planned, "could move")
+        if not changes:
+            return _show(settings, group_id, planned, "moves")
+        _ask(settings, group_id, changes)
+        return _show(settings, group_id, await move(admin, dry=False), "moved")
 
     return ask(settings, once)
 
@@ -351,9 +351,11 @@ def register_seek(app: typer.Typer) -> None:
     command(app, "seek", "bootstrap", "timeout", "dry_run", "yes")(seek)
 
 
-async def _warn_of_open_transactions(admin: Admin, going: Sequence[OffsetReset]) -> None:
+async def _warn_of_open_transactions(admin: Admin, changes: Sequence[OffsetReset]) -> None:
     """Warn where the group moves past the last stable offset: it skips an open transaction, which may still commit."""
-    ahead = {(one.topic, one.partition): one.offset for one in going if (one.offset or 0) > (one.previous_offset or 0)}
+    ahead = {
+        (one.topic, one.partition): one.offset for one in changes if (one.offset or 0) > (one.previous_offset or 0)
+    }
     for topic in dict.fromkeys(topic for topic, _ in ahead):
         partitions = [partition for name, partition in ahead if name == topic]
         try:
@@ -369,15 +371,15 @@ async def _warn_of_open_transactions(admin: Admin, going: Sequence[OffsetReset])
                 )
 
 
-def _ask(settings: Settings, group: str, going: Sequence[OffsetReset]) -> None:
+def _ask(settings: Settings, group: str, changes: Sequence[OffsetReset]) -> None:
     """List the changes, if there is a terminal, and ask for confirmation."""
     if not settings.yes and sys.stdin.isatty():
-        for one in going[:SHOWN_BEFORE]:
+        for one in changes[:SHOWN_BEFORE]:
             former = "none" if one.previous_offset is None else one.previous_offset
             say(f"  {one.topic}[{one.partition}]  {former} -> {one.offset}")
-        if len(going) > SHOWN_BEFORE:
-            say(f"  and {len(going) - SHOWN_BEFORE} more")
-    confirm(settings, f"Move group {group} in {counted(len(going), 'partition')}?")
+        if len(changes) > SHOWN_BEFORE:
+            say(f"  and {len(changes) - SHOWN_BEFORE} more")
+    confirm(settings, f"Move group {group} in {counted(len(changes), 'partition')}?")
 
 
 def _show(settings: Settings, group: str, resets: Sequence[OffsetReset], verb: str) -> int:
@@ -386,7 +388,7 @@ def _show(settings: Settings, group: str, resets: Sequence[OffsetReset], verb: s
     ]
     failed = [one for one in resets if one.error is not None]
     moved = sum(one.error is None and one.offset != one.previous_offset for one in resets)
-    head = f"group {group} {verb} in {counted(moved, 'partition')}" if moved else f"group {group} does not move"
+    summary = f"group {group} {verb} in {counted(moved, 'partition')}" if moved else f"group {group} does not move"
     table = OutputTable(("topic", "partition", "former", "offset", "change", "error"), rows)
     document = {
         "group_id": group,
@@ -394,7 +396,7 @@ def _show(settings: Settings, group: str, resets: Sequence[OffsetReset], verb: s
         "moved": moved,
         "dry_run": settings.dry_run,
     }
-    parts = [head, table] if rows else [f"group {group} has no committed offsets"]
+    parts = [summary, table] if rows else [f"group {group} has no committed offsets"]
     show(settings, document, *([table] if settings.format is Format.TSV else parts))
     if not settings.is_json:
         for one in failed:
@@ -434,14 +436,14 @@ def history(
     \b
     Example: penstock group history billing --limit 20
     """
-    wanted = one_group(name, group)
+    group_id = one_group(name, group)
 
     async def once(admin: Admin) -> int:
-        events = await admin.group_history(wanted, limit)
+        events = await admin.group_history(group_id, limit)
         rows = [_row(event, exact=settings.format is Format.TSV) for event in events]
-        document = {"group_id": wanted, "events": [event_document(event) for event in events]}
+        document = {"group_id": group_id, "events": [event_document(event) for event in events]}
         has_table = bool(rows) or settings.format is Format.TSV
-        show(settings, document, OutputTable(COLUMNS, rows) if has_table else f"group {wanted} has no history")
+        show(settings, document, OutputTable(COLUMNS, rows) if has_table else f"group {group_id} has no history")
         return EXIT_OK
 
     return ask(settings, once)

@@ -108,11 +108,11 @@ def members_table(members: Sequence[MemberDescription], *, exact: bool) -> Outpu
         if not one.joined_ms and not subscribed:  # a member that assigns the work itself: neither is known
             joined = None
         held = [part for part in one.partitions if part.owned and not part.revoked]
-        coming = [part for part in one.partitions if not part.owned]
-        going = [part for part in one.partitions if part.owned and part.revoked]
-        shown = [ranges((part.topic, part.partition) for part in some) for some in (held, coming, going)]
+        incoming = [part for part in one.partitions if not part.owned]
+        revoked = [part for part in one.partitions if part.owned and part.revoked]
+        range_cells = [ranges((part.topic, part.partition) for part in some) for some in (held, incoming, revoked)]
         names = (one.member_id, one.instance_id, one.client_id or None, one.host or None)
-        rows.append((*names, joined, subscribed or None, *shown))
+        rows.append((*names, joined, subscribed or None, *range_cells))
     return OutputTable(MEMBER_COLUMNS, rows)
 
 
@@ -123,9 +123,9 @@ def partitions_table(group: GroupDescription, *, exact: bool) -> OutputTable:
     rows: list[Sequence[Cell]] = []
     for one in group.partitions:
         note = str(one.error) if one.error is not None else None
-        coming = moves.get((one.topic_id, one.partition))
-        if note is None and coming is not None:
-            note = f"to {coming if exact else names[coming]}"
+        next_owner = moves.get((one.topic_id, one.partition))
+        if note is None and next_owner is not None:
+            note = f"to {next_owner if exact else names[next_owner]}"
         owner = one.member_id if exact or one.member_id is None else names.get(one.member_id, one.member_id)
         time: Cell = one.lag_time_ms if exact or one.lag_time_ms is None else duration_text(one.lag_time_ms)
         committed = None if one.committed is None else one.committed.offset

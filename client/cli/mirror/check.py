@@ -67,18 +67,20 @@ def check(
                 done, bar.size = compared, total
 
             with bar:
-                found = await check_partitions(source.records, copy, pairs, memory_bytes=limit, on_progress=on_progress)
+                results = await check_partitions(
+                    source.records, copy, pairs, memory_bytes=limit, on_progress=on_progress
+                )
         copied = {one.copy.topic for one in pairs}
         left_out = [] if names else left_out_of(await target.list_mirrors(copied, include_partitions=True))
-        _show(settings, found, left_out)
-        return EXIT_OK if all(one.is_ok for one in found) and not left_out else EXIT_FAILED
+        _show(settings, results, left_out)
+        return EXIT_OK if all(one.is_ok for one in results) and not left_out else EXIT_FAILED
 
     return with_target(settings, work)
 
 
-def _show(settings: Settings, found: Sequence[PartitionCheck], left_out: Sequence[str]) -> None:
+def _show(settings: Settings, results: Sequence[PartitionCheck], left_out: Sequence[str]) -> None:
     by_topic: dict[str, list[PartitionCheck]] = {}
-    for one in found:
+    for one in results:
         by_topic.setdefault(one.pair.copy.topic, []).append(one)
     rows = [_row(name, checks) for name, checks in by_topic.items()]
     document = {
@@ -87,10 +89,10 @@ def _show(settings: Settings, found: Sequence[PartitionCheck], left_out: Sequenc
             for row, checks in zip(rows, by_topic.values(), strict=True)
         ],
         "left_out": list(left_out),
-        "ok": all(one.is_ok for one in found) and not left_out,
+        "ok": all(one.is_ok for one in results) and not left_out,
     }
-    problems = [*_problem_lines(found), *map(printable, left_out)]
-    show(settings, document, OutputTable(COLUMNS, rows), "", *problems, _summary(found))
+    problems = [*_problem_lines(results), *map(printable, left_out)]
+    show(settings, document, OutputTable(COLUMNS, rows), "", *problems, _summary(results))
     for line in problems if settings.format is Format.TSV else ():
         say(line)
 
@@ -106,34 +108,34 @@ def _row(name: str, checks: Sequence[PartitionCheck]) -> tuple[str | int, ...]:
     )
 
 
-def _document(found: PartitionCheck) -> dict[str, Any]:
+def _document(result: PartitionCheck) -> dict[str, Any]:
     return {
-        "partition": found.pair.copy.partition,
-        "result": found.verdict.value,
-        "start": found.start,
-        "end": found.end,
-        "equal_records": found.equal_records,
-        "differences": found.difference_count,
-        "behind_records": found.behind_offsets,
-        "late_records": found.late_records,
-        "diverged_at": found.diverged_at,
-        "problems": found.sentences(),
+        "partition": result.pair.copy.partition,
+        "result": result.verdict.value,
+        "start": result.start,
+        "end": result.end,
+        "equal_records": result.equal_records,
+        "differences": result.difference_count,
+        "behind_records": result.behind_offsets,
+        "late_records": result.late_records,
+        "diverged_at": result.diverged_at,
+        "problems": result.sentences(),
     }
 
 
-def _problem_lines(found: Sequence[PartitionCheck]) -> Iterator[str]:
-    for one in found:
+def _problem_lines(results: Sequence[PartitionCheck]) -> Iterator[str]:
+    for one in results:
         topic, index = one.pair.copy
         yield from (printable(f"topic {topic}, partition {index}: {sentence}") for sentence in one.sentences())
 
 
-def _summary(found: Sequence[PartitionCheck]) -> str:
-    counts = Counter(one.verdict for one in found if not one.is_ok)
+def _summary(results: Sequence[PartitionCheck]) -> str:
+    counts = Counter(one.verdict for one in results if not one.is_ok)
     if counts:
         kinds = ", ".join(f"{count:,} {verdict.value}" for verdict, count in counts.items())
-        return f"Of {count_text(len(found), 'partition')}: {kinds}."
-    records = count_text(sum(one.equal_records for one in found), "record")
-    return f"No differences in {records} of {count_text(len(found), 'partition')}."
+        return f"Of {count_text(len(results), 'partition')}: {kinds}."
+    records = count_text(sum(one.equal_records for one in results), "record")
+    return f"No differences in {records} of {count_text(len(results), 'partition')}."
 
 
 def register(app: typer.Typer) -> None:

@@ -146,8 +146,10 @@ def in_words_of_source(message: str) -> str:
 
 
 async def _is_same(source: MirrorSource, target: MirrorTarget) -> bool:
-    here = await target.describe_cluster()
-    return (await source.describe(lambda _: False)).cluster_id == f"{here.cluster_id}/{here.cluster_uuid}"
+    target_cluster = await target.describe_cluster()
+    return (
+        await source.describe(lambda _: False)
+    ).cluster_id == f"{target_cluster.cluster_id}/{target_cluster.cluster_uuid}"
 
 
 async def _are_topics_from(source: MirrorSource, target: MirrorTarget) -> list[bool]:
@@ -158,8 +160,8 @@ async def _are_topics_from(source: MirrorSource, target: MirrorTarget) -> list[b
 
 async def _shares_topics(source: MirrorSource, target: MirrorTarget) -> bool:
     """Return whether the clusters share a topic id. Cluster ids can be equal, but a copied topic gets a new id."""
-    here = await target.topics()
-    if not here or (await source.describe(lambda _: False)).cluster_id != await target.cluster_id():
+    target_topics = await target.topics()
+    if not target_topics or (await source.describe(lambda _: False)).cluster_id != await target.cluster_id():
         return False
-    there = (await source.describe(here.__contains__)).topics
-    return any(topic.topic_id == here[name].topic_id for name, topic in there.items())
+    source_topics = (await source.describe(target_topics.__contains__)).topics
+    return any(topic.topic_id == target_topics[name].topic_id for name, topic in source_topics.items())

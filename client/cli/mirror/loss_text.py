@@ -68,9 +68,9 @@ def loss_statement(result: ForcedPromotion) -> list[str]:
 
 def _records(result: ForcedPromotion) -> Iterator[str]:
     partitions = result.partitions
-    known = sum(one.missing_records for one in partitions)
-    last = f"{count_text(known, 'record')} more" if known else "no more than is here"
-    yield f"Each partition lacks whatever the source has from END on. When it last answered, it had {last}."
+    missing_count = sum(one.missing_records for one in partitions)
+    missing_text = f"{count_text(missing_count, 'record')} more" if missing_count else "no more than is here"
+    yield f"Each partition lacks whatever the source has from END on. When it last answered, it had {missing_text}."
     ages = [one.complete_ms for one in partitions if one.complete_ms is not None]
     if len(ages) == len(partitions):
         yield f"All that the source had committed {duration_text(max(ages))} ago is here. Anything later may be lost."
@@ -86,9 +86,9 @@ def _records(result: ForcedPromotion) -> Iterator[str]:
         ],
         "The source had deleted records before they were copied": [one for one in partitions if one.skipped_below],
     }
-    for text, some in kinds.items():
-        if some:
-            yield f"{text} in {_names(some)}."
+    for text, affected in kinds.items():
+        if affected:
+            yield f"{text} in {_names(affected)}."
     troubled = [one for one in partitions if one.problem]
     if troubled:
         yield f"The mirror had a problem in {_names(troubled)}: {troubled[0].problem}"

@@ -93,8 +93,8 @@ class ClientAddresses:
         return {"kafka_bootstrap": self.kafka or None, "bootstrap": self.penstock}
 
 
-def _show(settings: Settings, moved: Sequence[MovedGroup], errors: dict[str, str], here: ClientAddresses) -> None:
-    document: dict[str, Any] = {"groups": [_document(one) for one in moved], **here.document()}
+def _show(settings: Settings, moved: Sequence[MovedGroup], errors: dict[str, str], addresses: ClientAddresses) -> None:
+    document: dict[str, Any] = {"groups": [_document(one) for one in moved], **addresses.document()}
     if errors:
         document["errors"] = {
             name: {"reason": "MIRROR", "message": why, "metadata": {}} for name, why in errors.items()
@@ -103,7 +103,7 @@ def _show(settings: Settings, moved: Sequence[MovedGroup], errors: dict[str, str
     parts: list[OutputTable | str] = [OutputTable(COLUMNS, rows), ""] if rows else []
     parts += [printable(line) for group in moved for line in _lines(group)]
     if moved:
-        parts += [f"Start {'its' if len(moved) == 1 else 'their'} consumers with these addresses:", *here.lines()]
+        parts += [f"Start {'its' if len(moved) == 1 else 'their'} consumers with these addresses:", *addresses.lines()]
     show(settings, document, *parts)
     for why in () if settings.is_json else errors.values():
         say(f"penstock: {printable(why)}")

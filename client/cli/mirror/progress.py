@@ -101,12 +101,12 @@ async def _show_first_copy(runner: MirrorRunner, clock: Clock) -> None:
 
 async def _show_following(runner: MirrorRunner, clock: Clock) -> None:
     """Print a status line now and then, until a new topic needs a first copy."""
-    complete_ms = told_ms = clock.monotonic_ms()
+    complete_ms = printed_ms = clock.monotonic_ms()
     while (now_ms := clock.monotonic_ms()) < complete_ms + NEW_TOPIC_MS:
         topics = runner.progress()
         if not is_in_first_copy(topics):
             complete_ms = now_ms
-        if now_ms >= told_ms + FOLLOWING_LINE_MS and not sys.stderr.isatty():
+        if now_ms >= printed_ms + FOLLOWING_LINE_MS and not sys.stderr.isatty():
             say(following_text(topics))
-            told_ms = now_ms
+            printed_ms = now_ms
         await clock.sleep_ms(NEW_TOPIC_MS // 3)

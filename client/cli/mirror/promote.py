@@ -121,7 +121,7 @@ async def _promote(
     settings: Settings, given: SourceOptions, target: MirrorTarget, choice: _Choice, options: PromotionOptions
 ) -> int:
     names, present = await choice.names(target), await target.topics()
-    here = await ClientAddresses.of(target)  # ask first: if it failed later, the end offsets would never be shown
+    addresses = await ClientAddresses.of(target)  # ask first: if it failed later, the end offsets would never be shown
     async with open_source(settings, given, target, with_schemas=choice.schemas is not False) as source:
         job = PromotionJob(source.records, target, options, say, source.schemas)
         try:
@@ -142,19 +142,19 @@ async def _promote(
     result = job.result
     promoted = sorted(set(names) - set(result.not_mirrored))
     try:
-        registry = await _release(settings, target, choice)
+        was_locked = await _release(settings, target, choice)
     except PenstockError:
         _report_partial_promotion(list(result.ends), result.late)
         raise
-    _show_promotion(settings, result, promoted, registry, here)
+    _show_promotion(settings, result, promoted, was_locked, addresses)
     return EXIT_UNHEALTHY if result.late else EXIT_OK
 
 
 async def _check_registry(source: OpenSource, target: MirrorTarget) -> None:
     """Refuse if the source's schemas cannot be copied: its last records may need new ones (replication rule 67)."""
     if await lacks_registry(source, target):
-        gone = "If that registry is gone, run `penstock mirror promote --schemas --force` first"
-        raise PromotionRefusedError([f"{NO_REGISTRY}. {gone}"])
+        advice = "If that registry is gone, run `penstock mirror promote --schemas --force` first"
+        raise PromotionRefusedError([f"{NO_REGISTRY}. {advice}"])
 
 
 async def _note_uncopied(source: MirrorSource, present: Mapping[str, TargetTopic], result: Promotion) -> None:
@@ -164,14 +164,16 @@ async def _note_uncopied(source: MirrorSource, present: Mapping[str, TargetTopic
     """
     cluster = await source.outline(lambda _: True)
     names = uncopied_topics(cluster, present)
-    taken = [name for name in names if name in present and not cluster.topics[name].is_of_service]
-    wanted = missing_topics(cluster, present, selections_of(copies_of(cluster, present.values())))
-    if wanted := [name for name in wanted if name not in present]:
-        result.late.append(f"the source also has {_some(wanted, 'topic')}, of which there is no copy here yet")
-    if absent := [name for name in names if name not in present and name not in wanted]:
-        result.notes.append(f"the source also has {_some(absent, 'topic')}, of which there is no copy here")
-    if taken:
-        result.late.append(f"the source also has {_some(taken, 'topic')}: what has that name here is no copy of it")
+    name_clashes = [name for name in names if name in present and not cluster.topics[name].is_of_service]
+    selected = missing_topics(cluster, present, selections_of(copies_of(cluster, present.values())))
+    if selected := [name for name in selected if name not in present]:
+        result.late.append(f"the source also has {_some(selected, 'topic')}, of which there is no copy here yet")
+    if unselected := [name for name in names if name not in present and name not in selected]:
+        result.notes.append(f"the source also has {_some(unselected, 'topic')}, of which there is no copy here")
+    if name_clashes:
+        result.late.append(
+            f"the source also has {_some(name_clashes, 'topic')}: what has that name here is no copy of it"
+        )
 
 
 def _report_partial_promotion(promoted: Sequence[str], late: Sequence[str] = ()) -> None:
@@ -205,24 +207,24 @@ def _show_refusal(settings: Settings, error: PromotionRefusedError) -> None:
 
 
 def _show_promotion(
-    settings: Settings, result: Promotion, promoted: Sequence[str], registry: bool | None, here: ClientAddresses
+    settings: Settings, result: Promotion, promoted: Sequence[str], was_locked: bool | None, addresses: ClientAddresses
 ) -> None:
     document = {
         "promoted": promoted,
         "ends": dict(sorted(result.ends.items())),
         "not_mirrored": result.not_mirrored,
         "groups": result.groups,
-        "schemas_released": bool(registry),
+        "schemas_released": bool(was_locked),
         "notes": result.notes,
         "late": result.late,
-        **here.document(),
+        **addresses.document(),
         "dry_run": settings.dry_run,
     }
     rows = [(name, index, end) for name, ends in sorted(result.ends.items()) for index, end in enumerate(ends)]
     parts: list[OutputTable | str] = [OutputTable(("topic", "partition", "end"), rows), ""] if rows else []
     if result.groups:
         parts.append(printable(f"The offsets of {_some(result.groups, 'group')} were copied."))
-    parts += _outcome_lines(settings, promoted, result.not_mirrored, registry, here)
+    parts += _outcome_lines(settings, promoted, result.not_mirrored, was_locked, addresses)
     show(settings, document, *parts, *listed("To know", result.notes))
     if not settings.is_json:
         for sentence in result.late:
@@ -230,16 +232,20 @@ def _show_promotion(
 
 
 def _outcome_lines(
-    settings: Settings, promoted: Sequence[str], writable: Sequence[str], registry: bool | None, here: ClientAddresses
+    settings: Settings,
+    promoted: Sequence[str],
+    writable: Sequence[str],
+    was_locked: bool | None,
+    addresses: ClientAddresses,
 ) -> list[str]:
-    lines = _registry_lines(settings, registry)
+    lines = _registry_lines(settings, was_locked)
     if writable:
         lines.append(f"Not mirrored, and writable already: {_some(writable, 'topic')}.")
     if promoted and settings.dry_run:
         lines.append(f"Nothing was changed; {_some(promoted, 'topic')} could be promoted.")
     elif promoted:
-        lines += [f"Promoted {_some(promoted, 'topic')}. Start producers with these addresses:", *here.lines()]
-    elif not writable and registry is None:
+        lines += [f"Promoted {_some(promoted, 'topic')}. Start producers with these addresses:", *addresses.lines()]
+    elif not writable and was_locked is None:
         lines.append("No topic is mirrored.")
     return lines
 
@@ -255,6 +261,7 @@ def _some(names: Sequence[str], noun: str) -> str:
 
 def _force(settings: Settings, choice: _Choice) -> int:
     """Promote without the source. The confirmation comes between two event loops, so that Ctrl-C can end it."""
+    # `look` makes a dry run and keeps its result in `seen`. After the confirmation, `act` promotes.
     seen = ForcedPromotion()
     names: Sequence[str] = ()
 
@@ -268,14 +275,14 @@ def _force(settings: Settings, choice: _Choice) -> int:
 
     async def act(target: MirrorTarget) -> int:
         job = ForcedPromotionJob(target, int(settings.timeout_s * 1000), say)
-        here = await ClientAddresses.of(target)  # first, as above
+        addresses = await ClientAddresses.of(target)  # first, as above
         try:
             await job.run(names)
-            registry = await _release(settings, target, choice)
+            was_locked = await _release(settings, target, choice)
         except (MirrorError, PenstockError):
             _report_partial_promotion(job.result.promoted)
             raise
-        _show_forced(settings, job.result, registry, here)
+        _show_forced(settings, job.result, was_locked, addresses)
         return EXIT_OK
 
     if (code := with_target(settings, look)) != EXIT_OK or settings.dry_run:
@@ -292,22 +299,24 @@ def _topics_of(result: ForcedPromotion) -> list[str]:
     return sorted({one.partition.topic for one in result.partitions})
 
 
-def _show_forced(settings: Settings, result: ForcedPromotion, registry: bool | None, here: ClientAddresses) -> None:
+def _show_forced(
+    settings: Settings, result: ForcedPromotion, was_locked: bool | None, addresses: ClientAddresses
+) -> None:
     promoted = _topics_of(result)
     document: dict[str, Any] = {
         "promoted": promoted,
         "partitions": loss_document(result),
         "not_mirrored": result.not_mirrored,
-        "schemas_released": bool(registry),
+        "schemas_released": bool(was_locked),
         "notes": result.notes,
-        **here.document(),
+        **addresses.document(),
         "forced": True,
         "dry_run": settings.dry_run,
     }
     parts: list[OutputTable | str] = []
     if result.partitions:
         parts = [loss_table(result, exact=settings.format is Format.TSV), *loss_statement(result), ""]
-    show(settings, document, *parts, *_outcome_lines(settings, promoted, result.not_mirrored, registry, here))
+    show(settings, document, *parts, *_outcome_lines(settings, promoted, result.not_mirrored, was_locked, addresses))
 
 
 def register(app: typer.Typer) -> None:

@@ -101,16 +101,16 @@ def source_of(options: Mapping[str, Any], environment: Mapping[str, str]) -> Sou
     If options and variables name different sources, all variables are ignored: they may hold the other one's secrets.
     """
     typed = {name: value for name, value in options.items() if value}
-    found = {name: value for name in (*_OPTIONS, *_SECRETS) if (value := environment.get(variable_of(name)))}
-    if _addresses(typed) and _addresses(found) and not _addresses(typed).items() <= _addresses(found).items():
-        found = {}
+    variables = {name: value for name in (*_OPTIONS, *_SECRETS) if (value := environment.get(variable_of(name)))}
+    if _addresses(typed) and _addresses(variables) and not _addresses(typed).items() <= _addresses(variables).items():
+        variables = {}
     elif _addresses(typed):
-        found = {name: value for name, value in found.items() if name not in _ADDRESSES}
-    given = found | typed
+        variables = {name: value for name, value in variables.items() if name not in _ADDRESSES}
+    given = variables | typed
     _check(given, lambda name: option_of(name) if name in typed else variable_of(name))
     plain = {one.name: given[one.name] for one in fields(SourceOptions) if one.name in given}
     plain["unverified"] = _TRUTH[str(given.get("unverified", False)).lower()]
-    return SourceOptions(**plain, credentials=combined(_credentials(typed), _credentials(found)))
+    return SourceOptions(**plain, credentials=combined(_credentials(typed), _credentials(variables)))
 
 
 def _addresses(given: Mapping[str, Any]) -> dict[str, str]:
@@ -155,7 +155,7 @@ def _check(given: Mapping[str, Any], name_of: Callable[[str], str]) -> None:
 
 def with_source(function: Callable[..., int]) -> Callable[..., int]:
     """Give a command the options for the source. Its function takes a GivenSource after the Settings."""
-    first, _, *own = inspect.signature(function).parameters.values()
+    settings_parameter, _, *own_parameters = inspect.signature(function).parameters.values()
 
     @functools.wraps(function)
     def call(settings: Settings, **arguments: Any) -> int:
@@ -167,6 +167,6 @@ def with_source(function: Callable[..., int]) -> Callable[..., int]:
         inspect.Parameter(name, kind, default=False if name == "unverified" else None, annotation=annotation)
         for name, annotation in _OPTIONS.items()
     ]
-    signature = inspect.Signature([first, *added, *(one.replace(kind=kind) for one in own)])
+    signature = inspect.Signature([settings_parameter, *added, *(one.replace(kind=kind) for one in own_parameters)])
     call.__signature__ = signature  # type: ignore[attr-defined]  # `command` reads it
     return call

@@ -71,8 +71,8 @@ def status(
         _show(settings, mirrors, with_partitions=partitions)
         if not has_caught_up:
             say("penstock: the mirror has not caught up")
-        is_in_order = all(one.status in (_RUNNING if wait else _HEALTHY) for one in mirrors)
-        return EXIT_OK if has_caught_up and is_in_order and not left_out_of(mirrors) else EXIT_UNHEALTHY
+        is_healthy = all(one.status in (_RUNNING if wait else _HEALTHY) for one in mirrors)
+        return EXIT_OK if has_caught_up and is_healthy and not left_out_of(mirrors) else EXIT_UNHEALTHY
 
     if settings.watch:
         return with_target(settings, lambda target: repeat(settings, target, once), code_at_signal=EXIT_OK)
@@ -84,7 +84,7 @@ async def _wait(target: MirrorTarget, names: Sequence[str], timeout_s: float | N
 
     Missing topics are waited for too, because a mirror that is starting has none yet.
     """
-    began_ms, told = target.clock.monotonic_ms(), False
+    began_ms, has_printed = target.clock.monotonic_ms(), False
     while True:
         waited_ms = target.clock.monotonic_ms() - began_ms
         mirrors = await target.list_mirrors(names, include_partitions=True)
@@ -93,9 +93,9 @@ async def _wait(target: MirrorTarget, names: Sequence[str], timeout_s: float | N
         if any(one.stopped_partitions for one in mirrors) or (timeout_s and waited_ms >= timeout_s * 1000):
             return False
         is_idle = len(mirrors) < max(1, len(names)) or any(one.status not in _RUNNING for one in mirrors)
-        if is_idle and waited_ms and not told:
+        if is_idle and waited_ms and not has_printed:
             say("waiting for `penstock mirror run`")
-            told = True
+            has_printed = True
         await asyncio.sleep(POLL_S)
 
 

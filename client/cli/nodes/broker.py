@@ -74,7 +74,7 @@ async def until_back(admin: Admin, before: StoreRoom, former_epoch: int, limit_s
     """Wait until the node is back and in sync. Returns its new figures. Raises RequestTimeoutError."""
     wait_s = limit_s or COMPACTION_PATIENCE_S + before.used_bytes / SLOWEST_BYTES
     deadline = time.monotonic() + wait_s
-    told = ""
+    last_text = ""
     while True:
         try:
             text = why_not_back(await admin.describe_cluster(), before.node_id, former_epoch)
@@ -82,9 +82,9 @@ async def until_back(admin: Admin, before: StoreRoom, former_epoch: int, limit_s
                 return await admin.store_room(before.node_id)
         except UnavailableError as error:  # this node may be the only bootstrap address
             text = str(error)
-        if text != told and sys.stderr.isatty():
+        if text != last_text and sys.stderr.isatty():
             say(text)
-        told = text
+        last_text = text
         if time.monotonic() >= deadline:
             message = f"node {before.node_id} is not back in sync after {wait_s:.0f} s; it continues, see its log"
             raise RequestTimeoutError(Reason.NOT_SERVING, f"{message}; last: {text}")
@@ -113,13 +113,13 @@ def show_before_compaction(settings: Settings, room: StoreRoom) -> int:
 
 def show_after_compaction(settings: Settings, before: StoreRoom, after: StoreRoom) -> int:
     """Show how much space was returned. Returns the exit code."""
-    given = max(0, before.disk_bytes - after.disk_bytes)
-    failed = not given and could_give_back(before) > 0
-    text = f"node {before.node_id}: from {before.disk_bytes} to {after.disk_bytes} bytes on disk, {given} freed"
+    freed_bytes = max(0, before.disk_bytes - after.disk_bytes)
+    failed = not freed_bytes and could_give_back(before) > 0
+    text = f"node {before.node_id}: from {before.disk_bytes} to {after.disk_bytes} bytes on disk, {freed_bytes} freed"
     document = {
         **_compaction_document(before),
         "dry_run": False,
-        "given_back_bytes": given,
+        "given_back_bytes": freed_bytes,
         "after": _store_sizes(after),
     }
     _show_compaction(settings, document, text, (before.node_id, after.used_bytes, before.disk_bytes, after.disk_bytes))
@@ -128,12 +128,12 @@ def show_after_compaction(settings: Settings, before: StoreRoom, after: StoreRoo
     return EXIT_FAILED if failed else EXIT_OK
 
 
-def _store_sizes(room: StoreRoom) -> dict[str, int]:
-    return {"used_bytes": room.used_bytes, "disk_bytes": room.disk_bytes}
+def _store_sizes(sizes: StoreRoom) -> dict[str, int]:
+    return {"used_bytes": sizes.used_bytes, "disk_bytes": sizes.disk_bytes}
 
 
-def _compaction_document(room: StoreRoom) -> dict[str, Any]:
-    return {"node_id": room.node_id, "before": _store_sizes(room)}
+def _compaction_document(sizes: StoreRoom) -> dict[str, Any]:
+    return {"node_id": sizes.node_id, "before": _store_sizes(sizes)}
 
 
 def _show_compaction(settings: Settings, document: dict[str, Any], text: str, row: tuple[int | None, ...]) -> None:
@@ -156,17 +156,17 @@ def list_(settings: Settings) -> int:
 
     async def once(admin: Admin) -> int:
         cluster = await admin.describe_cluster()
-        usage = {used.node_id: used for used in await admin.broker_usage()}
-        used = [usage.get(broker.node_id) for broker in cluster.brokers]
+        usage_by_node = {one.node_id: one for one in await admin.broker_usage()}
+        usages = [usage_by_node.get(broker.node_id) for broker in cluster.brokers]
         document = {
             "brokers": [
-                broker_document(broker) | _store_document(broker, of)
-                for broker, of in zip(cluster.brokers, used, strict=True)
+                broker_document(broker) | _store_document(broker, node_usage)
+                for broker, node_usage in zip(cluster.brokers, usages, strict=True)
             ],
             "controller": cluster.controller,
         }
         table = brokers_table(cluster.brokers, cluster.controller)
-        rows = [(*row, *_store_cells(of)) for row, of in zip(table.rows, used, strict=True)]
+        rows = [(*row, *_store_cells(node_usage)) for row, node_usage in zip(table.rows, usages, strict=True)]
         table = with_commits(OutputTable((*table.columns, *STORE_COLUMNS), rows), cluster.brokers)
         show(settings, document, with_listeners(with_machines(table, cluster.brokers), cluster.brokers))
         return EXIT_OK
@@ -195,9 +195,11 @@ def logs(
     """
 
     async def once(admin: Admin) -> int:
-        found = await admin.list_logs(nodes or None, strays_only=strays)
+        broker_logs = await admin.list_logs(nodes or None, strays_only=strays)
         topics = (await admin.describe_cluster()).topics
-        return show_logs(settings, found, {one.topic_id: "compact" in one.config.cleanup_policy for one in topics})
+        return show_logs(
+            settings, broker_logs, {one.topic_id: "compact" in one.config.cleanup_policy for one in topics}
+        )
 
     return ask(settings, once)
 
@@ -219,10 +221,10 @@ def compact_store(
     """
 
     async def once(admin: Admin) -> int:
-        found = await admin.compact_store(node, validate_only=True)
+        preview = await admin.compact_store(node, validate_only=True)
         if settings.dry_run:
-            return show_before_compaction(settings, found)
-        sizes = f"{found.disk_bytes} bytes on disk, {found.used_bytes} used"
+            return show_before_compaction(settings, preview)
+        sizes = f"{preview.disk_bytes} bytes on disk, {preview.used_bytes} used"
         confirm(settings, f"Take node {node} out of the cluster while its store ({sizes}) is copied?")
         former_epoch = await node_epoch_of(admin, node)
         before = await admin.compact_store(node)
@@ -235,18 +237,18 @@ STORE_COLUMNS = ("store", "used_bytes", "capacity_bytes", "free_bytes", "checked
 STORE_FIELDS = ("store_used_bytes", "store_capacity_bytes", "store_disk_bytes", "disk_free_bytes", "retention_paused")
 
 
-def _store_document(broker: BrokerDescription, used: BrokerUsage | None) -> dict[str, Any]:
+def _store_document(broker: BrokerDescription, usage: BrokerUsage | None) -> dict[str, Any]:
     """Return the node's own figures for its store. If it does not answer, return nulls and the metadata's state."""
-    state = None if used is None else used.store_state
-    figures = {name: getattr(used, name, None) for name in (*STORE_FIELDS, "store_checked_ms")}
+    state = None if usage is None else usage.store_state
+    figures = {name: getattr(usage, name, None) for name in (*STORE_FIELDS, "store_checked_ms")}
     return {"store_state": state or broker.store_state, **figures}
 
 
-def _store_cells(used: BrokerUsage | None) -> tuple[Cell, ...]:
-    if used is None:
+def _store_cells(usage: BrokerUsage | None) -> tuple[Cell, ...]:
+    if usage is None:
         return (None,) * len(STORE_COLUMNS)
-    checked = time_text(used.store_checked_ms) if used.store_checked_ms else None
-    return (used.store_state, used.store_used_bytes, used.store_capacity_bytes, used.disk_free_bytes, checked)
+    checked = time_text(usage.store_checked_ms) if usage.store_checked_ms else None
+    return (usage.store_state, usage.store_used_bytes, usage.store_capacity_bytes, usage.disk_free_bytes, checked)
 
 
 # ---- `penstock broker add`: a new node joins, and gets its share of the partitions.
@@ -312,28 +314,30 @@ def drain(settings: Settings, node: OptionalNode = None, wait: Wait = False, mac
     \b
     Example: penstock broker drain 4 --wait
     """
-    asked = node_or_machine(node, machine)
+    target = node_or_machine(node, machine)
 
     async def once(admin: Admin) -> int:
-        plan = await (admin.plan_without_node(asked) if isinstance(asked, int) else admin.plan_without_machine(asked))
-        _ask(settings, plan, asked)
-        for node_id in await _node_ids(admin, asked):
+        plan = await (
+            admin.plan_without_node(target) if isinstance(target, int) else admin.plan_without_machine(target)
+        )
+        _ask(settings, plan, target)
+        for node_id in await _node_ids(admin, target):
             await admin.retire_broker(node_id, validate_only=settings.dry_run)
         code = await carry_out(settings, admin, plan, wait=wait)
         if settings.format not in {Format.JSON, Format.TSV} and not settings.dry_run:
-            undo = f"penstock broker undrain {'--machine ' * isinstance(asked, str)}{asked}"
-            show(settings, {}, f"{_subject(asked)} is draining until `{undo}` or its next start")
+            undo = f"penstock broker undrain {'--machine ' * isinstance(target, str)}{target}"
+            show(settings, {}, f"{_subject(target)} is draining until `{undo}` or its next start")
         return code
 
     return ask(settings, once)
 
 
-async def _node_ids(admin: Admin, asked: int | str) -> list[int]:
-    return [asked] if isinstance(asked, int) else nodes_on_machine(await admin.describe_cluster(), asked)
+async def _node_ids(admin: Admin, target: int | str) -> list[int]:
+    return [target] if isinstance(target, int) else nodes_on_machine(await admin.describe_cluster(), target)
 
 
-def _subject(asked: int | str) -> str:
-    return f"{'node' if isinstance(asked, int) else 'machine'} {asked}"
+def _subject(target: int | str) -> str:
+    return f"{'node' if isinstance(target, int) else 'machine'} {target}"
 
 
 async def _undrain_machine(admin: Admin, machine: str, *, validate_only: bool) -> bool:
@@ -354,18 +358,18 @@ def undrain(settings: Settings, node: OptionalNode = None, machine: Machine = No
     \b
     Example: penstock broker undrain 4
     """
-    asked = node_or_machine(node, machine)
+    target = node_or_machine(node, machine)
 
     async def once(admin: Admin) -> int:
-        if isinstance(asked, int):
-            key, was_draining = "node_id", await admin.undrain_broker(asked, validate_only=settings.dry_run)
+        if isinstance(target, int):
+            key, was_draining = "node_id", await admin.undrain_broker(target, validate_only=settings.dry_run)
         else:
-            key, was_draining = "machine", await _undrain_machine(admin, asked, validate_only=settings.dry_run)
+            key, was_draining = "machine", await _undrain_machine(admin, target, validate_only=settings.dry_run)
         done = (
             "could stop draining" if settings.dry_run else "is no longer draining; `penstock cluster balance` fills it"
         )
-        document = {key: asked, "was_draining": was_draining, "dry_run": settings.dry_run}
-        show(settings, document, f"{_subject(asked)} {done if was_draining else 'is not draining'}")
+        document = {key: target, "was_draining": was_draining, "dry_run": settings.dry_run}
+        show(settings, document, f"{_subject(target)} {done if was_draining else 'is not draining'}")
         return EXIT_OK
 
     return ask(settings, once)
@@ -410,7 +414,7 @@ def decommission(settings: Settings, node: Node) -> int:
             return await carry_out(settings, admin, plan, wait=False)
         _ask(settings, plan, node, "and remove it from the cluster for good")
         await admin.retire_broker(node)
-        told = False
+        has_printed = False
         while True:
             refused = [one for one in await admin.reassign_partitions(plan.replicas) if one.error is not None]
             if refused:
@@ -424,18 +428,18 @@ def decommission(settings: Settings, node: Node) -> int:
                 await admin.retire_broker(node, unregister=True)
                 show(settings, {"node_id": node, "removed": True}, f"node {node} is removed from the cluster")
                 return EXIT_OK
-            if not told:
+            if not has_printed:
                 say(f"node {node} has no partitions any more: stop it now")
-                told = True
+                has_printed = True
             await asyncio.sleep(POLL_S)
 
     return ask(settings, once)
 
 
-def _ask(settings: Settings, plan: MovePlan, asked: int | str, then: str = "") -> None:
+def _ask(settings: Settings, plan: MovePlan, target: int | str, then: str = "") -> None:
     if not settings.dry_run:
         confirm_on_terminal(
-            settings, f"Move {len(plan.moves)} partitions away from {_subject(asked)} {then}".rstrip() + "?"
+            settings, f"Move {len(plan.moves)} partitions away from {_subject(target)} {then}".rstrip() + "?"
         )
 
 

@@ -63,15 +63,15 @@ class GroupCoordinatorLoad:
             if error.reason is Reason.UNSUPPORTED:
                 return None
             raise
-        led = Counter(
+        partitions_by_leader = Counter(
             partition.leader
             for topic in cluster.topics
             if topic.name == OFFSETS_TOPIC
             for partition in topic.partitions
             if partition.leader is not None
         )
-        counted = Counter(group.coordinator for group in groups)
-        return cls(led, counted, sum(group.state == "rebalancing" for group in groups))
+        groups_by_coordinator = Counter(group.coordinator for group in groups)
+        return cls(partitions_by_leader, groups_by_coordinator, sum(group.state == "rebalancing" for group in groups))
 
     def of_node(self, node_id: int) -> tuple[int, int]:
         """Return how many partitions of the offsets topic a node leads, and how many groups it coordinates."""
@@ -87,8 +87,8 @@ class GroupCoordinatorLoad:
 
     def documents(self, cluster: ClusterDescription) -> list[dict[str, Any]]:
         """Return an object for each node, for the JSON output of `cluster describe`."""
-        found = [(broker.node_id, *self.of_node(broker.node_id)) for broker in cluster.brokers]
-        return [{"node_id": node, "offsets_partitions": led, "groups": groups} for node, led, groups in found]
+        rows = [(broker.node_id, *self.of_node(broker.node_id)) for broker in cluster.brokers]
+        return [{"node_id": node, "offsets_partitions": led, "groups": groups} for node, led, groups in rows]
 
 
 async def _queue_fields(admin: Admin) -> dict[str, int]:
@@ -184,11 +184,11 @@ def health(
         ports = await unreachable_kafka_ports(broker for broker in brokers if broker.node_id in answering)
         report = as_dev(as_seen_here(report, usage, ports, behind_proxy=behind_proxy), dev_cluster())
         table_of = _each if settings.format is Format.TSV else health_table
-        found = table_of(report.problems)
-        count = len(found.rows)
+        table = table_of(report.problems)
+        count = len(table.rows)
         verdict = "healthy" if report.healthy else f"unhealthy: {count} problem{'s' * (count != 1)}"
         document = _health_document(report)
-        parts: list[OutputTable | str] = [verdict, *([found] if count else [])]
+        parts: list[OutputTable | str] = [verdict, *([table] if count else [])]
         if report.warnings:
             parts += ["", "warnings:", table_of(report.warnings)]
         if notes := list(shared_address_notes(brokers)):
@@ -196,10 +196,10 @@ def health(
             parts += ["", *(f"note: {note}" for note in notes)]
         if any(problem.reason == "NO_CONTROLLER" for problem in report.problems):
             silent = {used.node_id for used in usage if isinstance(used.error, UnavailableError)}
-            missing = without_controller(brokers, silent)
-            document["without_controller"] = missing._asdict()
+            diagnosis = without_controller(brokers, silent)
+            document["without_controller"] = diagnosis._asdict()
             links = [problem for problem in report.problems if problem.reason == "LINK_BROKEN"]
-            parts += ["", *missing.lines(), *advice_lines(links)]
+            parts += ["", *diagnosis.lines(), *advice_lines(links)]
         else:  # the advice for each problem assumes that the rest of the cluster works
             parts += advice_lines([*report.problems, *report.warnings])
         show(settings, document, *parts)
@@ -290,13 +290,13 @@ def throttle(
     """
     if reset and rate is not None:
         raise typer.BadParameter("give a rate or --reset, not both")
-    wanted = None if rate is None else 0 if rate == "unlimited" else bytes_option(rate, "RATE")
+    new_rate = None if rate is None else 0 if rate == "unlimited" else bytes_option(rate, "RATE")
 
     async def once(admin: Admin) -> int:
         if reset or rate is not None:
-            await admin.set_copy_throttle(wanted)
-        found = (await admin.describe_cluster()).copy_bytes_per_second
-        show(settings, {"copy_bytes_per_second": found}, throttle_text(found))
+            await admin.set_copy_throttle(new_rate)
+        current_rate = (await admin.describe_cluster()).copy_bytes_per_second
+        show(settings, {"copy_bytes_per_second": current_rate}, throttle_text(current_rate))
         return EXIT_OK
 
     return ask(settings, once)
@@ -322,13 +322,13 @@ def restart_check(
     \b
     Example: penstock cluster restart-check 2 && ssh node2 systemctl restart penstock
     """
-    asked = node_or_machine(node, machine)
+    target = node_or_machine(node, machine)
     if release and (settings.dry_run or renew):
         raise typer.BadParameter(f"{'--renew' if renew else '--dry-run'} does not apply to --release")
 
     async def give_up(admin: Admin) -> int:
         released = await admin.release_downtime(node or 0, machine=machine or "")
-        subject = f"node {asked}" if isinstance(asked, int) else f"machine {asked}"
+        subject = f"node {target}" if isinstance(target, int) else f"machine {target}"
         show(
             settings, {"released": released}, f"{subject} {'has given up its' if released else 'holds no'} reservation"
         )
@@ -336,31 +336,31 @@ def restart_check(
 
     async def once(admin: Admin) -> int:
         names: dict[str, Any]
-        if isinstance(asked, int):
-            found = await admin.check_downtime(asked, reserve=not settings.dry_run, renew=renew)
-            subject, names = f"node {asked}", {"node_id": asked}
+        if isinstance(target, int):
+            check = await admin.check_downtime(target, reserve=not settings.dry_run, renew=renew)
+            subject, names = f"node {target}", {"node_id": target}
         else:
-            found = await admin.check_machine_downtime(asked, reserve=not settings.dry_run, renew=renew)
-            node_ids = list(found.machine_nodes)
-            subject, names = f"machine {asked} with nodes {node_ids}", {"machine": asked, "node_ids": node_ids}
-        lines = [f"{subject} {'should stay up:' if found.objections else 'may go offline'}"]
-        lines += [f"  {text}" for text in found.objections]
-        if found.reserved_ms:
-            lines.append(f"stop it within {found.reserved_ms // 1000} s; the other nodes have to wait for its restart")
-        if found.caveat:
-            lines.append(f"{found.caveat}: see to it that nobody else restarts a node")
-        if found.single_replicas:
-            lines.append(f"unavailable meanwhile, as they have one replica: {', '.join(found.single_replicas)}")
+            check = await admin.check_machine_downtime(target, reserve=not settings.dry_run, renew=renew)
+            node_ids = list(check.machine_nodes)
+            subject, names = f"machine {target} with nodes {node_ids}", {"machine": target, "node_ids": node_ids}
+        lines = [f"{subject} {'should stay up:' if check.objections else 'may go offline'}"]
+        lines += [f"  {text}" for text in check.objections]
+        if check.reserved_ms:
+            lines.append(f"stop it within {check.reserved_ms // 1000} s; the other nodes have to wait for its restart")
+        if check.caveat:
+            lines.append(f"{check.caveat}: see to it that nobody else restarts a node")
+        if check.single_replicas:
+            lines.append(f"unavailable meanwhile, as they have one replica: {', '.join(check.single_replicas)}")
         document = {
             **names,
-            "may_go_offline": not found.objections,
-            "objections": list(found.objections),
-            "single_replicas": list(found.single_replicas),
-            "reserved_ms": found.reserved_ms,
-            "caveat": found.caveat or None,
+            "may_go_offline": not check.objections,
+            "objections": list(check.objections),
+            "single_replicas": list(check.single_replicas),
+            "reserved_ms": check.reserved_ms,
+            "caveat": check.caveat or None,
         }
         show(settings, document, *lines)
-        return EXIT_UNHEALTHY if found.objections else EXIT_OK
+        return EXIT_UNHEALTHY if check.objections else EXIT_OK
 
     return ask(settings, give_up if release else once)
 
@@ -433,9 +433,15 @@ def _each(problems: Iterable[HealthProblem]) -> OutputTable:
 
 def _problem_document(problem: HealthProblem) -> dict[str, Any]:
     advice = dev_advice(problem) or advice_for(problem)
-    told = {} if advice is None else advice._asdict()
+    advice_fields = {} if advice is None else advice._asdict()
     age = {"age_ms": problem.age_ms, "is_older": problem.is_older}
-    return {"reason": problem.reason, "message": problem.message, "metadata": dict(problem.metadata), **age, **told}
+    return {
+        "reason": problem.reason,
+        "message": problem.message,
+        "metadata": dict(problem.metadata),
+        **age,
+        **advice_fields,
+    }
 
 
 def _cluster_document(cluster: ClusterDescription) -> dict[str, Any]:
@@ -506,10 +512,10 @@ def remove_voter(settings: Settings, node: Node, wait: WaitForVoters = False) ->
 
 def _warn_of_two(settings: Settings, cluster: ClusterDescription, node: int) -> None:
     """Warn of the risk of two voters. Scripts are not asked, because replacing a lost voter begins with its removal."""
-    left = [broker.node_id for broker in cluster.brokers if broker.voter and broker.node_id != node]
-    if len(left) != 2 or len(left) == sum(broker.voter for broker in cluster.brokers):
+    remaining = [broker.node_id for broker in cluster.brokers if broker.voter and broker.node_id != node]
+    if len(remaining) != 2 or len(remaining) == sum(broker.voter for broker in cluster.brokers):
         return
-    text = f"Voters {left} are left: the whole cluster stops if one of them does. Add another voter soon."
+    text = f"Voters {remaining} are left: the whole cluster stops if one of them does. Add another voter soon."
     say(text)
     if not settings.dry_run:
         confirm_on_terminal(settings, f"Remove voter {node}?")
@@ -528,10 +534,10 @@ async def _show_voter_change(settings: Settings, admin: Admin, change: VoterChan
     return EXIT_OK
 
 
-def _show(settings: Settings, cluster: ClusterDescription, asked: VoterChange | None = None) -> None:
+def _show(settings: Settings, cluster: ClusterDescription, requested: VoterChange | None = None) -> None:
     """Show the voters. The state of a requested change comes first, because the list may not reflect it yet."""
-    wish = asked if settings.dry_run else None
-    present = [broker for broker in cluster.brokers if broker.voter]
+    dry_run_change = requested if settings.dry_run else None
+    voter_nodes = [broker for broker in cluster.brokers if broker.voter]
     rows = [
         (
             one.node_id,
@@ -541,22 +547,22 @@ def _show(settings: Settings, cluster: ClusterDescription, asked: VoterChange | 
             one.version,
             one.commit,
         )
-        for one in present
+        for one in voter_nodes
     ]
-    survives = (len(present) - 1) // 2
-    lines = [f"{len(present)} voter{'s' * (len(present) != 1)}: the cluster survives the loss of {survives}"]
-    if cluster.voter_change is not None and cluster.voter_change != asked:
+    survives = (len(voter_nodes) - 1) // 2
+    lines = [f"{len(voter_nodes)} voter{'s' * (len(voter_nodes) != 1)}: the cluster survives the loss of {survives}"]
+    if cluster.voter_change is not None and cluster.voter_change != requested:
         lines.append(f"{_text(cluster.voter_change)}; `penstock cluster voters` shows when it is done")
-    result = [] if asked is None else [_result(cluster, asked, dry_run=settings.dry_run)]
+    result = [] if requested is None else [_result(cluster, requested, dry_run=settings.dry_run)]
     document = {
         "voters": [
             {"node_id": one.node_id, "fenced": one.fenced, "version": one.version, "commit": one.commit}
-            for one in present
+            for one in voter_nodes
         ],
         "controller": cluster.controller,
         "survives": survives,
         "changing": _document(cluster.voter_change),
-        **({"dry_run": _document(wish)} if wish is not None else {}),
+        **({"dry_run": _document(dry_run_change)} if dry_run_change is not None else {}),
     }
     show(
         settings,
@@ -567,18 +573,18 @@ def _show(settings: Settings, cluster: ClusterDescription, asked: VoterChange | 
     )
 
 
-def _result(cluster: ClusterDescription, asked: VoterChange, *, dry_run: bool) -> str:
-    node = f"node {asked.node_id}"
-    if cluster.voter_change == asked:
-        doing = "becoming a voter" if asked.voter else "giving up its vote"
+def _result(cluster: ClusterDescription, requested: VoterChange, *, dry_run: bool) -> str:
+    node = f"node {requested.node_id}"
+    if cluster.voter_change == requested:
+        doing = "becoming a voter" if requested.voter else "giving up its vote"
         return f"{node} is {doing}; `penstock cluster voters` shows when it is done. Until then the voters are:"
-    votes = any(broker.voter for broker in cluster.brokers if broker.node_id == asked.node_id)
-    state = f"{node} is {'a' if votes else 'no'} voter"
-    if votes == asked.voter:
+    is_voter = any(broker.voter for broker in cluster.brokers if broker.node_id == requested.node_id)
+    state = f"{node} is {'a' if is_voter else 'no'} voter"
+    if is_voter == requested.voter:
         return f"{state} {'already' if dry_run else 'now'}"
     if dry_run:
-        return f"{_text(asked)} without --dry-run. The voters are still:"
-    return f"{state}: the change was turned back{', or the node may not vote yet' * asked.voter}"
+        return f"{_text(requested)} without --dry-run. The voters are still:"
+    return f"{state}: the change was turned back{', or the node may not vote yet' * requested.voter}"
 
 
 def _text(change: VoterChange) -> str:

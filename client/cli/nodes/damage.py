@@ -43,11 +43,14 @@ def check_store(settings: Settings, nodes: Nodes = None, topic: Only = None) -> 
         with ProgressBar(lambda: (min(100 * it.read_bytes // (it.size_bytes + 1) for it in checks.values()), ""), 100):
             errors = await each(list(checks), check, at_once=len(checks))
         done = [one for node, one in checks.items() if node not in errors]
-        sums = [(one.node_id, one.read_bytes, one.repaired, len(one.damaged)) for one in done]
-        left = OutputTable(("node", *COLUMNS), [(one.node_id, *_row(it)) for one in done for it in one.damaged])
-        parts = (OutputTable(("node", "read_bytes", "repaired", "damaged"), sums), *(("", left) if left.rows else ()))
+        totals = [(one.node_id, one.read_bytes, one.repaired, len(one.damaged)) for one in done]
+        damage_table = OutputTable(("node", *COLUMNS), [(one.node_id, *_row(it)) for one in done for it in one.damaged])
+        parts = (
+            OutputTable(("node", "read_bytes", "repaired", "damaged"), totals),
+            *(("", damage_table) if damage_table.rows else ()),
+        )
         show(settings, with_errors({"nodes": list(map(asdict, done))}, errors), *parts)
-        return max(finish(settings, errors), int(bool(left.rows)))
+        return max(finish(settings, errors), int(bool(damage_table.rows)))
 
     return ask(settings, once)
 
@@ -60,14 +63,14 @@ def give_up(
     \b
     Example: penstock topic give-up orders --partition 0 --dry-run
     """
-    wanted = one_topic(name, topic)
+    topic_name = one_topic(name, topic)
 
     async def once(admin: Admin) -> int:
-        ranges, state = await admin.give_up_records(wanted, partition, validate_only=True), ""
+        ranges, state = await admin.give_up_records(topic_name, partition, validate_only=True), ""
         if ranges and not settings.dry_run:
             say("\n".join(table_lines(OutputTable(COLUMNS, [_row(one) for one in ranges]))))
             confirm(settings, "Give up for good what no replica has of these offsets?")
-            ranges, state = await admin.give_up_records(wanted, partition, force=force), "given up"
+            ranges, state = await admin.give_up_records(topic_name, partition, force=force), "given up"
         table = OutputTable(COLUMNS, [_row(one, state) for one in ranges]) if ranges else "there is nothing to give up"
         show(settings, {"ranges": list(map(asdict, ranges)), "dry_run": settings.dry_run}, table)
         return EXIT_OK

@@ -80,9 +80,10 @@ def as_seen_here(
     problems = []
     for problem in report.problems:
         node_id = problem.metadata.get("node_id", "")
-        runs = problem.reason == _FENCED and node_id in errors and errors[node_id] is None
+        is_cut_off = problem.reason == _FENCED and node_id in errors and errors[node_id] is None
         text = f"broker {node_id} answers clients, but is fenced: it is starting, or cut off from the controller"
-        problems.append(replace(problem, reason="BROKER_CUT_OFF", message=text) if runs else problem)
+        problems.append(replace(problem, reason="BROKER_CUT_OFF", message=text) if is_cut_off else problem)
+    # The nodes that the cluster already reports as fenced or silent.
     known = {one.metadata.get("node_id") for one in report.problems if one.reason in {_FENCED, "BROKER_SILENT"}}
     if all(one.reason != "NO_CONTROLLER" for one in problems):  # without one, dead nodes are not fenced
         for node_id, error in errors.items():
@@ -120,7 +121,9 @@ class NoControllerDiagnosis(NamedTuple):
     """The nodes that do not answer."""
     situation: str
     works: str
+    """What clients can still do."""
     first: str
+    """What the operator should do first."""
 
     def lines(self) -> list[str]:
         """Return the text for people."""
@@ -131,20 +134,20 @@ def without_controller(brokers: Sequence[BrokerDescription], silent: Collection[
     """Diagnose a cluster without a controller. `silent` has the ids of the nodes that did not answer."""
     missing = [broker for broker in brokers if broker.node_id in silent]
     voters = [broker.node_id for broker in brokers if broker.voter]
-    lost = [node_id for node_id in voters if node_id in silent]
-    needed = len(voters) // 2 + 1
-    wanted = needed - len(voters) + len(lost)
+    silent_voters = [node_id for node_id in voters if node_id in silent]
+    majority = len(voters) // 2 + 1
+    voters_to_start = majority - len(voters) + len(silent_voters)
     situation = "All nodes answer."
     if missing:
         labels = [f"{broker.node_id} ({address_text(broker.host, broker.port)})" for broker in missing]
-        one = len(labels) == 1
-        situation = f"Node{'s' * (not one)} {_listed(labels, 'and')} {'does' if one else 'do'} not answer."
-    if wanted > 0:
+        is_single = len(labels) == 1
+        situation = f"Node{'s' * (not is_single)} {_listed(labels, 'and')} {'does' if is_single else 'do'} not answer."
+    if voters_to_start > 0:
         works = (
             "Clients can list and describe topics. They cannot publish, consume or commit, and nothing can be changed, "
-            f"until {needed} of the {len(voters)} voters run. Acknowledged records stay on the disks."
+            f"until {majority} of the {len(voters)} voters run. Acknowledged records stay on the disks."
         )
-        first = f"First: start {_some(lost, wanted)} again, with the data directory as it is. {MOVED}"
+        first = f"First: start {_some(silent_voters, voters_to_start)} again, with the data directory as it is. {MOVED}"
     else:
         works = (
             "Enough voters run to elect a controller, which takes a few seconds. Until then nothing can be changed, "

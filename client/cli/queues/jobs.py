@@ -43,29 +43,31 @@ def retry(
     """
 
     async def once(admin: Admin) -> int:
-        found = await admin.retry_jobs(name, max_jobs=max_jobs, validate_only=settings.dry_run)
-        document = {"queue": name, **asdict(found), "dry_run": settings.dry_run}
-        table = OutputTable(("retried", "skipped", "more"), [(found.retried, found.skipped, str(found.more).lower())])
-        is_cut_short = found.more and found.retried != max_jobs
-        lines = _retry_lines(name, found, dry_run=settings.dry_run, is_cut_short=is_cut_short)
+        result = await admin.retry_jobs(name, max_jobs=max_jobs, validate_only=settings.dry_run)
+        document = {"queue": name, **asdict(result), "dry_run": settings.dry_run}
+        table = OutputTable(
+            ("retried", "skipped", "more"), [(result.retried, result.skipped, str(result.more).lower())]
+        )
+        is_cut_short = result.more and result.retried != max_jobs
+        lines = _retry_lines(name, result, dry_run=settings.dry_run, is_cut_short=is_cut_short)
         show(settings, document, *([table] if settings.format is Format.TSV else lines))
         return EXIT_FAILED if is_cut_short and not settings.dry_run else EXIT_OK
 
     return ask_about_queues(settings, once)
 
 
-def _retry_lines(name: str, found: RetriedJobs, *, dry_run: bool, is_cut_short: bool) -> list[str]:
-    if not (found.retried or found.skipped or found.more):
+def _retry_lines(name: str, result: RetriedJobs, *, dry_run: bool, is_cut_short: bool) -> list[str]:
+    if not (result.retried or result.skipped or result.more):
         return [f"queue {printable(name)} has no dead letters that were not retried yet"]
-    lines = [f"{counted(found.retried, 'job')} of queue {printable(name)} {'could be ' * dry_run}retried"]
-    if found.skipped:
+    lines = [f"{counted(result.retried, 'job')} of queue {printable(name)} {'could be ' * dry_run}retried"]
+    if result.skipped:
         lines.append(
-            f"{found.skipped:,} skipped: retried, dropped or reset already, purged, or deleted from their topic"
+            f"{result.skipped:,} skipped: retried, dropped or reset already, purged, or deleted from their topic"
         )
     if is_cut_short:
         describe = command_line("penstock queue describe", name)
         lines.append(f"more are left: run it again. If the queue is full, `{describe}` says why")
-    elif found.more:
+    elif result.more:
         lines.append("more are left")
     return lines
 
@@ -86,20 +88,20 @@ def job(
     \b
     Example: penstock queue job drop mailing mails:0:17
     """
-    found = [one for text in jobs or () if (one := re.fullmatch(r"(.+):([0-9]{1,10}):([0-9]{1,19})", text))]
-    if len(found) != len(jobs or ()):
+    matches = [one for text in jobs or () if (one := re.fullmatch(r"(.+):([0-9]{1,10}):([0-9]{1,19})", text))]
+    if len(matches) != len(jobs or ()):
         raise typer.BadParameter("name each job by its topic, partition and offset, as in mails:0:17")
-    wanted = [QueueOffset(one[1], int(one[2]), int(one[3])) for one in found] or None
+    offsets = [QueueOffset(one[1], int(one[2]), int(one[3])) for one in matches] or None
 
     async def once(admin: Admin) -> int:
-        done = await admin.change_jobs(name, action, wanted, worker=worker, validate_only=settings.dry_run)
-        rows = [offset_document(one.job) | {"state": one.state, "changed": one.changed} for one in done]
-        cells = [(*one.job[:3], one.state, str(one.changed).lower()) for one in done]
+        outcomes = await admin.change_jobs(name, action, offsets, worker=worker, validate_only=settings.dry_run)
+        rows = [offset_document(one.job) | {"state": one.state, "changed": one.changed} for one in outcomes]
+        cells = [(*one.job[:3], one.state, str(one.changed).lower()) for one in outcomes]
         table = OutputTable(("topic", "partition", "offset", "state", "changed"), cells)
         show(settings, {"queue": name, "action": action, "jobs": rows, "dry_run": settings.dry_run}, table)
         if settings.dry_run:
             say("dry run: no job was changed; the answer says which would be")
-        return EXIT_OK if done and all(one.changed for one in done) else EXIT_FAILED
+        return EXIT_OK if outcomes and all(one.changed for one in outcomes) else EXIT_FAILED
 
     return ask_about_queues(settings, once)
 
@@ -121,16 +123,18 @@ def purge(
     """
 
     async def once(admin: Admin) -> int:
-        found = await admin.purge_queue(name, topics=topic or None, validate_only=True)
-        if found.purged and not settings.dry_run:
-            waiting = counted(found.purged, "waiting job")
+        result = await admin.purge_queue(name, topics=topic or None, validate_only=True)
+        if result.purged and not settings.dry_run:
+            waiting = counted(result.purged, "waiting job")
             confirm(settings, f"{RECORDS_MAY_GO} Drop {waiting} of queue {printable(name)}?")
-            found = await admin.purge_queue(name, below=found.below)
-        below = [offset_document(one) for one in found.below]
-        document = {"queue": name, "purged": found.purged, "below": below, "dry_run": settings.dry_run}
-        text = f"{counted(found.purged, 'job')} of queue {printable(name)} {'could be ' * settings.dry_run}purged"
-        text = text if found.purged else f"no job of queue {printable(name)} waits"
-        show(settings, document, OutputTable(("purged",), [(found.purged,)]) if settings.format is Format.TSV else text)
+            result = await admin.purge_queue(name, below=result.below)
+        below = [offset_document(one) for one in result.below]
+        document = {"queue": name, "purged": result.purged, "below": below, "dry_run": settings.dry_run}
+        text = f"{counted(result.purged, 'job')} of queue {printable(name)} {'could be ' * settings.dry_run}purged"
+        text = text if result.purged else f"no job of queue {printable(name)} waits"
+        show(
+            settings, document, OutputTable(("purged",), [(result.purged,)]) if settings.format is Format.TSV else text
+        )
         return EXIT_OK
 
     return ask_about_queues(settings, once)
@@ -182,12 +186,12 @@ def reset(
             text = f"queue {name!r} has not begun in any topic: name one with --topic"
             raise InvalidRequestError(Reason.INVALID_ARGUMENT, text)
         partitions = (await admin.describe_queue(name)).partitions
-        former = {(one.topic, one.partition): one.start_offset for one in partitions}
+        old_starts = {(one.topic, one.partition): one.start_offset for one in partitions}
         if not settings.dry_run:
-            _ask(settings, name, offsets, former)
+            _ask(settings, name, offsets, old_starts)
             wanted = {TopicPartition(one.topic, one.partition): one.offset for one in offsets}
             offsets = await admin.reset_queue(name, wanted)
-        return _show_reset(settings, name, offsets, former)
+        return _show_reset(settings, name, offsets, old_starts)
 
     return ask_about_queues(settings, once)
 
@@ -208,12 +212,12 @@ async def _forget(settings: Settings, admin: Admin, name: str, topics: Sequence[
 
 
 def _ask(
-    settings: Settings, name: str, offsets: Sequence[QueueOffset], former: dict[tuple[str, int], int | None]
+    settings: Settings, name: str, offsets: Sequence[QueueOffset], old_starts: dict[tuple[str, int], int | None]
 ) -> None:
     """List the changes, if there is a terminal, and ask for confirmation."""
     if not settings.yes and sys.stdin.isatty():
         for one in offsets[:SHOWN_BEFORE]:
-            start = former.get(one[:2])
+            start = old_starts.get(one[:2])
             say(f"  {one.topic}[{one.partition}]  {'none' if start is None else start} -> {one.offset}")
         if len(offsets) > SHOWN_BEFORE:
             say(f"  and {len(offsets) - SHOWN_BEFORE} more")
@@ -223,10 +227,10 @@ def _ask(
 
 
 def _show_reset(
-    settings: Settings, name: str, offsets: Sequence[QueueOffset], former: dict[tuple[str, int], int | None]
+    settings: Settings, name: str, offsets: Sequence[QueueOffset], old_starts: dict[tuple[str, int], int | None]
 ) -> int:
-    rows = [(one.topic, one.partition, former.get(one[:2]), one.offset) for one in offsets]
-    partitions = [offset_document(one) | {"former_offset": former.get(one[:2])} for one in offsets]
+    rows = [(one.topic, one.partition, old_starts.get(one[:2]), one.offset) for one in offsets]
+    partitions = [offset_document(one) | {"former_offset": old_starts.get(one[:2])} for one in offsets]
     document = {"queue": name, "partitions": partitions, "dry_run": settings.dry_run}
     text = f"queue {printable(name)} {'could be ' * settings.dry_run}reset in {counted(len(offsets), 'partition')}"
     show(settings, document, text, OutputTable(("topic", "partition", "former", "offset"), rows))

@@ -117,18 +117,18 @@ def describe(
         raise typer.BadParameter("name the queues, or give --all")
 
     async def once(admin: Admin) -> int:
-        wanted = list(dict.fromkeys(names or [one.name for one in await admin.list_queues()]))
-        found: dict[str, QueueDescription] = {}
+        queue_names = list(dict.fromkeys(names or [one.name for one in await admin.list_queues()]))
+        descriptions: dict[str, QueueDescription] = {}
 
         async def add(name: str) -> None:
             try:
-                found[name] = await admin.describe_queue(name)
+                descriptions[name] = await admin.describe_queue(name)
             except UnknownQueueError:
                 if not every:
                     raise  # otherwise it was deleted after it was listed
 
-        errors = await each(wanted, add, at_once=ASKED_AT_ONCE)
-        queues = [found[name] for name in wanted if name in found]
+        errors = await each(queue_names, add, at_once=ASKED_AT_ONCE)
+        queues = [descriptions[name] for name in queue_names if name in descriptions]
         document = with_errors({"queues": [queue_document(one) for one in queues]}, errors)
         show(settings, document, *_shown(settings, queues))
         return finish(settings, errors)
@@ -166,8 +166,8 @@ def leases(
     """
 
     async def once(admin: Admin) -> int:
-        found = await admin.list_leases(name, worker=worker, limit=limit + 1, all_open=every)
-        shown, more, exact = found[:limit], len(found) > limit, settings.format is Format.TSV
+        listed = await admin.list_leases(name, worker=worker, limit=limit + 1, all_open=every)
+        shown, more, exact = listed[:limit], len(listed) > limit, settings.format is Format.TSV
         holder = "no worker holds a job" if not worker else f"worker {printable(worker)} holds no job"
         part = (
             leases_table(shown, exact=exact, every=every)
@@ -226,10 +226,10 @@ def _start_option(text: str | None) -> dict[str, Any]:
     return {"start": "by_duration", "start_duration_ms": ms}
 
 
-def _show_settings(settings: Settings, name: str, found: QueueSettings, verb: str) -> int:
-    document = {"queue": name, "settings": asdict(found), "dry_run": settings.dry_run}
-    lines = f"queue {printable(name)} {verb}", settings_line(found)
-    show(settings, document, *([settings_table(found)] if settings.format is Format.TSV else lines))
+def _show_settings(settings: Settings, name: str, queue_settings: QueueSettings, verb: str) -> int:
+    document = {"queue": name, "settings": asdict(queue_settings), "dry_run": settings.dry_run}
+    lines = f"queue {printable(name)} {verb}", settings_line(queue_settings)
+    show(settings, document, *([settings_table(queue_settings)] if settings.format is Format.TSV else lines))
     return EXIT_OK
 
 
@@ -261,19 +261,19 @@ def create(  # noqa: PLR0913  the options of the command
       penstock queue create mailing --topic mails --dead-letter-topic mails-dead
       penstock queue create billing --topic orders --ordered --lease 5m --start latest
     """
-    asked = {"lease_ms": lease_option(lease), "max_deliveries": max_deliveries, "max_open": max_open}
-    wanted: dict[str, Any] = {**asked, **_start_option(start), "dead_letter_topic": dead_letter_topic}
+    numbers = {"lease_ms": lease_option(lease), "max_deliveries": max_deliveries, "max_open": max_open}
+    changes: dict[str, Any] = {**numbers, **_start_option(start), "dead_letter_topic": dead_letter_topic}
 
     async def once(admin: Admin) -> int:
         try:
-            made = await admin.create_queue(
-                name, topic or (), ordered=ordered, validate_only=settings.dry_run, **wanted
+            created = await admin.create_queue(
+                name, topic or (), ordered=ordered, validate_only=settings.dry_run, **changes
             )
         except QueueExistsError:
             if not if_not_exists:
                 raise
             return _show_settings(settings, name, (await admin.describe_queue(name)).summary.settings, "exists")
-        return _show_settings(settings, name, made, "could be created" if settings.dry_run else "created")
+        return _show_settings(settings, name, created, "could be created" if settings.dry_run else "created")
 
     return ask_about_queues(settings, once)
 
@@ -301,21 +301,21 @@ def alter(  # noqa: PLR0913  the options of the command
         raise typer.BadParameter("--dead-letter-topic and --no-dead-letter-topic cannot be used together")
     if dead_letter_topic == "":
         raise typer.BadParameter("it is empty; --no-dead-letter-topic removes it", param_hint="--dead-letter-topic")
-    asked = {"lease_ms": lease_option(lease), "max_deliveries": max_deliveries, "max_open": max_open}
-    letters = "" if no_dead_letter_topic else dead_letter_topic
-    wanted: dict[str, Any] = {**asked, **_start_option(start), "dead_letter_topic": letters}
-    if all(value is None for value in wanted.values()):
+    numbers = {"lease_ms": lease_option(lease), "max_deliveries": max_deliveries, "max_open": max_open}
+    new_topic = "" if no_dead_letter_topic else dead_letter_topic
+    changes: dict[str, Any] = {**numbers, **_start_option(start), "dead_letter_topic": new_topic}
+    if all(value is None for value in changes.values()):
         raise typer.BadParameter("nothing to change: give a setting, as in `--lease 2m`")
 
     async def once(admin: Admin) -> int:
-        listed = [] if letters is None else await admin.list_queues()  # this needs no coordinator
-        former = next((one.settings.dead_letter_topic for one in listed if one.name == name), "")
-        if former and former != letters:
-            say(f"penstock: `queue retry` will not find the dead letters in {printable(former)}. {RECORDS_MAY_GO}")
+        listed = [] if new_topic is None else await admin.list_queues()  # this needs no coordinator
+        old_topic = next((one.settings.dead_letter_topic for one in listed if one.name == name), "")
+        if old_topic and old_topic != new_topic:
+            say(f"penstock: `queue retry` will not find the dead letters in {printable(old_topic)}. {RECORDS_MAY_GO}")
             if not settings.dry_run:
                 confirm_on_terminal(settings, "Change the dead-letter topic?")
-        found = await admin.alter_queue(name, validate_only=settings.dry_run, **wanted)
-        return _show_settings(settings, name, found, "could be altered" if settings.dry_run else "altered")
+        queue_settings = await admin.alter_queue(name, validate_only=settings.dry_run, **changes)
+        return _show_settings(settings, name, queue_settings, "could be altered" if settings.dry_run else "altered")
 
     return ask_about_queues(settings, once)
 
@@ -337,17 +337,17 @@ def delete(
     \b
     Example: penstock queue delete mailing --yes
     """
-    wanted = list(dict.fromkeys(names or ()))
-    if not wanted:
+    queue_names = list(dict.fromkeys(names or ()))
+    if not queue_names:
         raise typer.BadParameter("name the queues to delete")
     if not settings.dry_run:
-        named = ", ".join(map(printable, wanted))
+        named = ", ".join(map(printable, queue_names))
         confirm(settings, f"{RECORDS_MAY_GO} Delete {named}, and forget which jobs are done?")
 
     async def once(admin: Admin) -> int:
         _, errors = await delete_each(
             settings,
-            wanted,
+            queue_names,
             lambda name: admin.delete_queue(name, force=force, validate_only=settings.dry_run),
             ignored=(UnknownQueueError,) if if_exists else (),
             label=lambda name: f"queue {printable(name)}",

@@ -98,9 +98,11 @@ def leases_table(leases: Sequence[JobLease], *, exact: bool, every: bool = False
     """Return a table with a row for each job. `every` means that the jobs are not all leased."""
     rows = []
     for one in leases:
-        left = _duration(one.remaining_ms, exact=exact) if one.worker else None
-        more = one.state, one.due_ms if exact or one.due_ms is None else time_text(one.due_ms)
-        rows.append((one.worker or None, one.topic, one.partition, one.offset, one.deliveries, left, *more * every))
+        remaining = _duration(one.remaining_ms, exact=exact) if one.worker else None
+        state_cells = one.state, one.due_ms if exact or one.due_ms is None else time_text(one.due_ms)
+        rows.append(
+            (one.worker or None, one.topic, one.partition, one.offset, one.deliveries, remaining, *state_cells * every)
+        )
     return OutputTable(LEASE_COLUMNS + ("state", "due") * every, rows)
 
 
@@ -115,11 +117,11 @@ def settings_table(settings: QueueSettings) -> OutputTable:
 
 def settings_line(settings: QueueSettings) -> str:
     """Return a queue's settings as one line."""
-    ago_ms, letters = settings.start_duration_ms, settings.dead_letter_topic
+    ago_ms, dead_topic = settings.start_duration_ms, settings.dead_letter_topic
     facts = [
         f"lease {exact_duration(settings.lease_ms)}",
         f"max deliveries {settings.max_deliveries:,}",
-        "no dead-letter topic" if letters is None else f"dead letters to {printable(letters)}",
+        "no dead-letter topic" if dead_topic is None else f"dead letters to {printable(dead_topic)}",
         "ordered by key" if settings.ordered else "not ordered",
         f"start {settings.start if ago_ms is None else '-' + exact_duration(ago_ms)}",
         f"max open {settings.max_open:,}",
@@ -160,13 +162,18 @@ def problem_lines(queue: QueueSummary) -> list[str]:
 
 
 def _why_full(queue: QueueSummary, counts: QueueCounts) -> list[str]:
-    others = counts.open - counts.leased - counts.dying - counts.delayed
-    rest = "put back, or behind a job with their key" if queue.settings.ordered else "ready to be taken again"
-    kinds = (counts.leased, "taken"), (counts.delayed, "delayed"), (counts.dying, "given up"), (others, rest)
+    other_count = counts.open - counts.leased - counts.dying - counts.delayed
+    other_label = "put back, or behind a job with their key" if queue.settings.ordered else "ready to be taken again"
+    kinds = (
+        (counts.leased, "taken"),
+        (counts.delayed, "delayed"),
+        (counts.dying, "given up"),
+        (other_count, other_label),
+    )
     shares = ", ".join(f"{count:,} {kind}" for count, kind in kinds if count > 0)
     if counts.open < queue.settings.max_open:
-        head = "full: the queues of its coordinator's node have as many open jobs as `queue_open_jobs` allows"
-        return [head, "  no further jobs are begun: `penstock queue list` shows the other queues"]
+        reason = "full: the queues of its coordinator's node have as many open jobs as `queue_open_jobs` allows"
+        return [reason, "  no further jobs are begun: `penstock queue list` shows the other queues"]
     alter = command_line("penstock queue alter", queue.name, options="--max-open N")
     return [
         f"full: {counted(counts.open, 'job')} open ({shares}), and the limit is {queue.settings.max_open:,}",

@@ -100,18 +100,20 @@ async def _follow_group(
     ends: Mapping[TopicPartition, int] | None,
     write: Callable[[Sequence[Record]], None],
 ) -> None:
-    left, has_joined = job.max_records, False
-    until = asyncio.get_running_loop().time() + job.options["request_timeout_ms"] / 1000
-    while left != 0 and (ends is None or not _at_end(consumer, ends)):
-        records = await consumer.poll(POLL_RECORDS if left is None else min(left, POLL_RECORDS), POLL_TIMEOUT_S)
+    records_left, has_joined = job.max_records, False
+    join_deadline = asyncio.get_running_loop().time() + job.options["request_timeout_ms"] / 1000
+    while records_left != 0 and (ends is None or not _at_end(consumer, ends)):
+        records = await consumer.poll(
+            POLL_RECORDS if records_left is None else min(records_left, POLL_RECORDS), POLL_TIMEOUT_S
+        )
         if records:
             write(records)
         has_joined = has_joined or _has_joined(consumer)
-        if not has_joined and asyncio.get_running_loop().time() > until:
+        if not has_joined and asyncio.get_running_loop().time() > join_deadline:
             text = f"cannot join group {job.group!r} within {job.options['request_timeout_ms']} ms"
             raise RequestTimeoutError(Reason.NOT_SERVING, f"{text}; see `penstock cluster health`")
-        if left is not None:
-            left -= len(records)
+        if records_left is not None:
+            records_left -= len(records)
 
 
 def _has_joined(consumer: Consumer) -> bool:
@@ -129,8 +131,8 @@ def _with_remedy(job: GroupConsumeJob, error: OffsetOutOfRangeError) -> OffsetOu
     """Add a remedy to the message: every member that gets the partition would fail with the same error."""
     to = "earliest" if error.reason is Reason.OFFSET_BELOW_START else "latest"
     seek = command_line("penstock group seek", job.group, options=f"--topic TOPIC:PARTITION --to {to}")
-    way = f"stop the group's members, then move its offsets: {seek}"
-    return OffsetOutOfRangeError(error.reason, f"{error.message}; {way}", error.metadata)
+    remedy = f"stop the group's members, then move its offsets: {seek}"
+    return OffsetOutOfRangeError(error.reason, f"{error.message}; {remedy}", error.metadata)
 
 
 async def _ends(job: GroupConsumeJob) -> dict[TopicPartition, int]:
@@ -139,15 +141,15 @@ async def _ends(job: GroupConsumeJob) -> dict[TopicPartition, int]:
     async with Admin(
         job.servers, timeout_ms=options["request_timeout_ms"], address_map=options["address_map"]
     ) as admin:
-        found = [one for topic in job.topics for one in await admin.list_offsets(topic)]
-    return {TopicPartition(one.topic, one.partition): one.offset for one in found}
+        offsets = [one for topic in job.topics for one in await admin.list_offsets(topic)]
+    return {TopicPartition(one.topic, one.partition): one.offset for one in offsets}
 
 
 def _at_end(consumer: Consumer, ends: Mapping[TopicPartition, int]) -> bool:
     """Return whether the member has partitions and has reached the end of all of them."""
     member, reading = consumer.group_member, set(consumer.assignment())
-    mine = () if member is None else member.assignment
-    return bool(mine) and all(one in reading and consumer.position(one) >= ends.get(one, 0) for one in mine)
+    assigned = () if member is None else member.assignment
+    return bool(assigned) and all(one in reading and consumer.position(one) >= ends.get(one, 0) for one in assigned)
 
 
 # ---- `penstock consume` without a group: finds where to begin and where to stop, and reads what is in between.
@@ -194,15 +196,17 @@ async def _follow_topics(
     ends: Mapping[TopicPartition, int] | None,
     write: Callable[[Sequence[Record]], None],
 ) -> None:
-    left = job.max_records
-    while left != 0 and (ends is None or not _is_at_end(consumer, ends)):
-        records = await consumer.poll(POLL_RECORDS if left is None else min(left, POLL_RECORDS), POLL_TIMEOUT_S)
+    records_left = job.max_records
+    while records_left != 0 and (ends is None or not _is_at_end(consumer, ends)):
+        records = await consumer.poll(
+            POLL_RECORDS if records_left is None else min(records_left, POLL_RECORDS), POLL_TIMEOUT_S
+        )
         if ends is not None:
             records = [one for one in records if one.offset < ends[TopicPartition(one.topic, one.partition)]]
         if records:
             write(records)
-        if left is not None:
-            left -= len(records)
+        if records_left is not None:
+            records_left -= len(records)
 
 
 def _is_at_end(consumer: Consumer, ends: Mapping[TopicPartition, int]) -> bool:
@@ -223,16 +227,16 @@ async def _find(admin: Admin, job: StandaloneConsumeJob, position: Place) -> dic
 
 
 def _check_in_log(
-    starts: Mapping[TopicPartition, int], first: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]
+    starts: Mapping[TopicPartition, int], log_starts: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]
 ) -> None:
     """Raise OffsetOutOfRangeError, with the log's range, for a start outside it. The log end is a valid start."""
     for partition, offset in starts.items():
-        begin, end = first[partition], ends[partition]
+        begin, end = log_starts[partition], ends[partition]
         if begin <= offset <= end:
             continue
         reason = Reason.OFFSET_BELOW_START if offset < begin else Reason.OFFSET_ABOVE_END
-        held = f"has the offsets {begin} to {end - 1}" if begin < end else f"is empty; its next offset is {end}"
-        text = f"offset {offset} is outside the log: {partition.topic}-{partition.partition} {held}"
+        range_text = f"has the offsets {begin} to {end - 1}" if begin < end else f"is empty; its next offset is {end}"
+        text = f"offset {offset} is outside the log: {partition.topic}-{partition.partition} {range_text}"
         raise OffsetOutOfRangeError(reason, text, {"log_start_offset": str(begin), "high_watermark": str(end)})
 
 

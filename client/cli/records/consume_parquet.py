@@ -31,7 +31,7 @@ def to_parquet(settings: Settings, topic: str, path: Path, options: TableOptions
 
     asyncio.run(settings.check_cluster())
     counts = {"records": 0, "undecoded": 0}
-    former = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    previous_handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         with closing(pieces):
             write_parquet(_counted(pieces, counts, max_records), path)
@@ -40,7 +40,7 @@ def to_parquet(settings: Settings, topic: str, path: Path, options: TableOptions
     except OSError as error:
         raise OutputError(f"{path} cannot be written: {error.strerror or error}") from error
     finally:
-        signal.signal(signal.SIGTERM, former)
+        signal.signal(signal.SIGTERM, previous_handler)
     text = f"wrote {counts['records']:,} records to {path}; {counts['undecoded']:,} could not be decoded"
     show(settings, {"file": str(path), **counts}, text)
     return EXIT_OK

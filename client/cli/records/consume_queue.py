@@ -92,7 +92,7 @@ async def _until_end(job: QueueConsumeJob, consumer: Consumer, worker: str) -> N
     """Wait until the queue reports no jobs. An idle worker is no proof: the queue may be starting or moving."""
     if not job.exit_at_end:
         await asyncio.Event().wait()
-    options, still = job.options, 0
+    options, idle_checks = job.options, 0
     async with Admin(
         job.servers, timeout_ms=options["request_timeout_ms"], address_map=options["address_map"]
     ) as admin:
@@ -101,11 +101,11 @@ async def _until_end(job: QueueConsumeJob, consumer: Consumer, worker: str) -> N
             await asyncio.sleep(LOOK_INTERVAL_S)
             queue = None if before.in_flight or consumer.statistics() != before else await _described(admin, job)
             if queue is None or not _is_idle(worker, queue):
-                still = 0
+                idle_checks = 0
                 continue
-            left = [one for one in queue.partitions if one.topic in job.topics and not _is_at_end(one)]
-            still = still + 1 if all(_may_be_held_up(one, queue) for one in left) else 0
-            if (not left or still >= STILL_LOOKS) and await _knows_ends(queue, admin, job):
+            unfinished = [one for one in queue.partitions if one.topic in job.topics and not _is_at_end(one)]
+            idle_checks = idle_checks + 1 if all(_may_be_held_up(one, queue) for one in unfinished) else 0
+            if (not unfinished or idle_checks >= STILL_LOOKS) and await _knows_ends(queue, admin, job):
                 return
 
 
@@ -120,10 +120,10 @@ async def _described(admin: Admin, job: QueueConsumeJob) -> QueueDescription | N
 
 async def _knows_ends(queue: QueueDescription, admin: Admin, job: QueueConsumeJob) -> bool:
     """Return whether the queue knows the leaders' current log ends. It counts jobs only up to the ends it knows."""
-    known = {(one.topic, one.partition): one.end_offset or 0 for one in queue.partitions}
+    known_ends = {(one.topic, one.partition): one.end_offset or 0 for one in queue.partitions}
     for topic in job.topics:
         ends = await admin.list_offsets(topic, isolation="read_committed")
-        if any(known.get((topic, one.partition), 0) < one.offset for one in ends):
+        if any(known_ends.get((topic, one.partition), 0) < one.offset for one in ends):
             return False
     return True
 

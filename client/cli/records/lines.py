@@ -250,7 +250,7 @@ def decode_json_line(line: bytes) -> JsonLineRecord:
     fields = _parsed(line)
     fields.pop("topic", None)
     fields.pop("offset", None)
-    found = JsonLineRecord(
+    record = JsonLineRecord(
         _take_bytes(fields, "key", required=False),
         _take_bytes(fields, "value", required=True),
         _take_headers(fields),
@@ -258,7 +258,7 @@ def decode_json_line(line: bytes) -> JsonLineRecord:
         _take_number(fields, "timestamp_ms", -MAX_TIMESTAMP_MS, MAX_TIMESTAMP_MS),
     )
     _check_empty(fields)
-    return found
+    return record
 
 
 def _parsed(line: bytes) -> dict[str, Any]:

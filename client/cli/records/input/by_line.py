@@ -56,12 +56,12 @@ def lines(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
     """Return the lines without their ends, as they arrive. The last one does not need an end."""
 
     def cut(block: bytes) -> list[bytes]:
-        found = block.splitlines()
+        pieces = block.splitlines()
         if block.endswith(b"\n"):
-            return [*found, b""]
+            return [*pieces, b""]
         if block.endswith(b"\r"):  # perhaps the first half of \r\n
-            found[-1] += b"\r"
-        return found
+            pieces[-1] += b"\r"
+        return pieces
 
     return _pieces(_ended(chunks), cut, LINE_ENDS)
 
@@ -70,8 +70,8 @@ def lines_with_ends(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
     """Return the lines with their ends, as they arrive."""
 
     def cut(block: bytes) -> list[bytes]:
-        found = block.splitlines(keepends=True)
-        return [*found, b""] if block.endswith(b"\n") else found
+        pieces = block.splitlines(keepends=True)
+        return [*pieces, b""] if block.endswith(b"\n") else pieces
 
     return _pieces(chunks, cut, LINE_ENDS)
 
@@ -96,18 +96,18 @@ def _pieces(
 ) -> Iterator[list[bytes]]:
     """Split the input with `cut`, whose last result is the incomplete rest. A long piece is searched only once."""
     rest = bytearray()
-    done = 0
+    piece_count = 0
     overlap = max(map(len, ends)) - 1 or 1
     for chunk in chunks:
         searched = max(0, len(rest) - overlap)
         rest += chunk
         if all(rest.find(end, searched) < 0 for end in ends):
             if len(rest) > MAX_ENTRY_BYTES:
-                raise InputError(done + 1, f"is longer than {MAX_ENTRY_BYTES:,} bytes, which no topic takes")
+                raise InputError(piece_count + 1, f"is longer than {MAX_ENTRY_BYTES:,} bytes, which no topic takes")
             continue
         *complete, last = cut(bytes(rest))
         rest = bytearray(last)
-        done += len(complete)
+        piece_count += len(complete)
         yield complete
     if rest:
         yield [bytes(rest)]

@@ -130,9 +130,9 @@ def _separator(text: str, line: int, columns: int = 0) -> str:
     """Return the separator that gives this number of columns, or else the one that gives the most."""
     if columns == 1:
         return "\x1f"  # the reader needs a separator, and texts do not hold this one
-    found = [(len(_cells(text, one)), one) for one in SEPARATORS]
-    fitting = [(columns, one) for cells, one in found if columns and width_of(text, one) <= columns <= cells]
-    (most, separator), (next_most, other), *_ = *sorted(fitting or found, reverse=True), (0, "")
+    cell_counts = [(len(_cells(text, one)), one) for one in SEPARATORS]
+    fitting = [(columns, one) for cells, one in cell_counts if columns and width_of(text, one) <= columns <= cells]
+    (most, separator), (next_most, other), *_ = *sorted(fitting or cell_counts, reverse=True), (0, "")
     if most == next_most > 1:
         raise InputError(
             line, f"can be separated by {separator!r} and by {other!r}: name one with --delimiter{_OR_TITLE}"
@@ -169,13 +169,13 @@ def first_rows(lines: Iterator[tuple[str, bool]], separators: str) -> list[str]:
 
     Each of `lines` comes with a flag that says whether reading the next one may block.
     """
-    found: list[str] = []
+    rows: list[str] = []
     for line, is_last_yet in lines:
-        found.append(line)
+        rows.append(line)
         is_plain = line.strip() and not any(one in line for one in separators)
-        if len(found) == ROWS_AHEAD or (is_last_yet and is_plain):
+        if len(rows) == ROWS_AHEAD or (is_last_yet and is_plain):
             break
-    return found
+    return rows
 
 
 def check_single_column(head: CsvHeader, lines: Sequence[str], separators: str) -> None:
@@ -211,11 +211,11 @@ def title_advice(head: CsvHeader, line: int) -> str:
 def _advice(head: CsvHeader, line: int, width: int, separator: str) -> str:
     option = f"--delimiter {shell_word(separator)}"
     if width_of(head.names[0], separator) == width:
-        other = f"if {separator!r} separates the cells, add {option}"
+        several_columns = f"if {separator!r} separates the cells, add {option}"
     else:
-        other = title_advice(head, line) + ("" if separator in SEPARATORS else f" {option}")
-    whole = "put its texts in quotes" if separator == head.separator else f"add --skip-lines {head.line - 1}"
-    return f"{other}. If there is only one column, and {separator!r} is in its texts, {whole}"
+        several_columns = title_advice(head, line) + ("" if separator in SEPARATORS else f" {option}")
+    one_column = "put its texts in quotes" if separator == head.separator else f"add --skip-lines {head.line - 1}"
+    return f"{several_columns}. If there is only one column, and {separator!r} is in its texts, {one_column}"
 
 
 class CsvSeparatorCounter:
@@ -278,8 +278,9 @@ def entries(
     if head is None:
         return
     is_guess = not columns.given and skip_lines is None
-    if is_guess and (data := _like_data(head.names)):
-        progress.notes["names"] = f"line {head.line} was read as names, but has {data[:_SHOWN]!r}: {_OR_DATA}"
+    if is_guess and (data_like := _like_data(head.names)):
+        progress.notes["names"] = f"line {head.line} was read as names, but has {data_like[:_SHOWN]!r}: {_OR_DATA}"
+    # With a single column, `tally` counts the rows that hold a separator: the header may really be a title.
     tally = CsvSeparatorCounter(head.names[0]) if len(head.names) == 1 else None
     if tally and is_guess and not columns.names:
         separators = separator or suspects(head.names[0])
@@ -296,8 +297,8 @@ def _given_head(
     lines: "_CsvLineIterator", columns: ColumnMapping, separator: str | None, progress: InputProgress, skip_lines: int
 ) -> CsvHeader | None:
     """Build the header for a file without one. The first row shows the separator, and is then read again as data."""
-    rest, marks, separator = _after_sep_line(iter(lines), separator)
-    for read, line in enumerate(rest, marks):
+    rest, sep_lines, separator = _after_sep_line(iter(lines), separator)
+    for read, line in enumerate(rest, sep_lines):
         if read >= skip_lines and line.strip():
             lines.ahead, text = [line], line if columns.has_quoting else line.replace('"', "'")
             separator = separator or _separator(text, read + 1, len(columns.given))
@@ -311,43 +312,45 @@ def _like_data(names: Sequence[str]) -> str:
 
     A series of years, dates or 0, 1, 2 is a usual header, if it follows a label or fills the whole row.
     """
-    found = [name for name in names if _VALUE.fullmatch(name)]
-    is_numbered = found == [str(number) for number in range(max(2, len(found)))]
-    if not found or (is_numbered and len(found) > 2):
+    values = [name for name in names if _VALUE.fullmatch(name)]
+    is_numbered = values == [str(number) for number in range(max(2, len(values)))]
+    if not values or (is_numbered and len(values) > 2):
         return ""
-    is_years = all(map(_YEAR.fullmatch, found)) and (len(found) > 1 or found[0] == names[-1])
-    is_series = is_numbered or is_years or (len(found) > 2 and all(map(_DATE.match, found)))
-    return "" if is_series and (found[0] != names[0] or len(found) == len(names) > 1) else found[0]
+    is_years = all(map(_YEAR.fullmatch, values)) and (len(values) > 1 or values[0] == names[-1])
+    is_series = is_numbered or is_years or (len(values) > 2 and all(map(_DATE.match, values)))
+    return "" if is_series and (values[0] != names[0] or len(values) == len(names) > 1) else values[0]
 
 
 def _rows(
     lines: "_CsvLineIterator", head: CsvHeader, table: "_CsvRowConverter", progress: InputProgress, from_line: int
 ) -> Iterator[InputRecord | None]:
-    before = head.lines
+    header_lines = head.lines
     quote = '"' if table.columns.has_quoting else None
     rows = csv.reader(lines, delimiter=head.separator, skipinitialspace=head.is_spaced, strict=True, quotechar=quote)
-    begins, repeated, first_note, lead = before + 1, 0, "", 0
+    row_line, repeated, first_note, joined_surplus = header_lines + 1, 0, "", 0
     first_name = head.names[0] if len(head.names) > 1 else None  # a single column may well hold its own name
     try:
         for row in rows:
-            if begins < from_line:
+            if row_line < from_line:
                 pass
             elif row and row[0].strip() == first_name and _names(row) == head.names:
                 repeated += 1
                 progress.notes["repeated"] = _repeated_names_note(repeated)
             elif any(map(str.strip, row)):
-                if before + rows.line_num > begins:  # a multi-line row: warn only if at least half of them look joined
-                    note = _joined_rows_note(row, head.separator, begins)
-                    first_note, lead = first_note or note, lead + (1 if note else -1)
-                    progress.notes["joined"] = first_note if lead >= 0 else ""
-                yield table.entry(begins, row)
+                if (
+                    header_lines + rows.line_num > row_line
+                ):  # a multi-line row: warn only if at least half of them look joined
+                    note = _joined_rows_note(row, head.separator, row_line)
+                    first_note, joined_surplus = first_note or note, joined_surplus + (1 if note else -1)
+                    progress.notes["joined"] = first_note if joined_surplus >= 0 else ""
+                yield table.entry(row_line, row)
             else:
                 progress.skipped += 1
-            begins = before + rows.line_num + 1
+            row_line = header_lines + rows.line_num + 1
             if lines.is_last_yet:
                 yield None
     except csv.Error as error:
-        raise InputError(begins, _problem(error) + _OR_TEXT * table.columns.has_quoting) from error
+        raise InputError(row_line, _problem(error) + _OR_TEXT * table.columns.has_quoting) from error
 
 
 def _joined_rows_note(row: Sequence[str], separator: str, line: int) -> str:

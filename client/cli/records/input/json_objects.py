@@ -71,14 +71,14 @@ def _entry(line: int, value: Any, raw: str, columns: ColumnMapping) -> InputReco
 
 
 def _field(value: Any, name: str, columns: ColumnMapping) -> str | None:
-    found = value
+    current = value
     for part in [name] if isinstance(value, dict) and name in value else name.split("."):
-        if not isinstance(found, dict) or part not in found:
+        if not isinstance(current, dict) or part not in current:
             raise ColumnError(f"has no field {name!r}")
-        found = found[part]
-    if isinstance(found, dict | list) and name != columns.value:
+        current = current[part]
+    if isinstance(current, dict | list) and name != columns.value:
         raise ColumnError(f"has more than one value in {name!r}: name a field in it, as in customer.id")
-    return found if found is None or isinstance(found, str) else _json(found)
+    return current if current is None or isinstance(current, str) else _json(current)
 
 
 def _json(value: Any) -> str:

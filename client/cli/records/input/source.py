@@ -145,8 +145,8 @@ class InputSource:
 
     def entries(self, reading: InputProgress) -> Iterator[InputRecord | None]:
         """Read the entries as they arrive."""
-        found = self._all(reading)
-        return found if self.from_record == 1 else later(found, self.from_record, reading)
+        all_entries = self._all(reading)
+        return all_entries if self.from_record == 1 else later(all_entries, self.from_record, reading)
 
     def _all(self, progress: InputProgress) -> Iterator[InputRecord | None]:
         if self.whole_files:
@@ -211,8 +211,8 @@ class InputSource:
 
     def _problem_of_csv(self) -> tuple[str, str] | None:
         if (option := self._option_of_csv()) and self.form not in {InputFormat.CSV, InputFormat.AUTO}:
-            other = "; --from-line leaves out the first lines of other input" * (self.skip_lines is not None)
-            return option, f"applies to --input csv{other}"
+            hint = "; --from-line leaves out the first lines of other input" * (self.skip_lines is not None)
+            return option, f"applies to --input csv{hint}"
         given = self.columns.given
         if "" in given or len(set(given)) < len(given):
             return "--columns", "needs a name of its own for each column, as in id,day,price"

@@ -24,14 +24,14 @@ _AS_IT_IS = "To publish its bytes as they are, use --whole-file, or --encoding b
 
 def unpacked(chunks: Iterable[bytes], *, decompresses: bool = True) -> Iterator[bytes]:
     """Return the input, decompressed if necessary. Raises InputError after yielding what could be read."""
-    kind, whole = _recognized(iter(chunks))
+    kind, stream = _recognized(iter(chunks))
     where = "the input"
     if decompresses and kind is not None and kind in {GZIP, BZIP2, XZ}:
         where = f"the input is {kind.name}, and what it has"
-        kind, whole = _recognized(_decompressed(whole, kind))
+        kind, stream = _recognized(_decompressed(stream, kind))
     if kind is not None:
         raise InputError(None, f"{where} is {kind}. {_AS_IT_IS}")
-    yield from whole
+    yield from stream
 
 
 def _recognized(chunks: Iterator[bytes]) -> tuple[Kind | None, Iterator[bytes]]:
@@ -82,6 +82,7 @@ def _decompressor(kind: Kind) -> tuple[Any, type[Exception]]:
             return lzma.LZMADecompressor(lzma.FORMAT_XZ, MAX_XZ_MEMORY_BYTES), lzma.LZMAError
     except ImportError as error:
         raise InputError(None, f"the input is {kind}") from error
+    # Adding 16 to the window bits makes zlib expect gzip's header and trailer.
     return zlib.decompressobj(zlib.MAX_WBITS | 16), zlib.error
 
 
@@ -124,24 +125,24 @@ def as_utf8(chunks: Iterable[bytes], encoding: str | None, *, must_be_text: bool
     if must_be_text and not mark:
         _check_head(head, encoding)
     unmarked = chain((head[len(mark) :],), rest)
-    passes = not must_be_text and codec == "utf-8" and encoding is None
-    text = unmarked if passes else _recoded(unmarked, codec, _AFTER_A_MARK if mark else _WITHOUT_MARK)
-    yield from text if passes and not mark else _without_later_marks(text)
+    is_unchanged = not must_be_text and codec == "utf-8" and encoding is None
+    text = unmarked if is_unchanged else _recoded(unmarked, codec, _AFTER_A_MARK if mark else _WITHOUT_MARK)
+    yield from text if is_unchanged and not mark else _without_later_marks(text)
 
 
 def _without_later_marks(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Remove byte-order marks at the beginnings of lines. Concatenated files have one each."""
-    before, held = b"\n", b""
+    previous_byte, partial_mark = b"\n", b""
     for chunk in chunks:
-        text = before + held + chunk
+        text = previous_byte + partial_mark + chunk
         if codecs.BOM_UTF8 in text:
             text = _LATER_MARKS.sub(rb"\1", text)
-        held = next((part for part in (codecs.BOM_UTF8[:2], codecs.BOM_UTF8[:1]) if text.endswith(part)), b"")
-        text = text.removesuffix(held)
+        partial_mark = next((part for part in (codecs.BOM_UTF8[:2], codecs.BOM_UTF8[:1]) if text.endswith(part)), b"")
+        text = text.removesuffix(partial_mark)
         yield text[1:]
-        before = text[-1:]
-    if held:
-        yield held
+        previous_byte = text[-1:]
+    if partial_mark:
+        yield partial_mark
 
 
 def without_unmarked_text(chunks: Iterable[bytes]) -> Iterator[bytes]:
