@@ -102,11 +102,11 @@ class Workload:
         """
         self._common.patience_s = patience_s
         self._common.stopping.set()
-        crews = {task for task, process in self._tasks.items() if isinstance(process, Crew | Pool | Remaker)}
-        await _wait(self._tasks.keys() - crews, patience_s + 5)
+        draining_tasks = {task for task, process in self._tasks.items() if isinstance(process, Crew | Pool | Remaker)}
+        await _wait(self._tasks.keys() - draining_tasks, patience_s + 5)
         self._common.is_sound = is_sound
         self._common.settled.set()
-        await _wait(crews, patience_s + DRAIN_PATIENCE_S)
+        await _wait(draining_tasks, patience_s + DRAIN_PATIENCE_S)
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -125,20 +125,20 @@ class Workload:
         """Create all clients, spread evenly over the hosts."""
         common, options = self._common, self._common.options
         hosts = [(host, access) for host, access in self._access.items() if access.bootstrap]
-        of_kafka = [(host, access) for host, access in self._access.items() if access.kafka]
+        kafka_hosts = [(host, access) for host, access in self._access.items() if access.kafka]
         senders = [group for group in options.senders for _ in range(group.count)]
         for index, group in enumerate(senders):
             host, access = hosts[index % len(hosts)]
             yield Sender(common, host, index + 1, access, group)
         for index in range(options.kafka_senders.count):
-            host, access = of_kafka[index % len(of_kafka)]
+            host, access = kafka_hosts[index % len(kafka_hosts)]
             yield KafkaSender(common, host, index + 1, access, options.kafka_senders)
         for index, client in enumerate(options.program_senders.clients):
-            host, access = of_kafka[index % len(of_kafka)]
+            host, access = kafka_hosts[index % len(kafka_hosts)]
             yield ProgramSender(common, host, index + 1, access, client)
         if options.remakers.writers:
-            yield Remaker(common, *hosts[0], of_kafka[0][1])
-        parts = (
+            yield Remaker(common, *hosts[0], kafka_hosts[0][1])
+        process_counts = (
             (Appender, options.appenders.count),
             (Reader, options.readers.count),
             (EndWatcher, options.ends.count),
@@ -147,7 +147,7 @@ class Workload:
             (Trimmer, options.trimmers.count),
             (Transactor, options.transactors.count),
         )
-        for kind, count in parts:
+        for kind, count in process_counts:
             for index in range(count):
                 host, access = hosts[index % len(hosts)]
                 yield kind(common, host, index + 1, access)

@@ -309,8 +309,8 @@ async def alter_user(
 async def list_acls(caller: AdminCaller, matching: Acl | AclFilter | None) -> list[Acl]:
     """See `Admin.list_acls`."""
     acls: list[Acl] = []
-    asked = filter_message(matching or AclFilter())
-    request = pb.ListAclsRequest(filter=asked, page_size=PAGE_SIZE, min_metadata_version=caller.version)
+    acl_filter = filter_message(matching or AclFilter())
+    request = pb.ListAclsRequest(filter=acl_filter, page_size=PAGE_SIZE, min_metadata_version=caller.version)
     while True:
         answer = await caller.read(lambda c: c.access.ListAcls, request, pb.ListAclsResponse)
         acls += map(acl_of, answer.acls)
@@ -329,11 +329,11 @@ async def check_access(
     host: str | None,
 ) -> AccessCheck:
     """See `Admin.check_access`."""
-    asked = acl_message(Acl("", operation, resource_type, resource_name))
+    acl = acl_message(Acl("", operation, resource_type, resource_name))
     request = pb.CheckAccessRequest(
         user=user or "",
-        operation=asked.operation,
-        resource_type=asked.resource_type,
+        operation=acl.operation,
+        resource_type=acl.resource_type,
         resource_name=resource_name,
         host=host or "",
         min_metadata_version=caller.version,

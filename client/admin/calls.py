@@ -106,11 +106,11 @@ class AdminCaller:
         for name in answer.metadata.denied_topics:
             user = await user_of(self.open_session().caller, self.timeout_ms)
             raise access_denied(user, "DESCRIBE", name)
-        found = {topic.name: topic.topic_id for topic in answer.metadata.topics}
+        ids_by_name = {topic.name: topic.topic_id for topic in answer.metadata.topics}
         for name in names:
-            if name not in found:
+            if name not in ids_by_name:
                 raise UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {name!r} does not exist", {"topic": name})
-        return found
+        return ids_by_name
 
     async def _call(
         self, rpc: Callable[[BrokerConnection], Any], request: object, returns: type[T], policy: CallRetryPolicy

@@ -71,48 +71,48 @@ async def _of_one(session: ClientSession, broker: BrokerDescription, measure_ms:
     return BrokerClients(broker.node_id, tuple(_usage(one, seconds) for one in answer.clients), others)
 
 
-def _usage(used: pb.ClientUsage, seconds: float) -> ClientUsage:
+def _usage(usage: pb.ClientUsage, seconds: float) -> ClientUsage:
     return ClientUsage(
-        used.user,
-        used.client_id,
-        _PROTOCOLS.get(used.protocol, str(used.protocol) if used.protocol else ""),
-        tuple(used.addresses),
-        used.connections,
-        used.produced_bytes / seconds,
-        used.consumed_bytes / seconds,
-        used.requests / seconds,
-        used.busy_us / seconds / 10_000,
-        tuple(used.slowed_by),
+        usage.user,
+        usage.client_id,
+        _PROTOCOLS.get(usage.protocol, str(usage.protocol) if usage.protocol else ""),
+        tuple(usage.addresses),
+        usage.connections,
+        usage.produced_bytes / seconds,
+        usage.consumed_bytes / seconds,
+        usage.requests / seconds,
+        usage.busy_us / seconds / 10_000,
+        tuple(usage.slowed_by),
     )
 
 
 def total_usage(found: Iterable[BrokerClients]) -> tuple[list[ClientUsage], ClientUsage | None]:
     """Add up the usage over several nodes. Return the clients, the busiest first, and the total of unlisted ones."""
-    parts: dict[tuple[str, str, str], list[ClientUsage]] = {}
-    others = []
-    for one in found:
-        for used in one.clients:
-            parts.setdefault((used.user, used.client_id, used.protocol), []).append(used)
-        others += [] if one.others is None else [one.others]
-    clients = sorted((_sum(same) for same in parts.values()), key=_rank)
-    return clients, _sum(others) if others else None
+    by_client: dict[tuple[str, str, str], list[ClientUsage]] = {}
+    unlisted = []
+    for broker in found:
+        for usage in broker.clients:
+            by_client.setdefault((usage.user, usage.client_id, usage.protocol), []).append(usage)
+        unlisted += [] if broker.others is None else [broker.others]
+    clients = sorted((_sum(usages) for usages in by_client.values()), key=_rank)
+    return clients, _sum(unlisted) if unlisted else None
 
 
-def _rank(used: ClientUsage) -> tuple[float, float, str, str, str]:
-    moved = used.produced_bytes_per_s + used.consumed_bytes_per_s
-    return -moved, -used.requests_per_s, used.user, used.client_id, used.protocol
+def _rank(usage: ClientUsage) -> tuple[float, float, str, str, str]:
+    bytes_per_s = usage.produced_bytes_per_s + usage.consumed_bytes_per_s
+    return -bytes_per_s, -usage.requests_per_s, usage.user, usage.client_id, usage.protocol
 
 
-def _sum(same: Sequence[ClientUsage]) -> ClientUsage:
+def _sum(usages: Sequence[ClientUsage]) -> ClientUsage:
     return ClientUsage(
-        same[0].user,
-        same[0].client_id,
-        same[0].protocol,
-        tuple(sorted({address for one in same for address in one.addresses})),
-        sum(one.connections for one in same),
-        sum(one.produced_bytes_per_s for one in same),
-        sum(one.consumed_bytes_per_s for one in same),
-        sum(one.requests_per_s for one in same),
-        max(one.busy_percent for one in same),  # a share of one node's time, so a sum would mean nothing
-        tuple(sorted({name for one in same for name in one.slowed_by})),
+        usages[0].user,
+        usages[0].client_id,
+        usages[0].protocol,
+        tuple(sorted({address for one in usages for address in one.addresses})),
+        sum(one.connections for one in usages),
+        sum(one.produced_bytes_per_s for one in usages),
+        sum(one.consumed_bytes_per_s for one in usages),
+        sum(one.requests_per_s for one in usages),
+        max(one.busy_percent for one in usages),  # a share of one node's time, so a sum would mean nothing
+        tuple(sorted({name for one in usages for name in one.slowed_by})),
     )

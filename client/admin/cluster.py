@@ -110,12 +110,13 @@ async def check_downtime(
     answer = await caller.read(lambda c: c.cluster.CheckDowntime, request, returns)
     if NOTHING_KNOWN not in answer.objections and not _is_too_old(request, answer):
         return answer
-    once = partial(caller.open_session().caller.once, lambda c: c.cluster.CheckDowntime, request, returns)
-    asked = [once(address_text(one.host, one.port), timeout_ms) for one in await list_brokers(caller)]
+    call_at = partial(caller.open_session().caller.once, lambda c: c.cluster.CheckDowntime, request, returns)
+    calls = [call_at(address_text(one.host, one.port), timeout_ms) for one in await list_brokers(caller)]
     answers = [
         answer,
-        *(one for one in await asyncio.gather(*asked, return_exceptions=True) if isinstance(one, returns)),
+        *(one for one in await asyncio.gather(*calls, return_exceptions=True) if isinstance(one, returns)),
     ]
+    # Prefer a node that is not cut off, then one that knows reservations, then the longest reservation.
     return max(
         answers, key=lambda one: (NOTHING_KNOWN not in one.objections, one.HasField("reserved_ms"), one.reserved_ms)
     )
@@ -144,10 +145,10 @@ async def release_downtime(caller: AdminCaller, node_id: int, machine: str) -> b
     try:
         return (await caller.change(lambda c: c.cluster.ReleaseDowntime, request, returns, repeatable=True)).released
     except UnknownCallError:
-        once = partial(caller.open_session().caller.once, lambda c: c.cluster.ReleaseDowntime, request, returns)
-        for one in await list_brokers(caller):
+        call_at = partial(caller.open_session().caller.once, lambda c: c.cluster.ReleaseDowntime, request, returns)
+        for broker in await list_brokers(caller):
             with suppress(UnknownCallError, UnavailableError):
-                answer = await once(address_text(one.host, one.port), caller.timeout_ms)
+                answer = await call_at(address_text(broker.host, broker.port), caller.timeout_ms)
                 caller.version = max(caller.version, answer.metadata_version)
                 return answer.released
         raise
@@ -208,7 +209,7 @@ def ranges_of(found: Iterable[cluster_service_pb2.DamagedRange]) -> tuple[Damage
 async def usage_of(caller: AdminCaller, broker: BrokerDescription) -> BrokerUsage:
     """Ask a node what its process uses. If it does not answer, the result has an `error`."""
     session, address = caller.open_session(), address_text(broker.host, broker.port)
-    detours: list[PenstockError] = []
+    address_errors: list[PenstockError] = []
     try:
         answer = await session.caller.at_node(
             lambda c: c.cluster.GetBrokerUsage,
@@ -216,20 +217,20 @@ async def usage_of(caller: AdminCaller, broker: BrokerDescription) -> BrokerUsag
             cluster_service_pb2.GetBrokerUsageResponse,
             (broker.node_id, address),
             min(caller.timeout_ms, USAGE_TIMEOUT_MS),
-            on_detour=detours.append,
+            on_detour=address_errors.append,
         )
     except PenstockError as error:
         is_shared = session.connections.cluster.addresses.count(address) > 1
         if is_shared and error.metadata.get(WRONG_ADDRESSEE) == OTHER_NODE:
             text = f"the node that was reached at {address} is too old to pass calls on"
             return BrokerUsage(broker.node_id, None, None, None, PenstockError(Reason.UNSUPPORTED, text))
-        return BrokerUsage(broker.node_id, None, None, None, error, address_error=next(iter(detours), None))
-    used = BrokerUsage(broker.node_id, answer.cpu_time_ms, answer.resident_bytes, answer.uptime_ms)
-    used = replace(used, address_error=next(iter(detours), None))
+        return BrokerUsage(broker.node_id, None, None, None, error, address_error=next(iter(address_errors), None))
+    usage = BrokerUsage(broker.node_id, answer.cpu_time_ms, answer.resident_bytes, answer.uptime_ms)
+    usage = replace(usage, address_error=next(iter(address_errors), None))
     if answer.store_state == common_pb2.STORE_STATE_UNSPECIFIED:  # an older version
-        return used
+        return usage
     return replace(
-        used,
+        usage,
         store_state=_STORE_STATES.get(answer.store_state, str(answer.store_state)),
         store_used_bytes=answer.store_used_bytes,
         store_capacity_bytes=answer.store_capacity_bytes,
@@ -292,16 +293,18 @@ def judged(cluster: ClusterDescription, health: HealthReport, node_id: int) -> D
 
     This is stricter than that call: any problem is a reason to wait. Raises InvalidRequestError for an unknown node.
     """
-    known = [broker.node_id for broker in cluster.brokers]
-    if node_id not in known:
-        raise InvalidRequestError(Reason.INVALID_ARGUMENT, f"no node {node_id} is registered, only {sorted(known)}")
-    short = [
+    node_ids = [broker.node_id for broker in cluster.brokers]
+    if node_id not in node_ids:
+        raise InvalidRequestError(Reason.INVALID_ARGUMENT, f"no node {node_id} is registered, only {sorted(node_ids)}")
+    isr_objections = [
         f"{name} would have fewer than {topic.config.min_insync_replicas} in-sync replicas"
         for topic, one, name in _in_sync_on(cluster, node_id)
         if len(one.replicas) > 1 and len(one.isr) <= topic.config.min_insync_replicas
     ]
-    alone = [name for _, one, name in _in_sync_on(cluster, node_id) if len(one.replicas) == 1]
-    return DowntimeCheck(node_id, (*(problem.message for problem in health.problems), *short), tuple(alone))
+    single_replicas = [name for _, one, name in _in_sync_on(cluster, node_id) if len(one.replicas) == 1]
+    return DowntimeCheck(
+        node_id, (*(problem.message for problem in health.problems), *isr_objections), tuple(single_replicas)
+    )
 
 
 def _in_sync_on(

@@ -120,10 +120,10 @@ class GroupLag:
     @classmethod
     def of(cls, partitions: Iterable[GroupPartitionDescription]) -> "GroupLag":
         """Sum up the lags of partitions."""
-        found = list(partitions)
-        lags = [one.lag for one in found if one.lag is not None]
-        times = [one.lag_time_ms for one in found if one.lag_time_ms is not None]
-        return cls(sum(lags) if lags else None, max(times, default=None), len(found), len(found) - len(lags))
+        described = list(partitions)
+        lags = [one.lag for one in described if one.lag is not None]
+        times = [one.lag_time_ms for one in described if one.lag_time_ms is not None]
+        return cls(sum(lags) if lags else None, max(times, default=None), len(described), len(described) - len(lags))
 
 
 @dataclass(frozen=True, slots=True)

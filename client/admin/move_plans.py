@@ -96,15 +96,18 @@ class BrokerLoads:
         It is on another machine, in a rack that the partition does not use yet if possible, and has the lowest load. If
         it `leads`, it has the fewest leaderships.
         """
-        free = self.topology.on_other_machines(sorted(self.racks), kept)
-        if not free:
+        candidates = self.topology.on_other_machines(sorted(self.racks), kept)
+        if not candidates:
             text = f"partition {partition.name.partition} of {partition.name.topic!r} needs another live node with room"
             if self.topology.machines:
                 text += f", on a machine without its replicas {list(kept)}: add a machine, or use fewer replicas"
                 raise InvalidRequestError(Reason.INVALID_REPLICATION_FACTOR, text)
             raise InvalidRequestError(Reason.INVALID_REPLICATION_FACTOR, f"{text}: only {sorted(self.racks)} are there")
-        used = Counter(self.racks[node] for node in kept if node in self.racks)
-        return min(free, key=lambda node: (used[self.racks[node]], leads * self.leaders[node], self.weights[node]))
+        replicas_per_rack = Counter(self.racks[node] for node in kept if node in self.racks)
+        return min(
+            candidates,
+            key=lambda node: (replicas_per_rack[self.racks[node]], leads * self.leaders[node], self.weights[node]),
+        )
 
 
 def hindrances(cluster: ClusterDescription, *leaving: int) -> str:
@@ -195,9 +198,9 @@ def with_replication_factor(
             replicas.append(load.best(partition, replicas))
             load.weights[replicas[-1]] += partition.weight
         while len(replicas) > factor:
-            gone = _most_dispensable(partition, replicas, load)
-            replicas.remove(gone)
-            load.weights[gone] -= partition.weight
+            dropped_node = _most_dispensable(partition, replicas, load)
+            replicas.remove(dropped_node)
+            load.weights[dropped_node] -= partition.weight
         if tuple(replicas) != partition.replicas:
             plan[partition.name] = tuple(replicas)
     return plan
@@ -208,8 +211,8 @@ def _most_dispensable(partition: PartitionPlacement, replicas: Sequence[int], lo
 
     def cost(node: int) -> tuple[int, bool, bool, int]:
         machines_left = load.topology.machine_count(other for other in replicas if other != node)
-        others = [load.racks.get(other) for other in replicas if other != node]
-        return machines_left, node not in partition.isr, load.racks.get(node) in others, load.weights[node]
+        other_racks = [load.racks.get(other) for other in replicas if other != node]
+        return machines_left, node not in partition.isr, load.racks.get(node) in other_racks, load.weights[node]
 
     return max(replicas[1:], key=cost)
 
@@ -340,6 +343,7 @@ class _Balance:
         self._tolerance = tolerance
         self._load = BrokerLoads.of(load.racks, placed, load.topology)
         self._had = self._load.weights.copy()
+        # The weight of the replicas that each node has to copy under this plan.
         self.received: Counter[int] = Counter()
         self._indexes: dict[str, list[int]] = {}
         for index, one in enumerate(placed):
@@ -452,15 +456,15 @@ class _Balance:
             movable: dict[int, list[int]] | None = None
             for target in nodes:
                 gap = weights[source] - weights[target]
-                room = min(weights[source] - average, average - weights[target]) if is_exact else gap / 2
-                free = max_peak - self.peak(target)
-                if gap <= least_gap or min(room, free) <= 0:
+                wanted_bytes = min(weights[source] - average, average - weights[target]) if is_exact else gap / 2
+                free_bytes = max_peak - self.peak(target)
+                if gap <= least_gap or min(wanted_bytes, free_bytes) <= 0:
                     continue
                 movable = self._movable(indexes, source) if movable is None else movable
                 offered = self._offered(movable[target], source, target, load)
-                chosen = self._fitting(offered, min(room, free))
+                chosen = self._fitting(offered, min(wanted_bytes, free_bytes))
                 if not chosen and not is_exact:
-                    chosen = self._fitting(sorted(offered, key=lambda index: self.placed[index].weight)[:1], free)
+                    chosen = self._fitting(sorted(offered, key=lambda index: self.placed[index].weight)[:1], free_bytes)
                 for index in chosen:
                     self._move(index, source, target)
                     has_moved = True
@@ -468,15 +472,15 @@ class _Balance:
 
     def _movable(self, indexes: Sequence[int], source: int) -> dict[int, list[int]]:
         """Return, by node, the partitions that can move there from `source` without losing spread, largest first."""
-        topology, found = self._load.topology, defaultdict(list)
+        topology, by_target = self._load.topology, defaultdict(list)
         held = [index for index in indexes if source in self.placed[index].replicas]
         for index in sorted(held, key=lambda index: -self.placed[index].size_bytes):
             kept = [node for node in self.placed[index].replicas if node != source]
-            used = {topology.racks[node] for node in kept if node in topology.racks}
+            used_racks = {topology.racks[node] for node in kept if node in topology.racks}
             for target in topology.on_other_machines(self._load.racks, kept):
-                if topology.racks[source] in used or topology.racks[target] not in used:
-                    found[target].append(index)
-        return found
+                if topology.racks[source] in used_racks or topology.racks[target] not in used_racks:
+                    by_target[target].append(index)
+        return by_target
 
     def _offered(self, indexes: Sequence[int], source: int, target: int, load: BrokerLoads) -> list[int]:
         """Return the partitions whose move clearly narrows the gap between two nodes, and keeps their topic as even.
@@ -530,8 +534,8 @@ class _Balance:
         while (path := _path(led, load, may_lead)) is not None:
             is_changed = True
             for index, leader in path:
-                former = led[self.placed[index].replicas[0]].pop(index)
-                led[leader][index] = (leader, *(node for node in former if node != leader))
+                old_replicas = led[self.placed[index].replicas[0]].pop(index)
+                led[leader][index] = (leader, *(node for node in old_replicas if node != leader))
                 self._put(index, led[leader][index])
         return is_changed
 
@@ -547,24 +551,25 @@ def _path(
     fewest = min(load.leaders[node] for node in load.racks)
     sources = [node for node in load.racks if load.leaders[node] >= fewest + 2]
     for source in sorted(sources, key=lambda node: (-load.leaders[node], node)):
-        came: dict[int, tuple[int, int]] = {source: (-1, -1)}
+        # A breadth-first search. Each node maps to (the node before it, the partition whose leadership it takes).
+        reached_from: dict[int, tuple[int, int]] = {source: (-1, -1)}
         waiting = deque([source])
         while waiting:
             node = waiting.popleft()
             for index, replicas in led.get(node, {}).items():
                 for other in replicas[1:]:
-                    if other not in came and other in load.racks and may_lead(index, other):
-                        came[other] = (node, index)
+                    if other not in reached_from and other in load.racks and may_lead(index, other):
+                        reached_from[other] = (node, index)
                         if load.leaders[other] <= load.leaders[source] - 2:
-                            return _way(came, other)
+                            return _way(reached_from, other)
                         waiting.append(other)
     return None
 
 
-def _way(came: dict[int, tuple[int, int]], node: int) -> list[tuple[int, int]]:
-    way: list[tuple[int, int]] = []
-    while came[node][1] >= 0:
-        former, index = came[node]
-        way.append((index, node))
-        node = former
-    return way
+def _way(reached_from: dict[int, tuple[int, int]], node: int) -> list[tuple[int, int]]:
+    changes: list[tuple[int, int]] = []
+    while reached_from[node][1] >= 0:
+        previous_node, index = reached_from[node]
+        changes.append((index, node))
+        node = previous_node
+    return changes

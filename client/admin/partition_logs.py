@@ -42,14 +42,14 @@ class ListLogsFilter:
         strays_only: bool,
     ) -> Self:
         """Make a selection. None selects all. Raises UnknownTopicError, and InvalidRequestError for an unknown node."""
-        known = {broker.node_id: broker for broker in cluster.brokers}
-        chosen = sorted(known) if node_ids is None else sorted(set(node_ids))
-        if absent := [node_id for node_id in chosen if node_id not in known]:
-            text = f"no node {absent[0]} is registered, only {sorted(known)}"
+        brokers = {broker.node_id: broker for broker in cluster.brokers}
+        chosen_ids = sorted(brokers) if node_ids is None else sorted(set(node_ids))
+        if unknown_ids := [node_id for node_id in chosen_ids if node_id not in brokers]:
+            text = f"no node {unknown_ids[0]} is registered, only {sorted(brokers)}"
             raise InvalidRequestError(Reason.INVALID_ARGUMENT, text)
         names = {topic.topic_id: topic.name for topic in cluster.topics}
         wanted = None if topics is None else _ids(names, topics)
-        return cls(tuple(known[node_id] for node_id in chosen), names, wanted, strays_only)
+        return cls(tuple(brokers[node_id] for node_id in chosen_ids), names, wanted, strays_only)
 
 
 def _ids(names: Mapping[bytes, str], topics: Iterable[str]) -> frozenset[bytes]:
@@ -64,8 +64,8 @@ async def list_logs(session: ClientSession, selection: ListLogsFilter, timeout_m
     """Ask all selected nodes at the same time. Return their logs by node."""
     if selection.topic_ids is not None and not selection.topic_ids:  # an empty list in the request would mean all
         return [BrokerLogs(broker.node_id, ()) for broker in selection.brokers]
-    asked = (_of_one(session, broker, selection, timeout_ms) for broker in selection.brokers)
-    return list(await asyncio.gather(*asked))
+    calls = (_of_one(session, broker, selection, timeout_ms) for broker in selection.brokers)
+    return list(await asyncio.gather(*calls))
 
 
 async def _of_one(

@@ -250,46 +250,46 @@ def _error(message: Any, name: str) -> PenstockError | None:
     return error_of(getattr(message, name)) if message.HasField(name) else None
 
 
-def _settings(found: pb.QueueSettings) -> QueueSettings:
+def _settings(message: pb.QueueSettings) -> QueueSettings:
     return QueueSettings(
-        lease_ms=found.lease.ToMilliseconds(),
-        max_deliveries=found.max_deliveries,
-        dead_letter_topic=found.dead_letter_topic or None,
-        ordered=found.ordered,
-        start=_START_NAMES.get(found.start, str(found.start)),
-        start_duration_ms=_ms(found, "start_duration"),
-        max_open=found.max_open,
+        lease_ms=message.lease.ToMilliseconds(),
+        max_deliveries=message.max_deliveries,
+        dead_letter_topic=message.dead_letter_topic or None,
+        ordered=message.ordered,
+        start=_START_NAMES.get(message.start, str(message.start)),
+        start_duration_ms=_ms(message, "start_duration"),
+        max_open=message.max_open,
     )
 
 
-def _counts(found: pb.QueueCounts) -> QueueCounts:
-    return QueueCounts(**{name: getattr(found, name) for name in _COUNTED}, oldest_age_ms=_ms(found, "oldest_age"))
+def _counts(message: pb.QueueCounts) -> QueueCounts:
+    return QueueCounts(**{name: getattr(message, name) for name in _COUNTED}, oldest_age_ms=_ms(message, "oldest_age"))
 
 
-def _summary(found: pb.QueueSummary) -> QueueSummary:
+def _summary(message: pb.QueueSummary) -> QueueSummary:
     return QueueSummary(
-        name=found.queue,
-        settings=_settings(found.settings),
-        topics=tuple(found.topics),
-        counts=None if found.HasField("error") else _counts(found.counts),
-        workers=found.workers,
-        coordinator=_number(found, "coordinator"),
-        full=found.full,
-        dead_letter_error=_error(found, "dead_letter_error"),
-        write_error=_error(found, "write_error"),
-        warnings=tuple(found.warnings),
-        error=_error(found, "error"),
+        name=message.queue,
+        settings=_settings(message.settings),
+        topics=tuple(message.topics),
+        counts=None if message.HasField("error") else _counts(message.counts),
+        workers=message.workers,
+        coordinator=_number(message, "coordinator"),
+        full=message.full,
+        dead_letter_error=_error(message, "dead_letter_error"),
+        write_error=_error(message, "write_error"),
+        warnings=tuple(message.warnings),
+        error=_error(message, "error"),
     )
 
 
-def _partition(found: pb.QueuePartition) -> QueuePartitionDescription:
-    start, end = _number(found, "start_offset"), _number(found, "end_offset")
-    counts, error = _counts(found.counts), _error(found, "error")
-    return QueuePartitionDescription(found.topic, found.partition, start, end, counts, error, found.full)
+def _partition(message: pb.QueuePartition) -> QueuePartitionDescription:
+    start, end = _number(message, "start_offset"), _number(message, "end_offset")
+    counts, error = _counts(message.counts), _error(message, "error")
+    return QueuePartitionDescription(message.topic, message.partition, start, end, counts, error, message.full)
 
 
-def _offsets(found: Iterable[pb.QueueOffset]) -> list[QueueOffset]:
-    return [QueueOffset(one.topic, one.partition, one.offset, one.topic_id) for one in found]
+def _offsets(messages: Iterable[pb.QueueOffset]) -> list[QueueOffset]:
+    return [QueueOffset(one.topic, one.partition, one.offset, one.topic_id) for one in messages]
 
 
 def _offset_messages(offsets: Iterable[QueueOffset]) -> list[pb.QueueOffset]:
@@ -346,19 +346,25 @@ async def describe_queue(caller: AdminCaller, name: str) -> QueueDescription:
 
 async def list_leases(caller: AdminCaller, request: pb.ListLeasesRequest, limit: int | None) -> list[JobLease]:
     """See `Admin.list_leases`."""
-    most = limits.MAX_OPEN_JOBS if limit is None else limit
-    _check_number("limit", most, 1, MAX_OFFSET)
+    max_leases = limits.MAX_OPEN_JOBS if limit is None else limit
+    _check_number("limit", max_leases, 1, MAX_OFFSET)
     leases: list[JobLease] = []
     while True:
-        request.page_size = min(PAGE_SIZE, most - len(leases))
+        request.page_size = min(PAGE_SIZE, max_leases - len(leases))
         answer = await caller.read(lambda c: c.queues.ListLeases, request, pb.ListLeasesResponse)
         if request.all_open and not answer.all_open:
             raise PenstockError(Reason.UNSUPPORTED, "the queue's coordinator lists only leased jobs: upgrade it")
         for one in answer.leases:
-            held = one.worker, one.deliveries, one.remaining.ToMilliseconds(), one.state or "leased", one.due_ms or None
-            leases.append(JobLease(one.topic, one.partition, one.offset, *held))
+            lease_fields = (
+                one.worker,
+                one.deliveries,
+                one.remaining.ToMilliseconds(),
+                one.state or "leased",
+                one.due_ms or None,
+            )
+            leases.append(JobLease(one.topic, one.partition, one.offset, *lease_fields))
         request.page_token = answer.next_page_token
-        if not request.page_token or len(leases) >= most:
+        if not request.page_token or len(leases) >= max_leases:
             return leases
 
 
@@ -449,14 +455,14 @@ async def _offsets_at(
     """Resolve a position that the coordinator accepts only as offsets. The coordinator clamps them to the log start."""
     request = pb.ResetQueueRequest(queue=name, validate_only=True)
     names = _names([*topics, *(one.topic for one in partitions)])
-    found = await _reset(caller, _at(request, names, "latest" if isinstance(position, int | BeforeEnd) else position))
+    offsets = await _reset(caller, _at(request, names, "latest" if isinstance(position, int | BeforeEnd) else position))
     wanted = set(partitions)
-    for topic, partition in sorted(wanted - {TopicPartition(one.topic, one.partition) for one in found}):
+    for topic, partition in sorted(wanted - {TopicPartition(one.topic, one.partition) for one in offsets}):
         raise UnknownPartitionError(Reason.UNKNOWN_PARTITION, f"topic {topic!r} has no partition {partition}")
-    found = [one for one in found if not wanted or one.topic in topics or (one.topic, one.partition) in wanted]
+    offsets = [one for one in offsets if not wanted or one.topic in topics or (one.topic, one.partition) in wanted]
     if isinstance(position, BeforeEnd):
-        return [one._replace(offset=max(0, one.offset - position.offsets)) for one in found]
-    return [one._replace(offset=position) for one in found] if isinstance(position, int) else found
+        return [one._replace(offset=max(0, one.offset - position.offsets)) for one in offsets]
+    return [one._replace(offset=position) for one in offsets] if isinstance(position, int) else offsets
 
 
 def _at(request: pb.ResetQueueRequest, topics: Sequence[str], position: object) -> pb.ResetQueueRequest:
@@ -478,18 +484,20 @@ async def _reset(caller: AdminCaller, request: pb.ResetQueueRequest) -> list[Que
 
 async def retry_jobs(caller: AdminCaller, name: str, max_jobs: int | None, *, validate_only: bool) -> RetriedJobs:
     """See `Admin.retry_jobs`. Dead letters are counted first, so jobs that fail again cannot make it loop forever."""
-    most = limits.MAX_OPEN_JOBS if max_jobs is None else max_jobs
-    _check_number("max_jobs", most, 1, _MAX_UINT32)
-    answer = await _operate(caller, "RetryJobs", pb.RetryJobsRequest(queue=name, max_jobs=most, validate_only=True))
+    job_limit = limits.MAX_OPEN_JOBS if max_jobs is None else max_jobs
+    _check_number("max_jobs", job_limit, 1, _MAX_UINT32)
+    answer = await _operate(
+        caller, "RetryJobs", pb.RetryJobsRequest(queue=name, max_jobs=job_limit, validate_only=True)
+    )
     if validate_only:
         return RetriedJobs(answer.retried, answer.skipped, answer.more)
     if not answer.more:
-        most = min(most, max(1, answer.retried + answer.skipped))
+        job_limit = min(job_limit, max(1, answer.retried + answer.skipped))
     retried = skipped = 0
     while True:
-        answer = await _operate(caller, "RetryJobs", pb.RetryJobsRequest(queue=name, max_jobs=most - retried))
+        answer = await _operate(caller, "RetryJobs", pb.RetryJobsRequest(queue=name, max_jobs=job_limit - retried))
         retried, skipped = retried + answer.retried, skipped + answer.skipped
-        if not (answer.more and (answer.retried or answer.skipped) and retried < most):
+        if not (answer.more and (answer.retried or answer.skipped) and retried < job_limit):
             return RetriedJobs(retried, skipped, answer.more)
 
 

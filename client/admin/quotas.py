@@ -46,6 +46,6 @@ async def alter_quota(caller: AdminCaller, change: pb.QuotaChange, *, validate_o
     )
 
 
-def _quota(found: pb.Quota) -> Quota:
-    names: dict[str, Any] = {one.name: name for one, name in found.entity.ListFields()}
-    return Quota(**names, limits=dict(sorted(found.limits.items())))
+def _quota(message: pb.Quota) -> Quota:
+    names: dict[str, Any] = {one.name: name for one, name in message.entity.ListFields()}
+    return Quota(**names, limits=dict(sorted(message.limits.items())))

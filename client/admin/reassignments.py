@@ -68,7 +68,7 @@ async def reassign_partitions(
 ) -> list[ChangedPartition]:
     """See `Admin.reassign_partitions`."""
     topic_ids = await caller.topic_ids(partition.topic for partition in replicas)
-    found: list[ChangedPartition] = []
+    results: list[ChangedPartition] = []
     for part in _parts(list(replicas)):
         request = topic_service_pb2.ReassignPartitionsRequest(
             partitions=[
@@ -88,8 +88,8 @@ async def reassign_partitions(
             topic_service_pb2.ReassignPartitionsResponse,
             repeatable=validate_only or None not in replicas.values(),
         )
-        found += [_changed(one, result) for one, result in zip(part, answer.results, strict=True)]
-    return found
+        results += [_changed(one, result) for one, result in zip(part, answer.results, strict=True)]
+    return results
 
 
 async def elect_preferred_leaders(
@@ -100,19 +100,19 @@ async def elect_preferred_leaders(
         return [_changed(TopicPartition(one.topic, one.partition), one) for one in await _elect(caller, [])]
     wanted = list(dict.fromkeys(partitions))
     topic_ids = await caller.topic_ids(partition.topic for partition in wanted)
-    found: list[ChangedPartition] = []
+    results: list[ChangedPartition] = []
     for part in _parts(wanted):
-        asked = [common_pb2.TopicPartition(topic_id=topic_ids[one.topic], partition=one.partition) for one in part]
-        found += [_changed(one, result) for one, result in zip(part, await _elect(caller, asked), strict=True)]
-    return found
+        messages = [common_pb2.TopicPartition(topic_id=topic_ids[one.topic], partition=one.partition) for one in part]
+        results += [_changed(one, result) for one, result in zip(part, await _elect(caller, messages), strict=True)]
+    return results
 
 
 async def _elect(
-    caller: AdminCaller, asked: Sequence[common_pb2.TopicPartition]
+    caller: AdminCaller, partitions: Sequence[common_pb2.TopicPartition]
 ) -> Sequence[topic_service_pb2.PreferredLeaderResult]:
     answer = await caller.change(
         lambda c: c.topics.ElectPreferredLeaders,
-        topic_service_pb2.ElectPreferredLeadersRequest(partitions=asked),
+        topic_service_pb2.ElectPreferredLeadersRequest(partitions=partitions),
         topic_service_pb2.ElectPreferredLeadersResponse,
         repeatable=True,
     )
@@ -148,7 +148,7 @@ def _reassignment(topic: TopicDescription, one: PartitionDescription, sizes: Map
     waiting_for = tuple(node for node in one.target if node not in one.isr)
     copied, total = None, None
     if one.leader is not None and sizes.keys() >= {one.leader, *waiting_for}:
-        each = sizes[one.leader]
-        total = each * len(waiting_for)
-        copied = sum(min(each, sizes[node]) for node in waiting_for)  # a node may still have an old, longer log
+        leader_bytes = sizes[one.leader]
+        total = leader_bytes * len(waiting_for)
+        copied = sum(min(leader_bytes, sizes[node]) for node in waiting_for)  # a node may still have an old, longer log
     return Reassignment(topic.name, one.partition, one.replicas, one.target, one.adding, waiting_for, copied, total)

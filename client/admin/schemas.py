@@ -131,9 +131,9 @@ async def register_schema(
         pb.RegisterSchemaResponse,
         repeatable=True,
     )
-    found = answer.registered
-    found.schema.text = found.schema.text or message.text
-    return _version(found)
+    registered = answer.registered
+    registered.schema.text = registered.schema.text or message.text
+    return _version(registered)
 
 
 async def get_schema(
@@ -160,11 +160,11 @@ async def list_subjects(caller: AdminCaller, prefix: str, *, include_deleted: bo
             ),
             pb.ListSubjectsResponse,
         )
-        general = _LEVEL_NAMES.get(answer.compatibility, "backward")
-        subjects += [_subject(one, general) for one in answer.subjects]
+        cluster_level = _LEVEL_NAMES.get(answer.compatibility, "backward")
+        subjects += [_subject(one, cluster_level) for one in answer.subjects]
         token = answer.next_page_token
         if not token:
-            return SubjectList(tuple(subjects), general)
+            return SubjectList(tuple(subjects), cluster_level)
 
 
 async def check_schema(
@@ -215,27 +215,29 @@ async def _message(
 ) -> pb.Schema:
     """Convert a schema to the API's message. `register` registers the schemas that it uses; else they must exist."""
     if isinstance(schema, (str, Path, Mapping, list)):
-        found = text_of(schema, format_)
+        schema_text = text_of(schema, format_)
     else:
-        made = schema if isinstance(schema, Schema) else Schema(schema, format=format_)
-        found = made.codec(made.format).schema
-    message = await SchemaRegistryClient(caller.open_session(), caller.timeout_ms).message(found, register=register)
+        typed_schema = schema if isinstance(schema, Schema) else Schema(schema, format=format_)
+        schema_text = typed_schema.codec(typed_schema.format).schema
+    message = await SchemaRegistryClient(caller.open_session(), caller.timeout_ms).message(
+        schema_text, register=register
+    )
     message.references.extend(
         pb.SchemaReference(name=one.name, subject=one.subject, version=one.version) for one in references
     )
     return message
 
 
-def _version(found: pb.SchemaVersion) -> SchemaVersion:
-    references = tuple(SchemaReference(one.name, one.subject, one.version) for one in found.schema.references)
-    format_ = NAMES.get(found.schema.type, "avro")
-    text = found.schema.text
-    return SchemaVersion(found.subject, found.version, found.id, format_, text, references, found.deleted)
+def _version(message: pb.SchemaVersion) -> SchemaVersion:
+    references = tuple(SchemaReference(one.name, one.subject, one.version) for one in message.schema.references)
+    format_ = NAMES.get(message.schema.type, "avro")
+    text = message.schema.text
+    return SchemaVersion(message.subject, message.version, message.id, format_, text, references, message.deleted)
 
 
-def _subject(found: pb.Subject, general: Compatibility) -> SubjectDescription:
+def _subject(message: pb.Subject, cluster_level: Compatibility) -> SubjectDescription:
     versions = tuple(
-        SubjectVersion(one.version, one.id, NAMES.get(one.type, "avro"), one.deleted) for one in found.versions
+        SubjectVersion(one.version, one.id, NAMES.get(one.type, "avro"), one.deleted) for one in message.versions
     )
-    own = _LEVEL_NAMES.get(found.compatibility)
-    return SubjectDescription(found.subject, versions, own or general, own is not None)
+    own_level = _LEVEL_NAMES.get(message.compatibility)
+    return SubjectDescription(message.subject, versions, own_level or cluster_level, own_level is not None)

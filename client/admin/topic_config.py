@@ -51,12 +51,12 @@ def config_message(config: Mapping[str, ConfigValue] | None) -> pb.TopicConfig:
 @contextmanager
 def named_as(names: Iterable[str]) -> Iterator[None]:
     """Make an error about settings refer to them by the names that the caller used."""
-    known = [(_SETTINGS[name], name) for name in names if name in _SETTINGS]
-    used = {own: name for setting, name in known for own in (setting.name, setting.field)}
+    settings = [(_SETTINGS[name], name) for name in names if name in _SETTINGS]
+    caller_names = {api_name: name for setting, name in settings for api_name in (setting.name, setting.field)}
     try:
         yield
     except InvalidRequestError as error:
-        message = re.sub(r"'[^']*'|\w+", lambda word: used.get(word[0], word[0]), error.message)
+        message = re.sub(r"'[^']*'|\w+", lambda word: caller_names.get(word[0], word[0]), error.message)
         if error.reason is not Reason.INVALID_CONFIG or message == error.message:
             raise
         raise InvalidRequestError(error.reason, message, error.metadata) from None

@@ -95,9 +95,9 @@ async def alter_topic(
     return topic_of(answer.topic)
 
 
-def _check_known(asked: topic_service_pb2.TopicConfig, topic: topic_service_pb2.Topic, outcome: str) -> None:
+def _check_known(requested: topic_service_pb2.TopicConfig, topic: topic_service_pb2.Topic, outcome: str) -> None:
     """Raise UNSUPPORTED if an older node has ignored a setting that was requested with a non-default value."""
-    wanted, present = config_of(asked), {field.name for field, _ in topic.config.ListFields()}
+    wanted, present = config_of(requested), {field.name for field, _ in topic.config.ListFields()}
     missing = [one for one in TOPIC_SETTINGS if one.feature_level > 1 and one.field not in present]
     if names := [one.name for one in missing if getattr(wanted, one.name) != one.default]:
         text = f"topic {topic.name!r} {outcome} without {', '.join(names)}, which the nodes' version does not know"

@@ -87,20 +87,20 @@ async def list_transactions(
     caller: AdminCaller, states: Iterable[TransactionState] | None, *, min_duration_ms: int | None
 ) -> TransactionList:
     """See `Admin.list_transactions`."""
-    wanted = None if states is None else [_state(state) for state in states]
-    found: list[TransactionSummary] = []
+    wanted_states = None if states is None else [_state(state) for state in states]
+    summaries: list[TransactionSummary] = []
     errors: dict[str, PenstockError] = {}
-    request = pb.ListTransactionsRequest(page_size=PAGE_SIZE, states=wanted)
+    request = pb.ListTransactionsRequest(page_size=PAGE_SIZE, states=wanted_states)
     if min_duration_ms is not None:
         request.min_duration.FromMilliseconds(min_duration_ms)
-    while wanted != []:  # an empty list in the request would mean all
+    while wanted_states != []:  # an empty list in the request would mean all
         answer = await caller.read(lambda c: c.transactions.ListTransactions, request, pb.ListTransactionsResponse)
-        found += map(_summary, answer.transactions)
+        summaries += map(_summary, answer.transactions)
         errors |= {one.message: error_of(one) for one in answer.errors}
         if not answer.next_page_token:
             break
         request.page_token = answer.next_page_token
-    return TransactionList(tuple(found), tuple(errors.values()))
+    return TransactionList(tuple(summaries), tuple(errors.values()))
 
 
 async def describe_transaction(caller: AdminCaller, transactional_id: str) -> TransactionDescription:

@@ -58,11 +58,11 @@ async def offsets_of(
     """Return the present offset of each point. Raises as `list_offsets` does."""
     now_ms = session.clock.wall_ms()
     positions = {partition: _position_of(point, now_ms) for partition, point in wanted.items()}
-    ask: dict[TopicPartition, FoundPlace] = {
+    unresolved: dict[TopicPartition, FoundPlace] = {
         partition: position for partition, position in positions.items() if not isinstance(position, int)
     }
-    found = await find_places(session, ask, "read_uncommitted", timeout_ms) if ask else {}
-    return {p: position if isinstance(position, int) else found[p].offset for p, position in positions.items()}
+    resolved = await find_places(session, unresolved, "read_uncommitted", timeout_ms) if unresolved else {}
+    return {p: position if isinstance(position, int) else resolved[p].offset for p, position in positions.items()}
 
 
 def _position_of(point: TrimPoint, now_ms: int) -> Place:
@@ -120,9 +120,9 @@ class _LogTrimProgress:
     def give_up(self, timeout_ms: int) -> None:
         """Set errors as the remaining results, after the timeout."""
         for partition in self.missing():
-            last = self._last.get(partition)
+            last_error = self._last.get(partition)
             text = f"{partition.topic}-{partition.partition} was not trimmed within {timeout_ms} ms; last error: "
-            text += str(last or "no leader is known")
+            text += str(last_error or "no leader is known")
             if partition in self._unknown:
                 error: PenstockError = OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, text)
             else:
@@ -146,12 +146,12 @@ class _LogTrimProgress:
         request = pb.TrimPartitionsRequest(
             partitions=[
                 pb.PartitionTrim(
-                    topic_id=led.topic_id,
-                    partition=led.partition.partition,
-                    before_offset=self._offsets[led.partition],
-                    leader_epoch=led.leader_epoch,
+                    topic_id=target.topic_id,
+                    partition=target.partition.partition,
+                    before_offset=self._offsets[target.partition],
+                    leader_epoch=target.leader_epoch,
                 )
-                for led in group
+                for target in group
             ]
         )
         request.timeout.FromMilliseconds(max(timeout_ms - ANSWER_MS, (timeout_ms + 1) // 2))
@@ -160,19 +160,19 @@ class _LogTrimProgress:
                 lambda c: c.topics.TrimPartitions, request, pb.TrimPartitionsResponse, node, timeout_ms, write=True
             )
         except PenstockError as error:
-            for led in group:
-                self._failed(led, error)
+            for target in group:
+                self._failed(target, error)
             return
-        for led, result in zip(group, answer.results, strict=True):
+        for target, result in zip(group, answer.results, strict=True):
             if result.HasField("error"):
-                self._failed(led, error_of(result.error))
+                self._failed(target, error_of(result.error))
             else:
-                self.done[led.partition] = TrimmedPartition(*led.partition, result.log_start_offset)
+                self.done[target.partition] = TrimmedPartition(*target.partition, result.log_start_offset)
 
-    def _failed(self, led: PartitionWithLeaderEpoch, error: PenstockError) -> None:
+    def _failed(self, target: PartitionWithLeaderEpoch, error: PenstockError) -> None:
         """Record an error. It is final unless a retry may help; a retry is harmless even after an unknown outcome."""
-        partition, catalog = led.partition, self._session.metadata.catalog
-        catalog.learn_leader(led.topic_id, partition.partition, error.metadata)
+        partition, catalog = target.partition, self._session.metadata.catalog
+        catalog.learn_leader(target.topic_id, partition.partition, error.metadata)
         self._last[partition] = error
         if is_unknown(error):
             self._unknown.add(partition)

@@ -84,18 +84,20 @@ class BackupSegmentBuilder:
         if last is not None and _can_merge(last, batch):
             last.last_offset = batch.last_offset
             return None
-        cut = None
+        finished = None
         if last is not None:
             payload = last.kafka_batch or last.batch
             self._keep(last)
+            # The checksum serves as a repeatable random number: a batch ends the segment with a probability of
+            # its size divided by MEAN_SEGMENT_BYTES.
             if self._size >= MAX_SEGMENT_BYTES or (
                 self._size >= MIN_SEGMENT_BYTES and google_crc32c.value(payload) % MEAN_SEGMENT_BYTES < len(payload)
             ):
-                cut = self._cut(last)
+                finished = self._cut(last)
         if not self._parts:
             self._start = batch.base_offset
         self._last = batch
-        return cut
+        return finished
 
     def finish(self) -> SegmentWithContent | None:
         """Return the last segment, or None if no batch is left."""
@@ -324,18 +326,18 @@ class LostOffsets(NamedTuple):
 def whole_batches(segment: BackupSegment, content: bytes) -> list[data_pb2.StoredBatch]:
     """Return the intact batches in `content`, which is what is left of the segment."""
     pieces = [*_readable(content)]
-    is_cut = len(content) < segment.size
+    is_truncated = len(content) < segment.size
     ends = [segment.start, *(None if one is None else one.last_offset + 1 for one in pieces)]
-    starts = [*(None if one is None else one.base_offset for one in pieces), None if is_cut else segment.end]
-    found: list[data_pb2.StoredBatch] = []
+    starts = [*(None if one is None else one.base_offset for one in pieces), None if is_truncated else segment.end]
+    intact: list[data_pb2.StoredBatch] = []
     lowest = segment.start
-    for batch, former_end, next_start in zip(pieces, ends, starts[1:], strict=False):
+    for batch, previous_end, next_start in zip(pieces, ends, starts[1:], strict=False):
         if batch is None or not lowest <= batch.base_offset <= batch.last_offset < segment.end:
             continue
-        if former_end in {None, batch.base_offset} and next_start in {None, batch.last_offset + 1}:
-            found.append(batch)
+        if previous_end in {None, batch.base_offset} and next_start in {None, batch.last_offset + 1}:
+            intact.append(batch)
             lowest = batch.last_offset + 1
-    return found if gaps(segment, found) else []  # the damage is where no checksum shows it
+    return intact if gaps(segment, intact) else []  # damaged, yet no gap: no batch can be trusted
 
 
 def _readable(content: bytes) -> Iterator[data_pb2.StoredBatch | None]:
@@ -344,22 +346,23 @@ def _readable(content: bytes) -> Iterator[data_pb2.StoredBatch | None]:
     while at < len(content):
         batch, end = _batch_at(content, at)
         if batch is None:
-            later = chain([end], (head.start() for head in _LATER_BATCH_PREFIX.finditer(content, at + 1)))
-            end = next((start for start in later if _batch_at(content, start)[0] is not None), len(content))
+            candidates = chain([end], (prefix.start() for prefix in _LATER_BATCH_PREFIX.finditer(content, at + 1)))
+            end = next((start for start in candidates if _batch_at(content, start)[0] is not None), len(content))
         yield batch
         at = end
 
 
 def _batch_at(content: bytes, at: int) -> tuple[data_pb2.StoredBatch | None, int]:
     """Return the batch that begins here, or None if it is damaged, and where the next one should begin."""
-    head = _BATCH_PREFIX.match(content, at)
-    if head is None:
+    prefix = _BATCH_PREFIX.match(content, at)
+    if prefix is None:
         return None, len(content)
-    end = head.end() + sum((byte & 0x7F) << 7 * index for index, byte in enumerate(head[1]))
+    # The prefix holds the batch's length as a varint: 7 bits in each byte, the lowest first.
+    end = prefix.end() + sum((byte & 0x7F) << 7 * index for index, byte in enumerate(prefix[1]))
     if end > len(content):
         return None, len(content)
     try:
-        batch = data_pb2.StoredBatch.FromString(content[head.end() : end])
+        batch = data_pb2.StoredBatch.FromString(content[prefix.end() : end])
         header = check_payload(batch.kafka_batch or batch.batch)
     except (DecodeError, InvalidBatchError):
         return None, end
@@ -368,12 +371,12 @@ def _batch_at(content: bytes, at: int) -> tuple[data_pb2.StoredBatch | None, int
 
 def gaps(segment: BackupSegment, batches: Iterable[data_pb2.StoredBatch], log_end: int = 0) -> list[OffsetGap]:
     """Return the offsets from `log_end` on that the segment should have, and these batches do not."""
-    found, expected = [], max(segment.start, log_end)
+    missing, expected = [], max(segment.start, log_end)
     for batch in batches:
         if batch.base_offset > expected:
-            found.append(OffsetGap(expected, batch.base_offset))
+            missing.append(OffsetGap(expected, batch.base_offset))
         expected = max(expected, batch.last_offset + 1)
-    return [*found, OffsetGap(expected, segment.end)] if expected < segment.end else found
+    return [*missing, OffsetGap(expected, segment.end)] if expected < segment.end else missing
 
 
 def empty_batches(gap: OffsetGap) -> Iterator[data_pb2.StoredBatch]:

@@ -194,9 +194,11 @@ class BackupJob:
         names = set(chosen([topic.name for topic in present], patterns))
         if patterns and not names:
             raise BackupError(f"no topic matches {' or '.join(patterns)}")
-        if others := {topic.name for topic in present if topic.topic_id in self._tiered} - names:
-            names |= others  # after a disaster, only the last backup is kept from pruning or restored
-            self.progress.notes.append(f"a backup to this location has all tiered topics, so also {min(others)}")
+        if unselected_tiered := {topic.name for topic in present if topic.topic_id in self._tiered} - names:
+            names |= unselected_tiered  # after a disaster, only the last backup is kept from pruning or restored
+            self.progress.notes.append(
+                f"a backup to this location has all tiered topics, so also {min(unselected_tiered)}"
+            )
         restoring = [topic.name for topic in present if topic.name in names and topic.config.restoring]
         self.progress.notes += [f"topic {name} is left out: it is being restored itself" for name in restoring]
         return [topic for topic in present if topic.name in names and not topic.config.restoring]
@@ -208,16 +210,16 @@ class BackupJob:
         async def of(group_id: str) -> list[GroupOffsetBackup]:
             async with at_once:
                 try:
-                    found = await self.cluster.group_offsets(group_id)
+                    offsets = await self.cluster.group_offsets(group_id)
                 except UnknownGroupError:  # it was deleted meanwhile
                     return []
             return [
                 GroupOffsetBackup(group_id, topic, partition, one.offset, one.metadata)
-                for (topic, partition), one in sorted(found.items())
+                for (topic, partition), one in sorted(offsets.items())
                 if topic in topics
             ]
 
-        return [one for found in await asyncio.gather(*(of(group.group_id) for group in groups)) for one in found]
+        return [one for offsets in await asyncio.gather(*(of(group.group_id) for group in groups)) for one in offsets]
 
     async def _save_queues(self, topics: Sequence[TopicDescription], *, every: bool) -> tuple[QueueBackup, ...]:
         """Save the queues that have read these topics. With `every`, also save those that have read none of them."""
@@ -225,18 +227,20 @@ class BackupJob:
             listed = await self.cluster.list_queues()
         except UnknownCallError:  # the cluster's version has no queues
             return ()
-        sizes = {topic.topic_id: len(topic.partitions) for topic in topics}
+        partition_counts = {topic.topic_id: len(topic.partitions) for topic in topics}
         saved: list[QueueBackup] = []
 
         async def save(queue: QueueSummary) -> None:
             try:
-                state, others = saved_state(await self.cluster.read_queue_state(queue.name), sizes)
+                state, other_topics = saved_state(await self.cluster.read_queue_state(queue.name), partition_counts)
             except UnknownQueueError:  # it was deleted meanwhile
                 return
             if state.partitions or every:
                 content, names = state.SerializeToString(), sorted({one.topic for one in state.partitions})
                 await self.write(METADATA + name_of(content), content)
-                saved.append(QueueBackup(queue.name, asdict(queue.settings), tuple(names), others, name_of(content)))
+                saved.append(
+                    QueueBackup(queue.name, asdict(queue.settings), tuple(names), other_topics, name_of(content))
+                )
 
         names = {topic.name for topic in topics}
         wanted = [one for one in listed if every or one.error is not None or not names.isdisjoint(one.topics)]
@@ -246,12 +250,14 @@ class BackupJob:
     async def _extents(self, topics: Sequence[TopicDescription]) -> list[_PartitionRange]:
         """Return each partition's current range of offsets. Later records are left to the next backup."""
         partitions = {topic.name: len(topic.partitions) for topic in topics}
-        marks = await self.cluster.offsets(partitions, "latest", "read_uncommitted")
+        high_watermarks = await self.cluster.offsets(partitions, "latest", "read_uncommitted")
         ends = await self.cluster.offsets(partitions, "latest", "read_committed")
         starts = await self.cluster.offsets(partitions, "earliest", "read_committed")
-        open_in = {partition.topic for partition, mark in marks.items() if mark > ends[partition]}
+        with_open_transaction = {
+            partition.topic for partition, watermark in high_watermarks.items() if watermark > ends[partition]
+        }
         text = "a transaction is open: the next backup has what follows its beginning"
-        self.progress.notes += [f"topic {name}: {text}" for name in sorted(open_in)]
+        self.progress.notes += [f"topic {name}: {text}" for name in sorted(with_open_transaction)]
         return [
             _PartitionRange(topic, at, starts[partition], max(starts[partition], ends[partition]))
             for topic in topics
@@ -265,12 +271,12 @@ class BackupJob:
         self, topics: Sequence[TopicDescription], extents: Sequence[_PartitionRange], former: BackupManifest | None
     ) -> tuple[TopicBackup, ...]:
         """Save all partitions, a few at a time. The first error ends it."""
-        whole = {
+        reusable = {
             segment.name
             for segment in (former.segments if former is not None else ())
             if self.present.get(SEGMENTS + segment.name) == segment.size  # this excludes a tier's segments
         }
-        plans = [(extent, _takeover(extent, former, whole)) for extent in extents]
+        plans = [(extent, _takeover(extent, former, reusable)) for extent in extents]
         self.progress.total_records = sum(extent.end - plan.position.offset for extent, plan in plans)
         saved: dict[TopicPartition, PartitionBackup] = {}
 
@@ -300,9 +306,9 @@ class BackupJob:
     def _note_overtaken(self, extent: _PartitionRange, first: int, log_start: int) -> None:
         """Tell the operator if the start of a log has passed an offset that was still to be read."""
         if log_start > first:
-            gone = LostOffsets(extent.topic.name, extent.partition, first, min(log_start, extent.end) - 1)
+            deleted = LostOffsets(extent.topic.name, extent.partition, first, min(log_start, extent.end) - 1)
             self.progress.is_overtaken = True
-            self.progress.notes.append(f"topic {gone}: deleted while the backup ran, so it does not have them")
+            self.progress.notes.append(f"topic {deleted}: deleted while the backup ran, so it does not have them")
 
     async def _save_partition(self, extent: _PartitionRange, plan: IncrementalBackupPlan) -> PartitionBackup:
         """Save a log. If it changes meanwhile, begin again at its new log start."""
@@ -348,10 +354,10 @@ class BackupJob:
                 if wait_ms:
                     await asyncio.sleep(wait_ms / 1000)
 
-    async def _write_segment(self, cut: SegmentWithContent | None, segments: list[BackupSegment]) -> None:
-        if cut is not None:
-            await self.write(SEGMENTS + cut.segment.name, cut.content)
-            segments.append(cut.segment)
+    async def _write_segment(self, finished: SegmentWithContent | None, segments: list[BackupSegment]) -> None:
+        if finished is not None:
+            await self.write(SEGMENTS + finished.segment.name, finished.content)
+            segments.append(finished.segment)
 
     async def write(self, path: str, content: bytes) -> None:
         """Write an object, unless the repository has it."""
@@ -374,12 +380,12 @@ class BackupJob:
     async def _find_tiers(self, topics: Sequence[TopicDescription], *, takes_over: bool) -> None:
         """Decide which topics are saved as tiers. At any other location, a tiered topic gets an ordinary backup."""
         tiers, address = await self.cluster.list_tiers(), self.repository.address
-        having = {tier.topic_id for tier in tiers.tiers}
-        wanted = {one.topic_id for one in topics if one.config.remote_storage and not one.config.mirror}
-        wanted |= having & {one.topic_id for one in topics}
+        with_tier = {tier.topic_id for tier in tiers.tiers}
+        tiered_ids = {one.topic_id for one in topics if one.config.remote_storage and not one.config.mirror}
+        tiered_ids |= with_tier & {one.topic_id for one in topics}
         if is_same_location(address, tiers.location):
-            self._tiered = wanted
-        elif wanted:
+            self._tiered = tiered_ids
+        elif tiered_ids:
             where = f"read their tiers from {tiers.location}" if tiers.location else "have no tier.location"
             self.progress.notes.append(f"the nodes {where}, so this backup lets no record leave their disks")
         if takes_over:
@@ -407,21 +413,21 @@ class BackupJob:
         raise BackupError(f"{text}: does another backup write to this location?")
 
     def _previous(self, partition: TopicPartition, topic_id: bytes) -> PartitionBackup | None:
-        known = former_partitions(self._former_manifest, topic_id.hex(), compacts=False)
-        return known[partition.partition] if partition.partition < len(known) else None
+        saved_partitions = former_partitions(self._former_manifest, topic_id.hex(), compacts=False)
+        return saved_partitions[partition.partition] if partition.partition < len(saved_partitions) else None
 
     async def _save_tiers_alone(self, topics: Sequence[TopicDescription]) -> None:
         """Save as many tiers as possible after the backup has failed: one bad partition must not fill the disks."""
 
-        async def save(found: tuple[TopicDescription, int]) -> None:
+        async def save(target: tuple[TopicDescription, int]) -> None:
             with suppress(BackupError, PenstockError):  # the cluster's health report shows the failure
-                await self._save_tier(TopicPartition(found[0].name, found[1]), found[0].topic_id, None)
+                await self._save_tier(TopicPartition(target[0].name, target[1]), target[0].topic_id, None)
 
         tiered = [topic for topic in topics if topic.topic_id in self._tiered]
         if tiered:
             await self.repository.owner()  # if the location itself fails, this ends the attempt
-        led = [(topic, one.partition) for topic in tiered for one in topic.partitions if one.leader is not None]
-        await for_each(led, save, PARTITIONS_AT_ONCE)
+        with_leader = [(topic, one.partition) for topic in tiered for one in topic.partitions if one.leader is not None]
+        await for_each(with_leader, save, PARTITIONS_AT_ONCE)
 
     async def _report_outcome(self, topics: Sequence[TopicDescription], *, has_failed: bool) -> None:
         """Tell the leaders of tiers when backups start or stop failing, so that they can report it as a problem."""
@@ -440,14 +446,14 @@ class BackupJob:
             with suppress(BackupError, PenstockError, LogChangedError):  # the next backup reports it again
                 await self.cluster.attach_tier(TopicPartition(names[tier.topic_id], tier.partition), request)
 
-        led = {
+        with_leader = {
             (topic.topic_id, one.partition) for topic in topics for one in topic.partitions if one.leader is not None
         }
         with suppress(PenstockError):
             tiers = (await self.cluster.list_tiers()).tiers if names else ()
             changed = [one for one in tiers if one.topic_id in names and one.is_backup_failing != has_failed]
-            told = [one for one in changed if one.index and (one.topic_id, one.partition) in led]
-            await for_each(told, report, PARTITIONS_AT_ONCE)
+            to_report = [one for one in changed if one.index and (one.topic_id, one.partition) in with_leader]
+            await for_each(to_report, report, PARTITIONS_AT_ONCE)
 
     async def hold_former(self, reason: str) -> None:
         """Keep the previous backup from being pruned. `reason` is shown to the operator."""
@@ -476,8 +482,10 @@ def _takeover(
 ) -> IncrementalBackupPlan:
     """Plan which of a partition's segments the new backup reuses from the previous one."""
     topic = extent.topic
-    known = former_partitions(former, topic.topic_id.hex(), compacts="compact" in topic.config.cleanup_policy)
-    partition = known[extent.partition] if extent.partition < len(known) else None
+    saved_partitions = former_partitions(
+        former, topic.topic_id.hex(), compacts="compact" in topic.config.cleanup_policy
+    )
+    partition = saved_partitions[extent.partition] if extent.partition < len(saved_partitions) else None
     return takeover(partition, extent.log_start, extent.end, present)
 
 

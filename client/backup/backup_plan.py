@@ -82,8 +82,8 @@ def former_partitions(manifest: BackupManifest | None, topic_id: str, *, compact
     A compacted log can change anywhere: a tombstone may be gone, and without it older records would be valid again. So
     it is read from its start. Segments that are the same are not written again.
     """
-    found = next((one for one in manifest.topics if one.topic_id == topic_id), None) if manifest is not None else None
-    return () if found is None or compacts or _compacts(found) else found.partitions
+    topic = next((one for one in manifest.topics if one.topic_id == topic_id), None) if manifest is not None else None
+    return () if topic is None or compacts or _compacts(topic) else topic.partitions
 
 
 def _compacts(topic: TopicBackup) -> bool:

@@ -198,9 +198,9 @@ class RestoreLogWriter:
             try:
                 answer = await self._leader.call(_restore, request, pb.RestoreBatchesResponse, _is_invalid)
             except PenstockError as error:
-                if (left := _left(batches, error)) is None:
+                if (unwritten := _left(batches, error)) is None:
                     raise
-                batches = left
+                batches = unwritten
             else:
                 return answer.log_end_offset
 
@@ -214,8 +214,8 @@ def _left(batches: Sequence[data_pb2.StoredBatch], error: PenstockError) -> list
     if error.reason is not Reason.EXPECTED_OFFSET_MISMATCH:
         return None
     end = int(error.metadata["log_end_offset"])
-    left = [batch for batch in batches if batch.last_offset >= end]
-    return None if len(left) == len(batches) else left
+    unwritten = [batch for batch in batches if batch.last_offset >= end]
+    return None if len(unwritten) == len(batches) else unwritten
 
 
 def _restore(connection: BrokerConnection) -> object:
@@ -330,8 +330,8 @@ class BackupAdmin(Admin):
         wanted = {
             TopicPartition(topic, index): position for topic, count in partitions.items() for index in range(count)
         }
-        found = await list_offsets(session, wanted, isolation, self._caller.timeout_ms)
-        return {partition: one.offset for partition, one in found.items()}
+        listed = await list_offsets(session, wanted, isolation, self._caller.timeout_ms)
+        return {partition: one.offset for partition, one in listed.items()}
 
     async def list_tiers(self, *, is_latest: bool = False) -> pb.ListTiersResponse:
         """Return the tiers of all partitions. A cluster too old for tiers gives an empty response, without a UUID."""

@@ -32,12 +32,12 @@ class FolderObjectStore:
 
     def _list(self, prefix: str) -> dict[str, StoredObjectInfo]:
         with _named(self._root):
-            found = {}
+            objects = {}
             for path in (self._root / prefix).glob("*"):
                 with suppress(FileNotFoundError):  # it was deleted meanwhile
-                    known = path.stat()
-                    found[prefix + path.name] = StoredObjectInfo(known.st_size, int(known.st_mtime * 1000))
-            return found
+                    status = path.stat()
+                    objects[prefix + path.name] = StoredObjectInfo(status.st_size, int(status.st_mtime * 1000))
+            return objects
 
     async def read(self, name: str) -> bytes:
         """See ObjectStore."""

@@ -46,8 +46,8 @@ async def prune(
     if cluster is not None and owner is not None:
         tiers = await cluster.list_tiers(is_latest=True)
         repository.check_owner(await repository.owner(), tiers.cluster_uuid)
-        left = [manifest for manifest in manifests if manifest.name not in plan.backups]
-        objects += unneeded_in_tiers(stored, await _needed(repository, left, tiers), tiers)
+        kept_manifests = [manifest for manifest in manifests if manifest.name not in plan.backups]
+        objects += unneeded_in_tiers(stored, await _needed(repository, kept_manifests, tiers), tiers)
     if not validate_only:
         await repository.store.delete(objects)
     return list(plan.backups), len(objects)

@@ -22,19 +22,19 @@ def saved_state(
 
     `partitions` has each backed-up topic's partition count, by id. A topic that was recreated meanwhile has another id.
     """
-    state, others = QueueStatePage(), set[str]()
+    state, omitted_topics = QueueStatePage(), set[str]()
     for page in pages:
         state.retried.extend(page.retried)
         for one in page.partitions:
             if one.topic_id not in partitions:
-                others.add(one.topic)
+                omitted_topics.add(one.topic)
             elif one.partition >= partitions[one.topic_id]:
                 continue
             elif one.continued:
                 state.partitions[-1].jobs.extend(one.jobs)
             else:
                 state.partitions.append(one)
-    return state, tuple(sorted(others))
+    return state, tuple(sorted(omitted_topics))
 
 
 def state_at_start(queue: QueueBackup, manifest: BackupManifest) -> QueueStatePage:
@@ -91,16 +91,16 @@ def restored_retries(
 
 def pages_of(partitions: Iterable[QueuePartitionState], retried: Iterable[QueueOffset]) -> Iterator[QueueStatePage]:
     """Yield the pages for RestoreQueueState. A continued partition begins a new page, as the coordinator demands."""
-    page, room = QueueStatePage(retried=retried), PAGE_JOBS
+    page, free_slots = QueueStatePage(retried=retried), PAGE_JOBS
     for one in partitions:
         for first in range(0, max(1, len(one.jobs)), PAGE_JOBS):
             jobs = one.jobs[first : first + PAGE_JOBS]
-            if page.partitions and len(jobs) >= room:
+            if page.partitions and len(jobs) >= free_slots:
                 yield page
-                page, room = QueueStatePage(), PAGE_JOBS
-            head = page.partitions.add(topic=one.topic, partition=one.partition, source=one.source, jobs=jobs)
-            head.cursor, head.floor, head.continued = one.cursor, one.floor, first > 0
-            head.retired.extend(() if first else one.retired)
-            room -= 1 + len(jobs)
+                page, free_slots = QueueStatePage(), PAGE_JOBS
+            entry = page.partitions.add(topic=one.topic, partition=one.partition, source=one.source, jobs=jobs)
+            entry.cursor, entry.floor, entry.continued = one.cursor, one.floor, first > 0
+            entry.retired.extend(() if first else one.retired)
+            free_slots -= 1 + len(jobs)
     if page.partitions or page.retried:
         yield page

@@ -111,9 +111,12 @@ class QueueRestore:
         return [target for target in self._found if target.topic.name in saved.topics]
 
     def _settings_of(self, saved: QueueBackup) -> dict[str, Any]:
-        """Return the settings, with the new name of the dead-letter topic."""
-        names, letters = {target.topic.name: target.name for target in self._found}, saved.settings["dead_letter_topic"]
-        return {**saved.settings, "dead_letter_topic": names.get(letters, letters)}
+        """Return the settings, with the new name of the dead-letter topic (`dlq`)."""
+        names, dlq = (
+            {target.topic.name: target.name for target in self._found},
+            saved.settings["dead_letter_topic"],
+        )
+        return {**saved.settings, "dead_letter_topic": names.get(dlq, dlq)}
 
     def _plan_existing(self, saved: QueueBackup, queue: QueueSummary) -> None:
         """Plan for an existing queue.
@@ -121,36 +124,36 @@ class QueueRestore:
         If a topic is restored under a new name while the queue still reads the original, the queue does not get the
         copy: its dead letters could not distinguish the two.
         """
-        others = set(queue.topics) - {target.name for target in self._found}
-        topics = [target for target in self._topics_of(saved) if target.topic.name not in others]
+        other_topics = set(queue.topics) - {target.name for target in self._found}
+        topics = [target for target in self._topics_of(saved) if target.topic.name not in other_topics]
         for topic, name in self._topics_of(saved):
-            if topic.name in others:
+            if topic.name in other_topics:
                 self._notes.append(f"queue {saved.name!r} goes on with topic {topic.name}, and does not get {name}")
-        letters = saved.settings["dead_letter_topic"], queue.settings.dead_letter_topic
-        gets_state = bool(topics) or any((target.topic.name, target.name) == letters for target in self._found)
+        dead_letter_topics = saved.settings["dead_letter_topic"], queue.settings.dead_letter_topic
+        gets_state = bool(topics) or any(
+            (target.topic.name, target.name) == dead_letter_topics for target in self._found
+        )
         if gets_state and (queue.workers or (queue.counts and queue.counts.leased)):
             raise _refusal(saved.name, "it has workers: stop them, and wait until their leases have ended")
         if gets_state:
-            self._planned.append(_QueueToRestore(saved, topics, None, bool(others)))
+            self._planned.append(_QueueToRestore(saved, topics, None, bool(other_topics)))
         if (topics or not saved.topics) and asdict(queue.settings) != self._settings_of(saved):
             self._notes.append(f"queue {saved.name!r} exists, and keeps its settings, which differ from the backup's")
 
     async def _plan_new(self, saved: QueueBackup, manifest: BackupManifest) -> None:
         settings, topics = self._settings_of(saved), self._topics_of(saved)
-        letters = settings["dead_letter_topic"]
-        is_restored = any(target.name == letters for target in self._found)
-        checked = settings if letters in self._present else settings | {"dead_letter_topic": None}
+        dlq = settings["dead_letter_topic"]
+        is_restored = any(target.name == dlq for target in self._found)
+        checked = settings if dlq in self._present else settings | {"dead_letter_topic": None}
         await self._cluster.create_queue(saved.name, validate_only=True, **checked)
-        if letters is not None and not is_restored and letters not in self._present:
-            if any(topic.name == letters for topic in manifest.topics):
-                ways = (
-                    f"add `--topics {shell_word(letters)}`, or run `{command_line('penstock topic create', letters)}`"
-                )
-                raise _refusal(saved.name, f"its dead-letter topic is not among the restored ones: {ways}")
-            self._missing_topics[letters] = None
-            self._notes.append(f"the backup lacks {letters}, the dead-letter topic of {saved.name!r}: it begins empty")
-        if left := sorted({*saved.topics, *saved.other_topics} - {target.topic.name for target in topics}):
-            text = f"queue {saved.name!r} comes back without {', '.join(left)}"
+        if dlq is not None and not is_restored and dlq not in self._present:
+            if any(topic.name == dlq for topic in manifest.topics):
+                advice = f"add `--topics {shell_word(dlq)}`, or run `{command_line('penstock topic create', dlq)}`"
+                raise _refusal(saved.name, f"its dead-letter topic is not among the restored ones: {advice}")
+            self._missing_topics[dlq] = None
+            self._notes.append(f"the backup lacks {dlq}, the dead-letter topic of {saved.name!r}: it begins empty")
+        if omitted_topics := sorted({*saved.topics, *saved.other_topics} - {target.topic.name for target in topics}):
+            text = f"queue {saved.name!r} comes back without {', '.join(omitted_topics)}"
             self._notes.append(f"{text}: if a worker names such a topic, it begins there as its setting `start` says")
         self._planned.append(_QueueToRestore(saved, topics, settings, has_other_topics=False))
 

@@ -68,8 +68,8 @@ class BackupRepository:
 
     async def names(self) -> list[str]:
         """Return the names of all backups, the oldest first."""
-        found = await self.store.list(FOLDER)
-        return sorted(path.removeprefix(FOLDER).removesuffix(SUFFIX) for path in found if path.endswith(SUFFIX))
+        paths = await self.store.list(FOLDER)
+        return sorted(path.removeprefix(FOLDER).removesuffix(SUFFIX) for path in paths if path.endswith(SUFFIX))
 
     async def held(self) -> dict[str, str]:
         """Return the names of the backups that are never pruned, each with the path of its HELD object."""
@@ -123,27 +123,27 @@ class BackupRepository:
 
     async def manifests(self) -> tuple[list[BackupManifest], list["DamagedObject"]]:
         """Return the readable manifests, and the damaged ones."""
-        found: list[BackupManifest] = []
+        readable: list[BackupManifest] = []
         damaged: list[DamagedObject] = []
         for name in await self.names():
             try:
-                found.append(await self.manifest(name))
+                readable.append(await self.manifest(name))
             except DamagedObjectError as error:
                 damaged.append(DamagedObject(error.name, error.problem))
-        return found, damaged
+        return readable, damaged
 
     async def find(self, name: str | None) -> BackupManifest:
         """Return a backup by its name, or by the beginning of it. Without a name, return the latest one."""
         names = await self.names()
         if not names:
             raise BackupError(f"{self.address} has no backup")
-        found = [known for known in names if known.startswith(name or "")]
-        if not found:
+        matching = [known for known in names if known.startswith(name or "")]
+        if not matching:
             raise BackupError(f"{self.address} has no backup {name!r}; the latest is {names[-1]}")
         try:
-            return await self.manifest(found[-1])
+            return await self.manifest(matching[-1])
         except DamagedObjectError as error:
-            older = await self.newest_complete(found[-1])
+            older = await self.newest_complete(matching[-1])
             text = "no older backup has all its objects" if older is None else f"use the one before: --backup {older}"
             raise BackupError(f"{error}. Without its manifest, nobody can read a backup: {text}") from error
 
@@ -171,21 +171,22 @@ class BackupRepository:
 
         Each check costs a request, so all objects are checked only if one of the oldest `needed` ones is archived.
         """
-        found: list[str] = []
+        archived_names: list[str] = []
 
         async def probe(name: str) -> None:
             if await self.store.is_archived(name):
-                found.append(name)
+                archived_names.append(name)
 
         oldest = first_to_be_archived({name: present[name] for name in needed if name in present})
         await for_each(oldest, probe, PROBES_AT_ONCE)
-        if found:
+        if archived_names:
             await for_each(present.keys() - oldest, probe, PROBES_AT_ONCE)
-        return sorted(found)
+        return sorted(archived_names)
 
     async def read(self, path: str) -> bytes:
         """Read an object whose name ends with the SHA-256 of its content. Raises DamagedObjectError."""
         content = await self.store.read(path)
+        # A SHA-256 has 64 hexadecimal digits.
         if name_of(content) != path[-64:]:
             raise DamagedObjectError(path, f"its content is damaged ({len(content)} bytes)")
         return content
@@ -205,13 +206,13 @@ def _hold_path(name: str, holder: str) -> str:
 
 def incomplete(wanted: Mapping[str, int | None], present: Mapping[str, StoredObjectInfo]) -> list[DamagedObjectError]:
     """Return errors for the wanted objects that are missing or have the wrong size. A size of None is unknown."""
-    found = []
+    errors = []
     for name, size in wanted.items():
         if name not in present:
-            found.append(DamagedObjectError(name, "it is missing"))
+            errors.append(DamagedObjectError(name, "it is missing"))
         elif size is not None and present[name].size != size:
-            found.append(DamagedObjectError(name, f"it has {present[name].size} bytes instead of {size}"))
-    return found
+            errors.append(DamagedObjectError(name, f"it has {present[name].size} bytes instead of {size}"))
+    return errors
 
 
 # ---- Verification: reads all objects of a backup.
@@ -234,7 +235,7 @@ async def damaged_objects(
     """Read each object of the backups once. `done` is called with the bytes of each. Raises BackupError."""
     segments = {segment.path: segment for manifest in manifests for segment in manifest.segments}
     names = dict.fromkeys(name for manifest in manifests for name in manifest.objects)
-    found: list[DamagedObject] = []
+    damaged: list[DamagedObject] = []
 
     async def lost_of(name: str) -> Sequence[LostOffsets]:
         segment = segments.get(name)
@@ -251,10 +252,10 @@ async def damaged_objects(
                 _check_segment(name, segments[name], content)
             done(len(content))
         except DamagedObjectError as error:
-            found.append(DamagedObject(name, error.problem, await lost_of(name)))
+            damaged.append(DamagedObject(name, error.problem, await lost_of(name)))
 
     await for_each(names, check, OBJECTS_AT_ONCE)
-    return sorted(found)
+    return sorted(damaged)
 
 
 def _check_segment(name: str, segment: BackupSegment, content: bytes) -> None:

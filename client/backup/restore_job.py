@@ -134,8 +134,8 @@ class BackupReader:
             return without_gaps(segment, await self._repository.whole_batches(segment), log_end)
 
     async def _lost(self, log: PartitionToRestore, segment: BackupSegment) -> list[LostOffsets]:
-        found = gaps(segment, await self._repository.whole_batches(segment))
-        return lost_in(log.topic, log.partition, log.saved.log_start, found)
+        offset_gaps = gaps(segment, await self._repository.whole_batches(segment))
+        return lost_in(log.topic, log.partition, log.saved.log_start, offset_gaps)
 
     def _note(self, lost: Iterable[LostOffsets]) -> None:
         self.lost = merged([*self.lost, *lost])
@@ -143,8 +143,8 @@ class BackupReader:
     async def _refusal(self, error: DamagedObjectError, lost: Sequence[object]) -> BackupError:
         """Return the error for damage that was found before anything was changed."""
         older = await self._repository.newest_complete(self._manifest.name, without=error.name)
-        other = "" if older is None else f". Or restore an older backup, which has all its objects: --backup {older}"
-        return BackupError(f"{self._damaged(error, lost)}. Nothing was changed{other}")
+        advice = "" if older is None else f". Or restore an older backup, which has all its objects: --backup {older}"
+        return BackupError(f"{self._damaged(error, lost)}. Nothing was changed{advice}")
 
     def _damaged(self, error: DamagedObjectError, lost: Sequence[object]) -> BackupError:
         missing = "; ".join(map(str, lost[:NAMED])) + ("; and more" if len(lost) > NAMED else "")
@@ -220,21 +220,21 @@ class RestoreJob:
             self.result.notes += await save_later_records(self._repository, cluster_uuid, self._cluster.now_ms())
         return await (self._repository.find(name) if name else self._default_backup(wishes))
 
-    async def _default_backup(self, wishes: RestoreOptions) -> BackupManifest:
+    async def _default_backup(self, options: RestoreOptions) -> BackupManifest:
         """Return the backup from which an interrupted restore of these topics has begun, or else the latest one."""
         begun, names = await self._begun(), await self._repository.names()
         for name in sorted(set(begun.values()).intersection(names), reverse=True):
             with contextlib.suppress(BackupError):
                 manifest = await self._repository.manifest(name)
-                if any(begun.get(one.name) == name for one in targets(manifest, wishes.topics, wishes.renames)):
+                if any(begun.get(one.name) == name for one in targets(manifest, options.topics, options.renames)):
                     return manifest
         latest = await self._repository.find(None)
         try:
-            targets(latest, wishes.topics, wishes.renames)
+            targets(latest, options.topics, options.renames)
         except BackupError as error:
             for name in reversed(names[:-1]):
                 with contextlib.suppress(BackupError):
-                    targets(await self._repository.manifest(name), wishes.topics, wishes.renames)
+                    targets(await self._repository.manifest(name), options.topics, options.renames)
                     break
             else:
                 raise
@@ -250,42 +250,44 @@ class RestoreJob:
         """Restore a backup. Raises BackupError and PenstockError."""
         await self._cluster.check_own_addresses()
         present = {topic.name: topic for topic in await self._cluster.list_topics()}
-        found = _targets(manifest, wishes, present)
-        groups = await self._plan_groups(offsets_for(manifest.offsets, found), wishes.skipped_groups)
-        self.result.topics = [target.name for target in found]
+        to_restore = _targets(manifest, wishes, present)
+        groups = await self._plan_groups(offsets_for(manifest.offsets, to_restore), wishes.skipped_groups)
+        self.result.topics = [target.name for target in to_restore]
         self.result.groups = len(groups)
-        self.result.total_records = sum(one.end - one.log_start for target in found for one in target.topic.partitions)
-        source = BackupReader(self._repository, manifest, skips_damaged=wishes.skips_damaged)
-        await source.check(logs_of(found))
+        self.result.total_records = sum(
+            one.end - one.log_start for target in to_restore for one in target.topic.partitions
+        )
+        reader = BackupReader(self._repository, manifest, skips_damaged=wishes.skips_damaged)
+        await reader.check(logs_of(to_restore))
         cluster_uuid = await self._check_location(wishes) if wishes.attaches else ""
-        queues = QueueRestore(self._cluster, source.queue_state, self.result.notes)
+        queues = QueueRestore(self._cluster, reader.queue_state, self.result.notes)
         if wishes.with_queues and manifest.queues:
             self.result.queues = await queues.plan(
-                manifest, found, present, every=not (wishes.topics or wishes.renames)
+                manifest, to_restore, present, every=not (wishes.topics or wishes.renames)
             )
         if wishes.with_metadata:
-            await self._restore_metadata(source, validate_only=validate_only)
+            await self._restore_metadata(reader, validate_only=validate_only)
         mark = mark_of(manifest.name, skips_damaged=wishes.skips_damaged, attaches=wishes.attaches)
         await self._create(
-            [target for target in found if target.name not in present], mark, wishes, validate_only=validate_only
+            [target for target in to_restore if target.name not in present], mark, wishes, validate_only=validate_only
         )
         if not validate_only:
             holder = await self._hold(manifest.name)
-            for _, name in found:
+            for _, name in to_restore:
                 if name in present and (wishes.config or present[name].config.restoring != mark):
                     await self._cluster.alter_topic(name, {**wishes.config, "restoring": mark})
             if wishes.attaches:
                 self.result.notes += await self._repository.claim(cluster_uuid, takes_over=wishes.takes_over)
-                await self._repository.find(manifest.name)  # rule 100: it was not pruned, and pruning now waits
-            await self._fill(found, mark, source, wishes)
+                await self._repository.find(manifest.name)  # rule 100: raises if it was pruned; pruning now waits
+            await self._fill(to_restore, mark, reader, wishes)
             for group, offsets in groups.items():
                 await self._commit(group, offsets)
             await queues.run()
-            for target in found:
+            for target in to_restore:
                 await self._cluster.alter_topic(target.name, reset=["restoring"])
             if holder and manifest.name not in (await self._begun()).values():
                 await self._repository.release(manifest.name, holder)
-        self.result.lost, self.result.lost_queues = source.lost, list(source.lost_queues)
+        self.result.lost, self.result.lost_queues = reader.lost, list(reader.lost_queues)
 
     async def _hold(self, name: str) -> str:
         """Protect a backup from the backup service of a location with tiers, which prunes every few minutes.
@@ -302,27 +304,27 @@ class RestoreJob:
             return ""
         return holder
 
-    async def _check_location(self, wishes: RestoreOptions) -> str:
+    async def _check_location(self, options: RestoreOptions) -> str:
         """Return the cluster's UUID. Raises BackupError unless it can have its tiers in the repository."""
         tiers, address = await self._cluster.list_tiers(), self._repository.address
         if not is_same_location(address, tiers.location):
             text = f"--attach needs nodes with tier.location = {address!r}, and they have {tiers.location or 'none'}"
             raise BackupError(f"{text}. Without --attach the records are copied")
-        if not wishes.takes_over:
+        if not options.takes_over:
             self._repository.check_owner(await self._repository.owner(), tiers.cluster_uuid)
         return tiers.cluster_uuid
 
-    async def _restore_metadata(self, source: BackupReader, *, validate_only: bool) -> None:
-        kept = await self._cluster.restore_metadata(await source.metadata(), validate_only=validate_only)
-        self.result.lacks_metadata = source.lacks_metadata
+    async def _restore_metadata(self, reader: BackupReader, *, validate_only: bool) -> None:
+        kept = await self._cluster.restore_metadata(await reader.metadata(), validate_only=validate_only)
+        self.result.lacks_metadata = reader.lacks_metadata
         self.result.notes += [f"{what}: exists, and stays as it is" for what in kept]
 
     async def _create(
-        self, found: Sequence[TopicToRestore], mark: str, options: RestoreOptions, *, validate_only: bool
+        self, to_restore: Sequence[TopicToRestore], mark: str, options: RestoreOptions, *, validate_only: bool
     ) -> None:
         brokers = await self._cluster.list_brokers()
         machines = ClusterTopology.of(brokers).machine_count(broker.node_id for broker in brokers)
-        for topic, name in found:
+        for topic, name in to_restore:
             factor = options.replication_factor or min(topic.replication_factor, machines)
             if factor < topic.replication_factor and options.replication_factor is None:
                 self.result.notes.append(f"topic {name} gets {factor} replicas instead of {topic.replication_factor}")
@@ -334,7 +336,7 @@ class RestoreJob:
     # ---- records
 
     async def _fill(
-        self, found: Sequence[TopicToRestore], mark: str, source: BackupReader, options: RestoreOptions
+        self, to_restore: Sequence[TopicToRestore], mark: str, reader: BackupReader, options: RestoreOptions
     ) -> None:
         ids = {topic.name: topic.topic_id for topic in await self._cluster.list_topics()}
 
@@ -342,11 +344,11 @@ class RestoreJob:
             partition, saved = TopicPartition(log.topic, log.partition), log.saved
             writer = self._cluster.writer(partition, ids[log.topic], mark)
             if not (options.attaches and saved.index):
-                await self._fill_partition(writer, log, source, reads_all=options.skips_damaged)
+                await self._fill_partition(writer, log, reader, reads_all=options.skips_damaged)
                 return
             for filler in empty_batches(OffsetGap(await writer.write([]), saved.end)):
                 await writer.write([filler])
-            lost = [one.last_offset + 1 for one in source.lost if (one.topic, one.partition) == partition]
+            lost = [one.last_offset + 1 for one in reader.lost if (one.topic, one.partition) == partition]
             await attach_restored(
                 self._cluster, self._repository, (partition, ids[log.topic]), saved, max(lost, default=0)
             )
@@ -355,8 +357,8 @@ class RestoreJob:
                 self.result.notes.append(f"{text}, until you run `penstock backup create` with --skip-missing")
             self.result.records += saved.end - saved.log_start
 
-        await for_each(logs_of(found), fill, PARTITIONS_AT_ONCE)
-        for target in found:
+        await for_each(logs_of(to_restore), fill, PARTITIONS_AT_ONCE)
+        for target in to_restore:
             starts = {at: one.log_start for at, one in enumerate(target.topic.partitions) if one.log_start}
             errors = (
                 [one.error for one in await self._cluster.trim_topic(target.name, starts) if one.error]
@@ -367,7 +369,7 @@ class RestoreJob:
                 raise error
 
     async def _fill_partition(
-        self, writer: RestoreLogWriter, log: PartitionToRestore, source: BackupReader, *, reads_all: bool
+        self, writer: RestoreLogWriter, log: PartitionToRestore, reader: BackupReader, *, reads_all: bool
     ) -> None:
         """Append what the log does not have yet.
 
@@ -379,7 +381,7 @@ class RestoreJob:
             end = await writer.write([filler])
         self.result.records += max(0, end - partition.log_start)
         for segment in partition.segments if reads_all else missing(partition, end):
-            for portion in requests(await source.batches(log, segment, end), end):
+            for portion in requests(await reader.batches(log, segment, end), end):
                 before = max(end, partition.log_start)
                 end = await writer.write(portion)
                 self.result.records += max(0, end - before)
@@ -443,17 +445,17 @@ def _targets(
     manifest: BackupManifest, options: RestoreOptions, present: Mapping[str, TopicDescription]
 ) -> list[TopicToRestore]:
     """Return the topics to be restored. Those of an interrupted restore of this backup are among them."""
-    found = targets(manifest, options.topics, options.renames)
+    selected = targets(manifest, options.topics, options.renames)
     begun = {name: topic.config.restoring for name, topic in present.items()}
-    existing = [name for _, name in found if name in begun and begun[name].partition(" ")[0] != manifest.name]
+    existing = [name for _, name in selected if name in begun and begun[name].partition(" ")[0] != manifest.name]
     if existing and not options.skips_existing:
         text = f"nothing is overwritten, but these topics exist: {_some(existing)}"
         raise BackupError(f"{text}. Choose others (--topics), other names (--rename), or --skip-existing")
-    left = [target for target in found if target.name not in existing]
-    for topic, name in left:
+    to_restore = [target for target in selected if target.name not in existing]
+    for topic, name in to_restore:
         for option, is_given in ((SKIPPING, options.skips_damaged), (ATTACHING, options.attaches)):
             if option in begun.get(name, "") and not is_given:
                 raise BackupError(f"the restore of topic {name} was begun with{option}: use that again")
         if name in present and len(present[name].partitions) != len(topic.partitions):
             raise BackupError(f"topic {name} has another number of partitions than in the backup: delete it")
-    return left
+    return to_restore

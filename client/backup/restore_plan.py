@@ -58,15 +58,19 @@ def targets(manifest: BackupManifest, patterns: Sequence[str], renames: Mapping[
     unknown = [name for name in (*renames, *filter(set("*?[").isdisjoint, patterns)) if name not in names]
     if unknown:
         raise BackupError(f"backup {manifest.name} has no topic {unknown[0]!r}")
-    found = {*chosen(names, [*patterns, *renames])}
+    selected = {*chosen(names, [*patterns, *renames])}
     if patterns and not chosen(names, patterns):
         raise BackupError(f"no topic of backup {manifest.name} matches {' or '.join(patterns)}")
     result = [
-        TopicToRestore(topic, renames.get(topic.name, topic.name)) for topic in manifest.topics if topic.name in found
+        TopicToRestore(topic, renames.get(topic.name, topic.name))
+        for topic in manifest.topics
+        if topic.name in selected
     ]
-    new = [target.name for target in result]
-    if len(set(new)) < len(new):
-        raise BackupError(f"two topics would be named {next(name for name in new if new.count(name) > 1)!r}")
+    new_names = [target.name for target in result]
+    if len(set(new_names)) < len(new_names):
+        raise BackupError(
+            f"two topics would be named {next(name for name in new_names if new_names.count(name) > 1)!r}"
+        )
     return result
 
 
@@ -85,8 +89,8 @@ def offsets_for(
     groups: dict[str, list[GroupOffsetBackup]] = {}
     for one in offsets:
         if one.topic in names:
-            named = GroupOffsetBackup(one.group, names[one.topic], one.partition, one.offset, one.metadata)
-            groups.setdefault(one.group, []).append(named)
+            renamed = GroupOffsetBackup(one.group, names[one.topic], one.partition, one.offset, one.metadata)
+            groups.setdefault(one.group, []).append(renamed)
     return groups
 
 

@@ -189,9 +189,9 @@ def failure_of(error: str, server: str, secrets: Iterable[str]) -> S3Failure:
     if "BareRedirect" in causes:
         return S3Failure(f"the bucket is in another region: {_REGION}")
     if "HttpError" in causes:
-        asked = re.search(r"Error performing \w+ (https?://[^/ ]+)", summary)  # perhaps a source of credentials
+        url = re.search(r"Error performing \w+ (https?://[^/ ]+)", summary)  # perhaps a source of credentials
         cause, may_pass = _cause(causes[causes.index("HttpError") :])
-        return S3Failure(f"the connection to {asked[1] if asked else server} failed: {cause}", may_pass)
+        return S3Failure(f"the connection to {url[1] if url else server} failed: {cause}", may_pass)
     return S3Failure(_shown(summary.removeprefix("Generic S3 error: ")))
 
 
@@ -216,21 +216,21 @@ def _cause(causes: str) -> tuple[str, bool]:
     if tls := re.search(r"(InvalidCertificate|InvalidMessage|AlertReceived|PeerIncompatible)\(\s*(\w+)", causes):
         if "CaUsedAsEndEntity" in causes:
             return "its certificate is that of a CA (CaUsedAsEndEntity); give it one with CA:FALSE", False
-        known = (text for name, text in _PERMANENT_CAUSES.items() if tls[2].startswith(name))
-        return next(known, f"TLS: {tls[1]} ({tls[2]})"), False
+        texts = (text for name, text in _PERMANENT_CAUSES.items() if tls[2].startswith(name))
+        return next(texts, f"TLS: {tls[1]} ({tls[2]})"), False
     if "kind: Builder" in causes:
         return "its address cannot be used", False
     if "Parse(" in causes:
         return "its answer is not HTTP; perhaps its address begins with https://", False
-    if said := re.findall(r'(?:message|error): "(.*)"', causes):
-        return _shown(said[-1]), True
-    known = (text for sign, text in _TRANSIENT_CAUSES.items() if sign in causes)
-    return next(known, " ".join(re.findall(r"\w+", causes)[-4:])), True
+    if messages := re.findall(r'(?:message|error): "(.*)"', causes):
+        return _shown(messages[-1]), True
+    texts = (text for sign, text in _TRANSIENT_CAUSES.items() if sign in causes)
+    return next(texts, " ".join(re.findall(r"\w+", causes)[-4:])), True
 
 
 def _element(name: str, body: str) -> str:
-    found = re.search(rf"<{name}>([^<]*)</{name}>", body)
-    return _shown(found[1]) if found else ""
+    match = re.search(rf"<{name}>([^<]*)</{name}>", body)
+    return _shown(match[1]) if match else ""
 
 
 def _shown(text: str) -> str:
@@ -309,26 +309,26 @@ class S3ObjectStore:
 
     async def list(self, prefix: str) -> dict[str, StoredObjectInfo]:
         """See ObjectStore. After a failure the listing resumes at the last name, unless the store lists unsorted."""
-        found: dict[str, StoredObjectInfo] = {}
+        objects: dict[str, StoredObjectInfo] = {}
         stream = None
 
         async def portion() -> Any:
             nonlocal stream
-            running, stream = stream, None
-            if running is None:
-                last = max(found) if found and [*found] == sorted(found) else None
-                running = self._bucket.list(prefix.rstrip("/"), offset=last)
-            async for items in running:  # `anext` with a default fails with the library's iterator
-                stream = running
+            listing, stream = stream, None
+            if listing is None:
+                last = max(objects) if objects and [*objects] == sorted(objects) else None
+                listing = self._bucket.list(prefix.rstrip("/"), offset=last)
+            async for items in listing:  # `anext` with a default fails with the library's iterator
+                stream = listing
                 return items
             return ()
 
         while items := await self._repeated(portion):
-            found |= {
+            objects |= {
                 one["path"]: StoredObjectInfo(one["size"], int(one["last_modified"].timestamp() * 1000))
                 for one in items
             }
-        return found
+        return objects
 
     async def read(self, name: str) -> bytes:
         """See ObjectStore."""
@@ -370,23 +370,23 @@ class S3ObjectStore:
         except _S3RequestError as error:
             if error.failure.may_pass or not error.failure.status:
                 raise
-            plain = self._open()  # stores have no common way to say that they know no checksums
+            without_checksums = self._open()  # stores have no common way to say that they know no checksums
             try:
-                await self._repeated(partial(plain.put_async, name, content, use_multipart=False))
-            except _S3RequestError as other:
-                if other.failure.text != error.failure.text:
-                    raise BackupError(f"{error}. Without a checksum: {other.failure.text}") from other
+                await self._repeated(partial(without_checksums.put_async, name, content, use_multipart=False))
+            except _S3RequestError as second_error:
+                if second_error.failure.text != error.failure.text:
+                    raise BackupError(f"{error}. Without a checksum: {second_error.failure.text}") from second_error
                 raise
-            self._bucket = plain
+            self._bucket = without_checksums
 
     async def delete(self, names: Collection[str]) -> None:
         """See ObjectStore."""
-        every = [*names]
-        for start in range(0, len(every), NAMES_A_DELETE):
-            some = every[start : start + NAMES_A_DELETE]
-            if not (self._deletes_in_bulk and await self._deleted_in_bulk(some)):
+        all_names = [*names]
+        for start in range(0, len(all_names), NAMES_A_DELETE):
+            chunk = all_names[start : start + NAMES_A_DELETE]
+            if not (self._deletes_in_bulk and await self._deleted_in_bulk(chunk)):
                 self._deletes_in_bulk = False
-                await for_each(some, partial(self._delete, self._open(disable_bulk_delete="true")), DELETES_AT_ONCE)
+                await for_each(chunk, partial(self._delete, self._open(disable_bulk_delete="true")), DELETES_AT_ONCE)
 
     async def _deleted_in_bulk(self, names: Sequence[str]) -> bool:
         """Return False if the store does not know the call, or takes a missing object for an error."""
@@ -410,7 +410,7 @@ class S3ObjectStore:
     async def _repeated(self, request: Callable[[], Awaitable[_T]], *, once: bool = False) -> _T:
         """Make a request until it succeeds, fails for a reason that lasts, or has failed for RETRY_TIMEOUT."""
         patience_s, pause_s = RETRY_TIMEOUT.total_seconds(), FIRST_PAUSE_S
-        since_s = None
+        first_failure_s = None
         while True:
             try:
                 result = await request()
@@ -423,9 +423,9 @@ class S3ObjectStore:
                     is_of_object = failure.code in _MISSING and not failure.is_from_proxy
                     is_missing = isinstance(error, FileNotFoundError) and is_of_object
                     raise _S3RequestError(self._address, failure, is_missing=is_missing) from error
-                since_s = self._now_s() if since_s is None else since_s
-                if end := self._reason_to_give_up(self._now_s() - since_s):
-                    raise _S3RequestError(self._address, failure._replace(text=f"{failure.text}; {end}")) from error
+                first_failure_s = self._now_s() if first_failure_s is None else first_failure_s
+                if reason := self._reason_to_give_up(self._now_s() - first_failure_s):
+                    raise _S3RequestError(self._address, failure._replace(text=f"{failure.text}; {reason}")) from error
             else:
                 self._has_answered = self._has_succeeded = True
                 return result

@@ -55,8 +55,8 @@ class TierObjectName(NamedTuple):
 
 def parse_name(path: str) -> TierObjectName | None:
     """Return the parts of a name, or None if it is not the name of a tier's object."""
-    found = _NAME.fullmatch(path)
-    return found and TierObjectName(bytes.fromhex(found[1]), int(found[2]), int(found[3]), bool(found[4]))
+    match = _NAME.fullmatch(path)
+    return match and TierObjectName(bytes.fromhex(match[1]), int(match[2]), int(match[3]), bool(match[4]))
 
 
 def sequence_of(path: str) -> int:
@@ -209,9 +209,9 @@ class TierIndex:
             raise DamagedObjectError(path, "it is not an index that this version can read")
         self.path = path
         self._rows = memoryview(data)[first_row:]
-        for former, entry in pairwise(self.entries()):  # rule 95
-            if entry.start != former.end or entry.leader_epoch < former.leader_epoch:
-                raise DamagedObjectError(path, f"its segments do not continue each other at offset {former.end}")
+        for previous, entry in pairwise(self.entries()):  # rule 95
+            if entry.start != previous.end or entry.leader_epoch < previous.leader_epoch:
+                raise DamagedObjectError(path, f"its segments do not continue each other at offset {previous.end}")
         self._ends = array("q", (entry.end for entry in self.entries()))
         self._sizes = array("q", accumulate((entry.size_bytes for entry in self.entries()), initial=0))
         self._epoch_ends = {entry.leader_epoch: entry.end for entry in self.entries()}

@@ -143,22 +143,22 @@ class TierWriter:
     async def save(self, end: int) -> PartitionBackup:
         """Extend the tier up to `end`. Return the partition's entry for a manifest."""
         start, former = self._log.start_offset, await self._former_index()
-        common = former.common_end(self._epochs.end_of)
-        if max(common, start) < former.end:
+        common_end = former.common_end(self._epochs.end_of)
+        if max(common_end, start) < former.end:
             await self._run.hold_former(f"the log of {self._name} has lost records that it has")
-            way_back = "`backup restore --backup NAME --attach --rename OLD=NEW` brings the held backup's records back"
-            lost = LostOffsets(*self._partition, max(common, start), former.end - 1)
-            self._run.note_lost(lost, f"the log has lost them, as by an unclean election. {way_back}")
+            advice = "`backup restore --backup NAME --attach --rename OLD=NEW` brings the held backup's records back"
+            lost = LostOffsets(*self._partition, max(common_end, start), former.end - 1)
+            self._run.note_lost(lost, f"the log has lost them, as by an unclean election. {advice}")
         if former.path != self._index:  # rule 103: a cluster restored from disk snapshots has reused these epochs
-            common = min(common, self._log.local_start_offset)
-        reopened = await self._take_over(former, common, end)
+            common_end = min(common_end, self._log.local_start_offset)
+        reopened = await self._take_over(former, common_end, end)
         offset = self._entries[-1].end if self._entries else start
         async with aclosing(self._batches(reopened, offset, end)) as batches:
             await self._write_segments(batches)
         if not self._entries:
             return await self._without_records(former, end)
-        is_news = self._missing_end != self._log.tier.missing_end_offset
-        if is_news or former.path != self._index or self._entries != [*former.entries()]:
+        has_loss_changed = self._missing_end != self._log.tier.missing_end_offset
+        if has_loss_changed or former.path != self._index or self._entries != [*former.entries()]:
             await self._attach()
         segments = tuple(entry.segment(self._partition.partition) for entry in self._entries)
         return PartitionBackup(start, self._entries[-1].end, segments, self._index)
@@ -193,18 +193,20 @@ class TierWriter:
 
     def _own_indexes(self) -> list[str]:
         """Return the partition's indexes in the location, the latest first."""
-        own = TierObjectName(self._topic_id, self._partition.partition, 0, is_index=True)
+        index_name = TierObjectName(self._topic_id, self._partition.partition, 0, is_index=True)
         names = ((parse_name(path), path) for path in self._run.present if INDEX_SUFFIX in path)
-        return sorted((path for name, path in names if name and name._replace(sequence=0) == own), key=sequence_of)[
-            ::-1
-        ]
+        return sorted(
+            (path for name, path in names if name and name._replace(sequence=0) == index_name), key=sequence_of
+        )[::-1]
 
     async def _rebuilt(self, saved: PartitionBackup, earlier: TierIndex) -> TierIndex:
         """Rebuild the lost index of a manifest. Only the segments that the `earlier` index lacks are read."""
-        known, entries = {entry.segment(self._partition.partition): entry for entry in earlier.entries()}, []
+        earlier_entries, entries = {entry.segment(self._partition.partition): entry for entry in earlier.entries()}, []
         for segment in saved.segments:
             try:
-                entries.append(known.get(segment) or entry_of(segment, await self._run.repository.read(segment.path)))
+                entries.append(
+                    earlier_entries.get(segment) or entry_of(segment, await self._run.repository.read(segment.path))
+                )
             except DamagedObjectError as error:
                 if not self._run.skips_missing:
                     text = f"the tier of {self._name} has lost its index, and {error}"
@@ -212,23 +214,25 @@ class TierWriter:
                 entries.append(entry_of(segment, None))
         return TierIndex("", encode_index(entries, NO_NONCE))
 
-    async def _take_over(self, former: TierIndex, common: int, end: int) -> Sequence[StoredBatch]:
+    async def _take_over(self, former: TierIndex, common_end: int, end: int) -> Sequence[StoredBatch]:
         """Keep the segments that remain valid. If one must be rewritten and has left the disks, return its batches."""
         log = self._log
-        found = [*takewhile(lambda entry: entry.start < common, former.entries(log.start_offset))]
-        if found and found[0].start > log.local_start_offset:
+        candidates = [*takewhile(lambda entry: entry.start < common_end, former.entries(log.start_offset))]
+        if candidates and candidates[0].start > log.local_start_offset:
             return ()  # an unclean election has brought back earlier records
-        if found and found[0].start > log.start_offset:
-            await self._write_gap(OffsetGap(log.start_offset, found[0].start), found[0].leader_epoch)
-        for entry in found:
+        if candidates and candidates[0].start > log.start_offset:
+            await self._write_gap(OffsetGap(log.start_offset, candidates[0].start), candidates[0].leader_epoch)
+        for entry in candidates:
             is_local = max(entry.start, log.start_offset) >= log.local_start_offset
             if self._run.present.get(entry.path(self._partition.partition)) != entry.size_bytes:
                 if is_local:
                     break
-                await self._take_missing(entry._replace(end=min(entry.end, common)))
-            elif entry.end > common:
-                return () if is_local else [one for one in await self._read(entry) if one.last_offset < common]
-            elif entry is found[-1] and self._may_grow(entry, end):  # avoids many small objects for a slow partition
+                await self._take_missing(entry._replace(end=min(entry.end, common_end)))
+            elif entry.end > common_end:
+                return () if is_local else [one for one in await self._read(entry) if one.last_offset < common_end]
+            elif entry is candidates[-1] and self._may_grow(
+                entry, end
+            ):  # avoids many small objects for a slow partition
                 with suppress(DamagedObjectError):
                     return () if is_local else await self._read(entry)
                 self._entries.append(entry)
@@ -316,9 +320,9 @@ class TierWriter:
             return False
         return self._entries[-1].end >= max(self._log.tier.end_offset, self._log.local_start_offset)
 
-    async def _write(self, cut: SegmentWithContent | None) -> None:
-        if cut is not None:
-            entry, content = with_table(cut, self._topic_id, self._sequence, self._run.repository.nonce)
+    async def _write(self, finished: SegmentWithContent | None) -> None:
+        if finished is not None:
+            entry, content = with_table(finished, self._topic_id, self._sequence, self._run.repository.nonce)
             await self._write_checked(entry.path(self._partition.partition), content)
             self._entries.append(entry)
             self._unattached_bytes += entry.size_bytes

@@ -40,18 +40,18 @@ async def save_later_records(repository: BackupRepository, cluster_uuid: str, no
     manifests, _ = await repository.manifests()
     last = manifests[-1] if manifests else BackupManifest("", now_ms, "", name_of(b""), (), ())
     indexes = await _latest_indexes(repository)
-    unknown = indexes.keys() - {topic.topic_id for manifest in manifests for topic in manifest.topics}
-    added = [TopicBackup(f"recovered-{one}", one, 3, _UNKNOWN_CONFIG, ()) for one in sorted(unknown)]
-    found = [await _extended(repository, one, indexes.get(one.topic_id, {})) for one in (*last.topics, *added)]
-    topics = [topic for topic in found if topic.topic_id not in unknown or _has_own_records(topic)]
-    later = [topic.name for topic in topics if topic not in last.topics]
-    if not later:
+    unknown_ids = indexes.keys() - {topic.topic_id for manifest in manifests for topic in manifest.topics}
+    added = [TopicBackup(f"recovered-{one}", one, 3, _UNKNOWN_CONFIG, ()) for one in sorted(unknown_ids)]
+    extended = [await _extended(repository, one, indexes.get(one.topic_id, {})) for one in (*last.topics, *added)]
+    topics = [topic for topic in extended if topic.topic_id not in unknown_ids or _has_own_records(topic)]
+    changed = [topic.name for topic in topics if topic not in last.topics]
+    if not changed:
         return []
     manifest = replace(last, name=name_at(last.created_ms + 1), created_ms=last.created_ms + 1, topics=tuple(topics))
     if not manifests:
         await repository.store.write(METADATA + last.metadata, b"")
     await repository.write_checked(path_of(manifest.name), encode_manifest(manifest))
-    return [f"topic {name} has records that no complete backup had: {manifest.name} has them now" for name in later]
+    return [f"topic {name} has records that no complete backup had: {manifest.name} has them now" for name in changed]
 
 
 def _has_own_records(topic: TopicBackup) -> bool:

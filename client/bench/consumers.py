@@ -41,37 +41,37 @@ class ThroughputConsumer:
 
         Raises RequestTimeoutError if no more records arrive before the end.
         """
-        tally = self.tally = BenchmarkCounters()
+        counters = self.tally = BenchmarkCounters()
         async with Consumer(self._servers, **self._options) as consumer:
             ends = await consumer.end_offsets(self._partitions)
             starts = await consumer.earliest_offsets(self._partitions)
-            there = sum(ends.values()) - sum(starts.values())
-            tally.first_ns = tally.last_ns = now_ns()
-            end_ns = None if seconds is None else tally.first_ns + int(seconds * 1e9)
+            available = sum(ends.values()) - sum(starts.values())
+            counters.first_ns = counters.last_ns = now_ns()
+            end_ns = None if seconds is None else counters.first_ns + int(seconds * 1e9)
             await consumer.assign(starts)
             while not self.stop.is_set() and (end_ns is None or now_ns() < end_ns):
-                left = None if records is None else records - tally.done
+                left = None if records is None else records - counters.done
                 if left is not None and left <= 0:
                     break
-                quiet = not await self._poll(consumer, left)
-                if (quiet or tally.done >= there) and self._is_done(consumer, ends):
+                is_idle = not await self._poll(consumer, left)
+                if (is_idle or counters.done >= available) and self._is_done(consumer, ends):
                     break
-        return tally
+        return counters
 
     async def _poll(self, consumer: Consumer, left: int | None) -> bool:
-        tally = self.tally
-        before = tally.done
+        counters = self.tally
+        before = counters.done
         if self._form == "records":
             for record in await consumer.poll(POLL_RECORDS if left is None else min(left, POLL_RECORDS), POLL_S):
-                tally.done += 1
-                tally.bytes += len(record.value or b"")
+                counters.done += 1
+                counters.bytes += len(record.value or b"")
         else:
             for batch in await consumer.poll_batches(POLL_BATCHES, POLL_S):
-                tally.done += len(batch.records)
-                tally.bytes += batch.size
-        if tally.done == before:
+                counters.done += len(batch.records)
+                counters.bytes += batch.size
+        if counters.done == before:
             return False
-        tally.last_ns = now_ns()
+        counters.last_ns = now_ns()
         return True
 
     def _is_done(self, consumer: Consumer, ends: dict[TopicPartition, int]) -> bool:
@@ -143,14 +143,14 @@ class EndToEndLatencyConsumer:
         while True:
             for batch in await self._consumer.poll_batches(POLL_BATCHES, POLL_S):
                 values = [record.value for record in batch.records]
-                now, tally = now_ns(), self.tally
+                now, counters = now_ns(), self.tally
                 for value in values:
                     due_ns = due_ns_of(value, run_id)
-                    if due_ns is not None and due_ns >= tally.first_ns:
-                        tally.done += 1
-                        tally.bytes += len(value)
-                        tally.last_ns = now
-                        tally.latency.record((now - due_ns) // 1000)
+                    if due_ns is not None and due_ns >= counters.first_ns:
+                        counters.done += 1
+                        counters.bytes += len(value)
+                        counters.last_ns = now
+                        counters.latency.record((now - due_ns) // 1000)
             self._look()
 
     def _look(self) -> None:

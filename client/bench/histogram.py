@@ -25,6 +25,7 @@ class LatencyHistogram:
         us = max(us, 0)
         self.max_us = max(self.max_us, us)
         shift = us.bit_length() - _STEP_BITS - 1
+        # Above _EXACT, the bucket's key encodes the power of two and the duration's highest bits.
         key = us if us < _EXACT else (shift << _STEP_BITS) + (us >> shift)
         self.counts[key] = self.counts.get(key, 0) + count
         self.count += count
@@ -38,11 +39,11 @@ class LatencyHistogram:
 
     def percentile(self, percent: float) -> float:
         """Return the smallest duration in ms that `percent` of the samples do not exceed; 0 if there are none."""
-        wanted = max(1, -(-self.count * round(percent * 1000) // 100_000))  # whole numbers: no rounding errors
+        rank = max(1, -(-self.count * round(percent * 1000) // 100_000))  # whole numbers: no rounding errors
         seen = 0
         for key in sorted(self.counts):
             seen += self.counts[key]
-            if seen >= wanted:
+            if seen >= rank:
                 return min(_upper(key), self.max_us) / 1000
         return 0.0
 

@@ -80,12 +80,12 @@ class LoadGenerator:
         """Run a phase until its end or the stop, and wait for the outcome of every record: see AFTER_STOP_S."""
         tally = self._begin()
         tally.first_ns = now_ns()
-        ended = await _error_of(self._paced(phase) if self._plan.rate else self._flat_out(phase))
-        ended = await self._flush() or ended or self._refused
-        if ended is not None:  # the producer has failed, the topic was deleted, or records were refused before a batch
-            tally.fail(ended, tally.missing)
+        error = await _error_of(self._paced(phase) if self._plan.rate else self._flat_out(phase))
+        error = await self._flush() or error or self._refused
+        if error is not None:  # the producer has failed, the topic was deleted, or records were refused before a batch
+            tally.fail(error, tally.missing)
             if not (tally.failed or tally.unknown):
-                raise ended
+                raise error
         tally.last_ns = tally.last_ns or now_ns()
         return tally
 
@@ -117,11 +117,11 @@ class LoadGenerator:
     # -- as fast as possible
 
     async def _flat_out(self, phase: BenchmarkPhase) -> None:
-        tally, most = self.tally, phase.records
+        tally, record_limit = self.tally, phase.records
         end_ns = None if phase.seconds is None else tally.first_ns + int(phase.seconds * 1e9)
         while not self._stop.is_set():
             now = now_ns()
-            count = self._block if most is None else min(self._block, most - tally.sent)
+            count = self._block if record_limit is None else min(self._block, record_limit - tally.sent)
             if not count or (end_ns is not None and now >= end_ns):
                 return
             until = tally.sent + count
@@ -131,14 +131,14 @@ class LoadGenerator:
     def _send(self, until: int, now: int) -> None:
         """Send records up to number `until`, or until the producer's memory is full."""
         producer, tally, topic, values = self._producer, self.tally, self._plan.topic, self._values
-        keys, every, probe = self._spread.keys, self._probe_every, _LatencySampleCallback(self, now)
-        mark = stamp(self._run_id, now) if self._run_id else b""
-        number, turns, index = len(values), len(keys), tally.sent
+        keys, sample_every, probe = self._spread.keys, self._probe_every, _LatencySampleCallback(self, now)
+        prefix = stamp(self._run_id, now) if self._run_id else b""
+        value_count, key_count, index = len(values), len(keys), tally.sent
         try:
             while index < until:
-                value = mark + values[index % number]
-                on_delivery = None if index % every else probe
-                producer.send_nowait(topic, value, key=keys[index % turns], on_delivery=on_delivery)
+                value = prefix + values[index % value_count]
+                on_delivery = None if index % sample_every else probe
+                producer.send_nowait(topic, value, key=keys[index % key_count], on_delivery=on_delivery)
                 index += 1
         except BufferFullError:
             pass
@@ -166,9 +166,9 @@ class LoadGenerator:
     async def _paced(self, phase: BenchmarkPhase) -> None:
         tally = self.tally
         self._schedule = schedule = self._plan.schedule(tally.first_ns)
-        most = self._plan.due_records(phase)
-        while tally.sent < most and not self._stop.is_set():
-            until = min(most, schedule.due(now_ns()), tally.sent + self._block)
+        record_limit = self._plan.due_records(phase)
+        while tally.sent < record_limit and not self._stop.is_set():
+            until = min(record_limit, schedule.due(now_ns()), tally.sent + self._block)
             if tally.sent < until:
                 self._send_due(until)
                 await self._turn(whole=tally.sent == until)
@@ -181,10 +181,10 @@ class LoadGenerator:
         producer, tally, topic, values = self._producer, self.tally, self._plan.topic, self._values
         keys, partitions = self._spread.keys, self._spread.partitions
         due_ns, run_id = self._schedule.due_ns, self._run_id
-        number, index = len(values), tally.sent
+        value_count, index = len(values), tally.sent
         try:
             while index < until:
-                value = values[index % number]
+                value = values[index % value_count]
                 if run_id:
                     value = stamp(run_id, due_ns(index)) + value
                 partition = partitions[index % len(partitions)]
@@ -355,8 +355,8 @@ class SubprocessProducerPool:
             worker.tally = BenchmarkCounters()
             worker.tell("go")
         answers = await self._each("done")
-        used = [ClientResourceUsage(**answer["usage"]) for answer in answers]
-        return ProducerMeasurements(_sum(BenchmarkCounters.from_json(answer["done"]) for answer in answers), used)
+        usages = [ClientResourceUsage(**answer["usage"]) for answer in answers]
+        return ProducerMeasurements(_sum(BenchmarkCounters.from_json(answer["done"]) for answer in answers), usages)
 
     def stop(self) -> None:
         """See ProducerPool."""

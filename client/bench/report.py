@@ -79,8 +79,8 @@ class BenchmarkCounters:
     @classmethod
     def from_json(cls, content: dict[str, Any]) -> "BenchmarkCounters":
         """Create a tally from the output of `to_json`."""
-        made = {"failures": Counter(content["failures"]), "latency": LatencyHistogram(content["latency"])}
-        return cls(**{**content, **made})
+        converted = {"failures": Counter(content["failures"]), "latency": LatencyHistogram(content["latency"])}
+        return cls(**{**content, **converted})
 
 
 Verb: TypeAlias = Literal["produce", "consume", "e2e"]
@@ -161,14 +161,16 @@ class BenchmarkReport:
 
 def node_uses(before: Sequence[BrokerUsage], after: Sequence[BrokerUsage], seconds: float) -> list[NodeResourceUsage]:
     """Return the resource use of each node between two measurements, which are `seconds` apart."""
-    first = {used.node_id: used for used in before}
-    return [_node_use(first.get(used.node_id), used, seconds) for used in after]
+    before_by_node = {usage.node_id: usage for usage in before}
+    return [_node_use(before_by_node.get(usage.node_id), usage, seconds) for usage in after]
 
 
 def _node_use(before: BrokerUsage | None, after: BrokerUsage, seconds: float) -> NodeResourceUsage:
     if after.error is not None or after.cpu_time_ms is None or after.uptime_ms is None:
-        old = after.error is not None and after.error.reason is Reason.UNSUPPORTED
-        return NodeResourceUsage(after.node_id, None, None, None, "unknown: an older version" if old else "unreachable")
+        is_too_old = after.error is not None and after.error.reason is Reason.UNSUPPORTED
+        return NodeResourceUsage(
+            after.node_id, None, None, None, "unknown: an older version" if is_too_old else "unreachable"
+        )
     if before is None or before.cpu_time_ms is None or before.uptime_ms is None:
         return NodeResourceUsage(after.node_id, None, None, after.resident_bytes, "was unreachable at the start")
     if after.uptime_ms < before.uptime_ms:
@@ -221,7 +223,7 @@ def document(report: BenchmarkReport) -> dict[str, Any]:
 def options_document(report: BenchmarkReport) -> dict[str, Any]:
     """Return the options of the run, with defaults filled in."""
     plan, options = report.plan, dict(report.plan.options)
-    asked: dict[str, Any] = {
+    settings: dict[str, Any] = {
         "partitions": plan.partitions,
         "replication_factor": report.replication,
         "fresh_topic": report.is_fresh,
@@ -230,12 +232,12 @@ def options_document(report: BenchmarkReport) -> dict[str, Any]:
         "warmup_s": plan.warmup_s,
     }
     if report.form:
-        asked["form"] = report.form
+        settings["form"] = report.form
     if report.verb == "consume" and not report.is_fresh:
-        return asked
-    asked |= {"rate": plan.rate, "record_bytes": plan.record_bytes, "producers": plan.producers, "keys": plan.keys}
+        return settings
+    settings |= {"rate": plan.rate, "record_bytes": plan.record_bytes, "producers": plan.producers, "keys": plan.keys}
     names = ("acks", "compression", "batch_bytes", "linger_ms", "buffer_bytes")
-    return asked | {name: options[name] for name in names if name in options} | {"compressible": plan.compressible}
+    return settings | {name: options[name] for name in names if name in options} | {"compressible": plan.compressible}
 
 
 def _per(amount: float, seconds: float) -> float:

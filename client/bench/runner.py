@@ -177,25 +177,25 @@ class BenchmarkRunner:
             return await pool.warm_up()
 
     async def _produce(self, admin: Admin, pool: ProducerPool) -> BenchmarkReport:
-        warmed = await self._warm_up(pool)
+        warmup = await self._warm_up(pool)
         async with self._measuring(admin, lambda: pool.tally):
             measured = await pool.measure()
-        return self._report(measured.tally, warmed, [self._acknowledged(measured.tally)], measured.workers)
+        return self._report(measured.tally, warmup, [self._acknowledged(measured.tally)], measured.workers)
 
     async def _follow(self, admin: Admin, pool: ProducerPool) -> BenchmarkReport:
         plan = self._plan
         async with EndToEndLatencyConsumer(self._job.servers, plan.topic, plan.run_id, self._job.timeout_s) as consumer:
-            warmed = await self._warm_up(pool)
-            await consumer.wait(warmed.done)
+            warmup = await self._warm_up(pool)
+            await consumer.wait(warmup.done)
             consumer.begin()
             async with self._measuring(admin, lambda: consumer.tally):
                 measured = await pool.measure()
-                came = await consumer.wait(measured.tally.done)
+                consumed = await consumer.wait(measured.tally.done)
         sent = measured.tally
-        latencies = [self._acknowledged(sent), LatencyMeasurement(self._start, "consumed", came.latency)]
-        report = self._report(sent, warmed, latencies, measured.workers)
-        seen = replace(sent, done=came.done, bytes=came.bytes, last_ns=came.last_ns or sent.last_ns)
-        return replace(report, tally=seen, not_consumed=max(0, sent.done - came.done))
+        latencies = [self._acknowledged(sent), LatencyMeasurement(self._start, "consumed", consumed.latency)]
+        report = self._report(sent, warmup, latencies, measured.workers)
+        combined = replace(sent, done=consumed.done, bytes=consumed.bytes, last_ns=consumed.last_ns or sent.last_ns)
+        return replace(report, tally=combined, not_consumed=max(0, sent.done - consumed.done))
 
     @property
     def _start(self) -> str:
@@ -224,9 +224,9 @@ class BenchmarkRunner:
     async def _fill(self) -> None:
         """Write the records that are read afterwards. Raises PenstockError if one fails."""
         plan = self._plan
-        whole = replace(plan, warmup_s=0.0, phase=BenchmarkPhase(records=plan.phase.records))
+        fill_plan = replace(plan, warmup_s=0.0, phase=BenchmarkPhase(records=plan.phase.records))
         async with (
-            make_producer_pool(self._job.servers, whole) as pool,
+            make_producer_pool(self._job.servers, fill_plan) as pool,
             self._stopping(pool.stop),
             self._reporting_progress("filling", lambda: pool.tally),
         ):
@@ -239,18 +239,18 @@ class BenchmarkRunner:
     def _report(
         self,
         tally: BenchmarkCounters,
-        warmed: BenchmarkCounters,
+        warmup: BenchmarkCounters,
         latencies: Sequence[LatencyMeasurement],
         workers: Sequence[ClientResourceUsage],
     ) -> BenchmarkReport:
         own = self._own
         client = ClientResourceUsage(
-            own.cpu_s + sum(used.cpu_s for used in workers),
-            own.resident_bytes + sum(used.resident_bytes for used in workers),
+            own.cpu_s + sum(usage.cpu_s for usage in workers),
+            own.resident_bytes + sum(usage.resident_bytes for usage in workers),
         )
-        failures = Counter(warmed.failures)
-        if warmed.unknown:
-            failures[Reason.OUTCOME_UNKNOWN.name] += warmed.unknown
+        failures = Counter(warmup.failures)
+        if warmup.unknown:
+            failures[Reason.OUTCOME_UNKNOWN.name] += warmup.unknown
         return BenchmarkReport(
             verb=self._job.verb,
             plan=self._plan,

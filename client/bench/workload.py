@@ -135,6 +135,7 @@ class RoundRobinPartitions:
         else:
             turns = [(first + index) % partitions for index in range(partitions)]
             self.partitions = turns
+        # The assignment repeats after `_turns` records. `_slots` has each partition's positions in that cycle.
         self._turns = len(turns)
         self._slots: list[list[int]] = [[] for _ in range(partitions)]
         for slot, partition in enumerate(turns):

@@ -71,9 +71,9 @@ class FutureCompleter:
                     future._condition.release()
                 elif _set_and_unlock(future, *outcome):
                     done.append(future)
-        for each in done:
+        for completed in done:
             with suppress(SystemExit):  # as on the background thread
-                each._invoke_callbacks()
+                completed._invoke_callbacks()
 
 
 def _set_and_unlock(future: Any, result: object, error: BaseException | None) -> bool:

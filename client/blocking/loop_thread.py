@@ -47,9 +47,9 @@ def protect(future: Future[Any]) -> None:
 
 def shared_condition() -> SignalSafeCondition:
     """Make a condition whose lock `unlocked` releases during a wait."""
-    made = SignalSafeCondition()
-    _shared_conditions.add(weakref.ref(made, _shared_conditions.discard))
-    return made
+    condition = SignalSafeCondition()
+    _shared_conditions.add(weakref.ref(condition, _shared_conditions.discard))
+    return condition
 
 
 def unlocked() -> ExitStack:
@@ -57,12 +57,12 @@ def unlocked() -> ExitStack:
 
     It releases the locks which that thread needs. On exit it takes them back, and catches up on the thread's log.
     """
-    held = ExitStack()
+    on_exit = ExitStack()
     for condition in (*map(call, _shared_conditions.copy()), vars(logging)["_lock"]):  # dictConfig holds the last one
         if condition is not None and condition._is_owned():  # noqa: SLF001 - as in Condition.wait
-            held.callback(condition._acquire_restore, condition._release_save())  # noqa: SLF001 - as above
-    held.callback(log_relay.catch_up)
-    return held
+            on_exit.callback(condition._acquire_restore, condition._release_save())  # noqa: SLF001 - as above
+    on_exit.callback(log_relay.catch_up)
+    return on_exit
 
 
 def refuse_reentry(lock: Any) -> None:
@@ -116,11 +116,13 @@ class EventLoopThread:
         """None if the loop runs in a greenlet."""
         self._ended = threading.Event()
         if green.library() is None:
-            made: Future[_ForkAwareEventLoop] = Future()
-            self._thread = threading.Thread(target=self._make_and_run, args=[made], name="penstock-client", daemon=True)
+            loop_future: Future[_ForkAwareEventLoop] = Future()
+            self._thread = threading.Thread(
+                target=self._make_and_run, args=[loop_future], name="penstock-client", daemon=True
+            )
             self._thread.start()
             with unlocked():
-                self.loop = made.result()
+                self.loop = loop_future.result()
         else:  # do not wait: the callers' locks may predate the monkey patch, and would then block all greenlets
             self.loop = _new_loop()
             _thread.start_new_thread(self._run, ())
@@ -198,14 +200,14 @@ class EventLoopThread:
         self.loop.call_soon_threadsafe(callback)
 
     @log_relay.diverted()
-    def _make_and_run(self, made: Future[_ForkAwareEventLoop]) -> None:
+    def _make_and_run(self, loop_future: Future[_ForkAwareEventLoop]) -> None:
         """Create the loop in its own thread. If gevent has patched only `select`, no other thread could use it."""
         try:
             self.loop = _new_loop()
         except Exception as error:  # noqa: BLE001 - the caller raises it
-            made.set_exception(error)
+            loop_future.set_exception(error)
         else:
-            made.set_result(self.loop)
+            loop_future.set_result(self.loop)
             self._run()
 
     @log_relay.diverted()

@@ -224,10 +224,12 @@ class Producer(BlockingRecordSender[V, K]):
 
     def transaction(self, *consumers: TransactionalConsumer) -> Transaction[V, K]:
         """See penstock.client.Producer.transaction. Use it in `with`."""
-        made: Transaction[V, K] = Transaction(self, self._run(soon(partial(self._inner.transaction, *consumers))))
-        made.encode_with(self._writing)
-        made.trace_with(self._tracing)
-        return made
+        transaction: Transaction[V, K] = Transaction(
+            self, self._run(soon(partial(self._inner.transaction, *consumers)))
+        )
+        transaction.encode_with(self._writing)
+        transaction.trace_with(self._tracing)
+        return transaction
 
     def append(
         self,
@@ -278,8 +280,8 @@ class Producer(BlockingRecordSender[V, K]):
     def _close(self, timeout_s: float | None, occasion: str, *, raises: bool = False) -> None:
         """See the asyncio producer's `_close`. Ctrl-C ends the wait for deliveries, and sys.exit does not."""
         self._check_may_wait()
-        was_open, thread, held = self._refuse_more(), self._thread, self._held
-        if not was_open or thread is None or held is None:
+        was_open, thread, exit_hooks = self._refuse_more(), self._thread, self._held
+        if not was_open or thread is None or exit_hooks is None:
             self._opening = None
             return
         closing = thread.submit(self._finish(timeout_s, occasion, raises=raises))
@@ -292,10 +294,10 @@ class Producer(BlockingRecordSender[V, K]):
                 if not isinstance(error, SystemExit):
                     closing.cancel()
                 with unlocked():
-                    held.closed.result()
+                    exit_hooks.closed.result()
             raise
         finally:
-            if held.closed.done():  # otherwise the exit hooks wait for the close
+            if exit_hooks.closed.done():  # otherwise the exit hooks wait for the close
                 self._stop()
 
     def _refuse_more(self) -> bool:

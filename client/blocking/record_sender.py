@@ -265,11 +265,11 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         topic, value, key, headers, stamp, partition, waiter = record
         check_record(topic, None, None, headers)
         span, headers = tracing.begin_sending(topic, headers)
-        ended = None if waiter is None else ending(tracing, span, waiter)
-        if type(waiter) is _NoLingerCallback and ended is not None:
-            ended = _NoLingerCallback(ended)
+        traced_waiter = None if waiter is None else ending(tracing, span, waiter)
+        if type(waiter) is _NoLingerCallback and traced_waiter is not None:
+            traced_waiter = _NoLingerCallback(traced_waiter)
         try:
-            hand_over((topic, value, key, headers, stamp, partition, ended), wait=wait)
+            hand_over((topic, value, key, headers, stamp, partition, traced_waiter), wait=wait)
         except BufferFullError:
             raise
         except Exception as error:
@@ -388,8 +388,8 @@ class BlockingRecordSender(BlockingClient, Generic[V, K]):
         """Return when the asyncio producer has all records that were in the queue."""
         await asyncio.sleep(0)  # let a drainer start that was only scheduled
         with self._changed:
-            due = self._taken + len(self._handed)  # later records do not count: other threads may never pause
-        while self._passed < due:
+            target_count = self._taken + len(self._handed)  # later records do not count: other threads may never pause
+        while self._passed < target_count:
             self._begin_drain()  # a signal handler may be waiting in the middle of `_hand_over`
             self._has_passed.clear()
             await self._has_passed.wait()

@@ -70,21 +70,21 @@ class CertificateFolder:
         """
         if not nodes and not users:
             nodes, users = self._present()
-        named = [NodeHostnames(node_id, hosts or self._hosts_of(node_id)) for node_id, hosts in nodes]
+        with_hosts = [NodeHostnames(node_id, hosts or self._hosts_of(node_id)) for node_id, hosts in nodes]
         for user in users:
             check_user(user)
         try:
             self._path.mkdir(parents=True, exist_ok=True)
         except OSError as error:
             raise CertificateError(f"cannot make the folder {self._path}: {error.strerror or error}") from error
-        clients, peers = self._authority(CLIENT_AUTHORITY), self._authority(NODE_AUTHORITY)
-        for node_id, hosts in named:
+        client_ca, peer_ca = self._authority(CLIENT_AUTHORITY), self._authority(NODE_AUTHORITY)
+        for node_id, hosts in with_hosts:
             name = node_file(node_id)
-            here = tuple(dict.fromkeys((*hosts, *THIS_MACHINE)))
-            self._issue(clients, name, CertificateRequest(name, here, [FOR_SERVERS]))
-            self._issue(peers, peer_file(node_id), CertificateRequest(name, hosts, [FOR_SERVERS, FOR_CLIENTS]))
+            client_hosts = tuple(dict.fromkeys((*hosts, *THIS_MACHINE)))
+            self._issue(client_ca, name, CertificateRequest(name, client_hosts, [FOR_SERVERS]))
+            self._issue(peer_ca, peer_file(node_id), CertificateRequest(name, hosts, [FOR_SERVERS, FOR_CLIENTS]))
         for user in users:
-            self._issue(clients, user, CertificateRequest(user, (), [FOR_CLIENTS]))
+            self._issue(client_ca, user, CertificateRequest(user, (), [FOR_CLIENTS]))
         return self._written
 
     def _present(self) -> tuple[list[NodeHostnames], list[str]]:
@@ -96,7 +96,7 @@ class CertificateFolder:
         keys = [path.name.removesuffix(_KEY) for path in sorted(self._path.glob(f"*{_KEY}"))]
         names = [name for name in keys if name not in _TITLES and self._file(name).exists()]
         names = [name for name in names if read_certificates(self._file(name))[0].issuer == signer]
-        nodes = [int(found[1]) for name in names if (found := re.fullmatch(r"node-(\d+)", name))]
+        nodes = [int(match[1]) for name in names if (match := re.fullmatch(r"node-(\d+)", name))]
         return [NodeHostnames(node_id, ()) for node_id in nodes], [n for n in names if not re.fullmatch(r"node-\d+", n)]
 
     def _hosts_of(self, node_id: int) -> tuple[str, ...]:
@@ -113,10 +113,10 @@ class CertificateFolder:
         path, key_path = self._file(name), self._key_file(name)
         if not path.exists():
             key = self._key_of(name)
-            made = make_authority(_TITLES[name], key, self._now, self._lifetimes.authority)
-            write_certificate(path, made.certificate)
+            authority = make_authority(_TITLES[name], key, self._now, self._lifetimes.authority)
+            write_certificate(path, authority.certificate)
             self._written.append(path)
-            return made
+            return authority
         certificate = read_certificates(path)[0]
         if not key_path.exists():
             raise CertificateError(f"{key_path} is missing: nothing can be signed without the key of {path}")
@@ -132,11 +132,11 @@ class CertificateFolder:
     def _issue(self, authority: CertificateAuthority, name: str, request: CertificateRequest) -> None:
         path = self._file(name)
         if path.exists():
-            present = read_certificates(path)[0]
-            if present.issuer != authority.certificate.subject:
+            existing = read_certificates(path)[0]
+            if existing.issuer != authority.certificate.subject:
                 raise CertificateError(f"{path} was not signed by this folder's CA; move it away to replace it")
-            if common_name(present) != request.name:  # not all file systems distinguish `Alice` and `alice`
-                raise CertificateError(f"{path} is the certificate of {common_name(present)!r}, not {request.name!r}")
+            if common_name(existing) != request.name:  # not all file systems distinguish `Alice` and `alice`
+                raise CertificateError(f"{path} is the certificate of {common_name(existing)!r}, not {request.name!r}")
             if path not in self._written:
                 self.renewed.add(path)
         key = self._key_of(name).public_key()
