@@ -42,6 +42,7 @@ _FRACTION_AFTER_COLON = re.compile(r"((?<![-\d])\d\d:\d\d:\d\d):(?=\d+(?![\d:]))
 """Matches a fraction of a second after a colon. Python 3.14 takes only a point or a comma there."""
 _YEAR_LAST = re.compile(r"\d\d?[-/.]\d\d?[-/.]\d\d")
 
+# Patterns for a year, a month and a day, and below for an hour, and for minutes or seconds.
 _Y, _M, _D = r"(?:19|20)\d\d", r"(?:0[1-9]|1[0-2])", r"(?:0[1-9]|[12]\d|3[01])"
 _H, _S = r"(?:[01]\d|2[0-3])", r"[0-5]\d"
 _DATE_IN_DIGITS = re.compile(
@@ -49,7 +50,7 @@ _DATE_IN_DIGITS = re.compile(
     rf"|[23]\d{_M}{_D}{_H}{_S}{_S}"
     rf"|(?:{_D}{_M}|{_M}{_D}){_Y}(?:{_H}{_S}(?:{_S})?)?"
 )
-_UNTIL_S = 4_102_444_800
+_UNTIL_S = 4_102_444_800  # the start of the year 2100
 _OTHER_UNITS = {"seconds": (1, 100_000_000), "µs": (10**6, 1_010_000_000), "ns": (10**9, 1_010_000_000)}
 """For each unit: how many of it make a second, and the earliest time, in seconds, for which a number is suspected to be
 in this unit (the latest is in 2100). The bound for µs leaves out 10**15, which as ms often means "never"."""
@@ -84,21 +85,21 @@ def parse_date(text: str) -> datetime:
 
 
 def _in_another_form(text: str) -> datetime:
-    found = next(filter(None, (form.fullmatch(text) for form in _FORMS)), None)
-    if found is None:
+    match = next(filter(None, (form.fullmatch(text) for form in _FORMS)), None)
+    if match is None:
         raise DateError("does not say which number is the day and which the month" if _YEAR_LAST.match(text) else "")
     try:
-        month = _MONTH_NUMBERS.get(found["month"].lower()) or int(found["month"])
-        clock = _hour(found), int(found["minute"] or 0), int(found["second"] or 0)
-        microsecond = int((found["part"] or "")[:6].ljust(6, "0"))
-        local = datetime(int(found["year"]), month, int(found["day"]), *clock, microsecond, tzinfo=UTC)
+        month = _MONTH_NUMBERS.get(match["month"].lower()) or int(match["month"])
+        clock = _hour(match), int(match["minute"] or 0), int(match["second"] or 0)
+        microsecond = int((match["part"] or "")[:6].ljust(6, "0"))
+        local = datetime(int(match["year"]), month, int(match["day"]), *clock, microsecond, tzinfo=UTC)
     except ValueError:
         raise DateError("") from None
-    return _in_zone(local, found["zone"])
+    return _in_zone(local, match["zone"])
 
 
-def _hour(found: re.Match[str]) -> int:
-    hour, half = int(found["hour"] or 0), (found["half"] or "").lower()
+def _hour(match: re.Match[str]) -> int:
+    hour, half = int(match["hour"] or 0), (match["half"] or "").lower()
     if half and not 1 <= hour <= 12:
         raise ValueError(hour)
     return hour % 12 + 12 * (half == "pm") if half else hour
@@ -193,8 +194,8 @@ def parse_moment(text: str, now_ms: int) -> int:
     digits = short.removeprefix("@")
     if spells_a_date(digits) and len(short) != len("20260131"):
         raise AmbiguousTimeError(text, "has the digits of a date, but would be taken for ms since 1970", digits)
-    if digits.isascii() and digits.isdecimal() and (other := in_another_unit(int(digits))):
-        cause = f"looks like {other[0]} since 1970, which would be {other[1]:%Y-%m-%dT%H:%M:%SZ}"
+    if digits.isascii() and digits.isdecimal() and (guess := in_another_unit(int(digits))):
+        cause = f"looks like {guess[0]} since 1970, which would be {guess[1]:%Y-%m-%dT%H:%M:%SZ}"
         raise AmbiguousTimeError(text, cause, digits)
     if number := _MS.fullmatch(short):
         return _checked(int(number[1]), text)

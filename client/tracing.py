@@ -77,11 +77,11 @@ class RecordTracer:
 
     def begin_sending(self, topic: str, headers: Headers) -> "tuple[Span, Headers]":
         """Begin the span of a record. Return it, and the headers with its context, unless they have one already."""
-        given = self.links(self.context(headers))
+        existing_links = self.links(self.context(headers))
         attributes = self._attributes("send", topic)
         kind = self._trace.SpanKind.PRODUCER
-        span = self._tracer.start_span(f"send {topic}", kind=kind, attributes=attributes, links=given)
-        if given:
+        span = self._tracer.start_span(f"send {topic}", kind=kind, attributes=attributes, links=existing_links)
+        if existing_links:
             return span, headers
         carrier: dict[str, str] = {}
         self._propagator.inject(carrier, self._trace.set_span_in_context(span))

@@ -54,12 +54,13 @@ def _prepare(_pid: int) -> Callable[[int], bool]:
     _uwsgi.atexit = partial(_worker_ends, getattr(_uwsgi, "atexit", None))
     if "gevent" in _uwsgi.opt:  # with gevent, uWSGI always calls `atexit`
         return lambda _: False
-    ending = _system.function_address("end_me")
-    if (hindrance := _hindrance() or (None if ending else "in this version")) is not None:
+    # `end_me` is the C function with which uWSGI handles these signals.
+    exit_handler = _system.function_address("end_me")
+    if (hindrance := _hindrance() or (None if exit_handler else "in this version")) is not None:
         text = "uWSGI %s ends workers without a flush, which loses records: flush in each request"
         logging.getLogger("penstock.client.producer").warning(text, hindrance)
         return lambda _: False
-    return lambda number: _system.signal_handler_address(number) == ending
+    return lambda number: _system.signal_handler_address(number) == exit_handler
 
 
 def _hindrance() -> str | None:
@@ -72,10 +73,10 @@ def _hindrance() -> str | None:
     )
 
 
-def _worker_ends(former: Callable[[], object] | None) -> None:
+def _worker_ends(previous_hook: Callable[[], object] | None) -> None:
     try:
-        if former is not None:
-            former()
+        if previous_hook is not None:
+            previous_hook()
     finally:
         if "gevent" in _uwsgi.opt or "skip-atexit-teardown" in _uwsgi.opt:  # else Python's exit follows
             exits.close_all()
@@ -94,5 +95,5 @@ def _stop(number: int) -> None:
 
 def _work() -> tuple[str, int]:
     """Return the status of this worker, and how many requests it has served."""
-    own = _uwsgi.workers()[_uwsgi.worker_id() - 1]
-    return os.fsdecode(own["status"]), own["requests"]
+    worker = _uwsgi.workers()[_uwsgi.worker_id() - 1]
+    return os.fsdecode(worker["status"]), worker["requests"]

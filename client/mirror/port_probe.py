@@ -7,6 +7,7 @@ from penstock.protocol.address import host_of
 
 TIMEOUT_S = 2.0
 _CORRELATION = struct.pack(">i", 1)
+# The fields: size (10), API key (18), API version (0), correlation id, length of the client id (-1 for null).
 _API_VERSIONS = struct.pack(">ihh", 10, 18, 0) + _CORRELATION + struct.pack(">h", -1)
 """An ApiVersions request of version 0, without a client id. Kafka answers it before any login."""
 _HTTP2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"

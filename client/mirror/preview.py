@@ -244,17 +244,17 @@ class _PreviewJob:
 
     async def add_groups(self) -> list[SourceGroup]:
         names, result = {one.source_name for one in self.result.topics}, self.result
-        found = await _or_say(self._source.groups(None), result.obstacles, "groups cannot be copied")
-        if found is None:
+        source_groups = await _or_say(self._source.groups(None), result.obstacles, "groups cannot be copied")
+        if source_groups is None:
             return []
-        chosen = (one for one in found if self._options.groups.wants(one.group_id))
+        chosen = (one for one in source_groups if self._options.groups.wants(one.group_id))
         groups = [one for one in chosen if any(at.topic in names for at in one.offsets)]
-        here = {one.group_id for one in await self._target.list_groups()}
-        why = await self._queues.follow((), {one.source_name: one.name for one in result.topics})
-        result.obstacles += filter(None, [*self._queues.left_out, why])
+        target_group_ids = {one.group_id for one in await self._target.list_groups()}
+        queue_problem = await self._queues.follow((), {one.source_name: one.name for one in result.topics})
+        result.obstacles += filter(None, [*self._queues.left_out, queue_problem])
         result.groups = sorted([*(one.group_id for one in groups), *self._queues.there])
         result.notes += self._queues.notes
-        result.obstacles += filter(None, [fitting(groups, here, COPIED_GROUPS - len(here))[1]])
+        result.obstacles += filter(None, [fitting(groups, target_group_ids, COPIED_GROUPS - len(target_group_ids))[1]])
         return groups
 
     async def add_retention(self, groups: Sequence[SourceGroup]) -> None:
@@ -269,9 +269,9 @@ class _PreviewJob:
         expiring = await _or_say(call, result.notes, "what retention deletes is not known")
         readers = still_reading(groups, expiring or {})
         names = {one.source_name: one.name for one in result.topics}
-        found = retention_findings(expiring or {}, readers | first_jobs(self._queues.there), names)
-        result.notes += found.deleted
-        result.obstacles += [f"{text}. {KEEP_UNREAD}" for text in found.unread]
+        findings = retention_findings(expiring or {}, readers | first_jobs(self._queues.there), names)
+        result.notes += findings.deleted
+        result.obstacles += [f"{text}. {KEEP_UNREAD}" for text in findings.unread]
 
     async def add_schemas(self, schemas: SchemaPlanner) -> None:
         plan = self.result.schemas = await _or_say(schemas.plan(), self.result.obstacles, "schemas cannot be copied")
@@ -282,9 +282,9 @@ class _PreviewJob:
     async def add_acls(self) -> None:
         names = {one.source_name: one.name for one in self.result.topics}
         call = copy_acls(self._source, self._target, names, validate_only=True)
-        if (found := await _or_say(call, self.result.obstacles, "ACLs cannot be copied")) is not None:
-            self.result.acls = found.added
-            self.result.notes += found.notes
+        if (acl_result := await _or_say(call, self.result.obstacles, "ACLs cannot be copied")) is not None:
+            self.result.acls = acl_result.added
+            self.result.notes += acl_result.notes
 
     async def add_unmovable(self) -> None:
         notes = self.result.notes
@@ -296,6 +296,7 @@ def _partitions(topic: SourceTopic) -> list[TopicPartition]:
 
 
 async def _or_say(call: Awaitable[T], sentences: list[str], consequence: str) -> T | None:
+    """Return the result of `call`. If it fails, add a sentence about that to `sentences`, and return None."""
     try:
         return await call
     except (MirrorError, PenstockError) as error:
@@ -319,6 +320,7 @@ def free_bytes(brokers: Iterable[BrokerDescription], usages: Iterable[BrokerUsag
     Nodes on one machine that report about the same free disk space are assumed to share a disk.
     """
     machines = {one.node_id: one.machine or one.host for one in brokers}
+    # Maps a disk (machine, free bytes) to its stores (unused capacity, free bytes of the disk).
     disks: dict[tuple[str, int], list[tuple[int, int]]] = {}
     for usage in usages:
         if usage.store_capacity_bytes is None or usage.store_used_bytes is None or usage.disk_free_bytes is None:
@@ -326,4 +328,4 @@ def free_bytes(brokers: Iterable[BrokerDescription], usages: Iterable[BrokerUsag
         machine, free = machines.get(usage.node_id, ""), usage.disk_free_bytes
         disk = next((one for one in disks if one[0] == machine and abs(one[1] - free) <= free // 100), (machine, free))
         disks.setdefault(disk, []).append((max(0, usage.store_capacity_bytes - usage.store_used_bytes), free))
-    return sum(min(sum(room for room, _ in stores), stores[0][1]) for stores in disks.values())
+    return sum(min(sum(unused for unused, _ in stores), stores[0][1]) for stores in disks.values())

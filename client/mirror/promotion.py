@@ -3,7 +3,7 @@
 A mirrored topic accepts writes only with the token in its `mirror` setting. A promotion takes the topics from the
 running mirror by replacing that token. It copies the remaining records and the groups' offsets, checks the source a
 last time, and removes the setting. If it refuses to promote, it gives the topics back. It may be repeated.
-"Here" means the target cluster.
+"Here" means the target cluster. Rule numbers refer to docs/replication-rules.md.
 """
 
 import contextlib
@@ -61,6 +61,7 @@ from penstock.v1.group_service_pb2 import OFFSET_ORIGIN_COPIED
 QUIET_MS = 10_000
 POLL_MS = 50
 LOOK_MS = 1_000
+"""The pause between two checks of the source, and before a retry."""
 TOPICS_AT_ONCE = 8
 Ends = dict[TopicPartition, SourceBounds]
 """The source's bounds of each partition, by the topic's name at the source."""
@@ -211,12 +212,14 @@ class PromotionJob:
         cluster = await self._describe(topics)
         present = {one.name: one.config for one in await self._target.list_topics()}
         for topic in (topic for topic in topics if topic.name in present):
-            there = cluster.topics[topic.setting.origin.topic]
-            if there.problem:
-                text = f"the retention of topic {topic.name} cannot be compared with the source's: {there.problem}"
+            source_topic = cluster.topics[topic.setting.origin.topic]
+            if source_topic.problem:
+                text = (
+                    f"the retention of topic {topic.name} cannot be compared with the source's: {source_topic.problem}"
+                )
                 self.result.notes.append(text)
                 self._tell(text)
-            elif note := deletes_sooner(present[topic.name], config_of(there.config)):
+            elif note := deletes_sooner(present[topic.name], config_of(source_topic.config)):
                 self.result.notes.append(f"topic {topic.name} will delete records sooner than the source: {note}")
                 self._tell(self.result.notes[-1])
 
@@ -240,10 +243,10 @@ class PromotionJob:
                     readers.setdefault(group_id, {}).update(kept)
         except SourceUnavailableError as error:
             return str(error)
-        found = retention_findings(expiring, readers, names)
-        _refuse([f"{text}. {KEEP_UNREAD}" for text in found.unread])
-        self.result.notes = [one for one in self.result.notes if one not in self._expiring] + found.deleted
-        self._expiring = found.deleted
+        findings = retention_findings(expiring, readers, names)
+        _refuse([f"{text}. {KEEP_UNREAD}" for text in findings.unread])
+        self.result.notes = [one for one in self.result.notes if one not in self._expiring] + findings.deleted
+        self._expiring = findings.deleted
         return ""
 
     async def _wait_for_quiet(self, topics: Sequence[TargetTopic], first: Ends) -> Ends:
@@ -376,8 +379,8 @@ class PromotionJob:
         """Copy groups' offsets, and return the temporary failures. After a refusal, the mirror still updates them."""
         source, target, topics = self._source, self._target, self._topics.values()
         try:
-            groups, here = await self._read_groups()
-            if any(rises(one, here.get(one.group_id, {})) for one in groups):
+            groups, target_offsets = await self._read_groups()
+            if any(rises(one, target_offsets.get(one.group_id, {})) for one in groups):
                 await self._check_quiet(ends)  # the barrier leaves these topics out
                 await self._persist(
                     OutputBarrier(source, target, ignored=self._topics).look,
@@ -387,24 +390,30 @@ class PromotionJob:
             copies = await compare_partitions(source, target, topics)
         except SourceUnavailableError as error:
             return str(error)
-        _refuse(list(set_back(groups, here, copies)))
-        kept = list(not_followed({one.group_id: here[one.group_id] for one in groups if _differs(one, here)}))
+        _refuse(list(set_back(groups, target_offsets, copies)))
+        kept_notes = list(
+            not_followed(
+                {one.group_id: target_offsets[one.group_id] for one in groups if _differs(one, target_offsets)}
+            )
+        )
         if self._options.validate_only:
-            self.result.notes += kept
+            self.result.notes += kept_notes
             return ""
         if why := _not_compared(copies, ends):
             return why
         results = await copy_groups(target, groups, copies, final=False)
         errors = {one.group_id: one.error for one in results if one.error is not None}
-        if passing := [f"group {group_id!r}: {error}" for group_id, error in errors.items() if may_pass(error)]:
-            return passing[0]
+        if retriable_errors := [
+            f"group {group_id!r}: {error}" for group_id, error in errors.items() if may_pass(error)
+        ]:
+            return retriable_errors[0]
         _refuse(
             [f"group {name!r}: {one.message}. --exclude-group leaves it out" for name, one in sorted(errors.items())]
         )
         if why := await self._raise_offsets():
             return why
         self.result.groups = sorted({one.group_id for one in results if not one.is_kept and one.offset >= 0})
-        self.result.notes += kept
+        self.result.notes += kept_notes
         self.result.notes += _still_at_source([one for one in groups if one.group_id in self.result.groups], ends)
         self.result.notes += _gone_on(groups, await TargetOffsets(target, self._options.groups).read(topics))
         return ""
@@ -413,9 +422,9 @@ class PromotionJob:
         """Return the groups at the source, and the offsets here."""
         offsets, topics = TargetOffsets(self._target, self._options.groups), self._topics.values()
         here = await offsets.read(topics)
-        found = await read_groups(self._source, self._options.groups, topics, here, exact=True)
-        groups, crowded = fitting(found, here, offsets.room)
-        _refuse([crowded] if crowded else [])
+        source_groups = await read_groups(self._source, self._options.groups, topics, here, exact=True)
+        groups, limit_problem = fitting(source_groups, here, offsets.room)
+        _refuse([limit_problem] if limit_problem else [])
         return groups, here
 
     async def _raise_offsets(self) -> str:
@@ -424,8 +433,8 @@ class PromotionJob:
         if len(starts) < sum(topic.partitions for topic in self._topics.values()):
             return "a leader here does not tell where its log starts"
         errors = await raise_to_starts(self._target, self._topics, starts)
-        if passing := [error.message for error in errors if may_pass(error)]:
-            return passing[0]
+        if retriable_errors := [error.message for error in errors if may_pass(error)]:
+            return retriable_errors[0]
         self.result.notes += [f"groups may have offsets below the starts of logs: {one.message}" for one in errors[:1]]
         return ""
 
@@ -445,6 +454,7 @@ class PromotionJob:
         return ""
 
     async def _open(self, topic: TargetTopic, ends: Ends) -> None:
+        """Make a topic writable by removing its `mirror` setting, and record where its partitions ended."""
         origin = topic.setting.origin.topic
         reached = [ends[TopicPartition(origin, index)].high_watermark for index in range(topic.partitions)]
         await self._target.set_mirror(topic.ending_at(reached), None)
@@ -549,12 +559,12 @@ def _growth(before: Mapping[TopicPartition, SourceBounds], after: Ends) -> Itera
     """Yield a sentence for each topic whose ends or partitions have changed."""
     changed: dict[str, str] = {}
     for partition, bounds in after.items():
-        former = before.get(partition)
-        if former is None:
+        earlier = before.get(partition)
+        if earlier is None:
             changed.setdefault(partition.topic, f"topic {partition.topic} has got new partitions at the source")
-        elif former.high_watermark != bounds.high_watermark:
+        elif earlier.high_watermark != bounds.high_watermark:
             text = (
-                f"{partition_name(partition)} has gone from offset {former.high_watermark} to {bounds.high_watermark}"
+                f"{partition_name(partition)} has gone from offset {earlier.high_watermark} to {bounds.high_watermark}"
             )
             changed.setdefault(partition.topic, f"{text} at the source")
     yield from changed.values()
@@ -562,17 +572,17 @@ def _growth(before: Mapping[TopicPartition, SourceBounds], after: Ends) -> Itera
 
 def _differs(group: SourceGroup, here: Mapping[str, Offsets]) -> bool:
     """Return whether the group has an offset here that is no copy, and is above the one that it has at the source."""
-    others = ((at, one) for at, one in here.get(group.group_id, {}).items() if one.origin != OFFSET_ORIGIN_COPIED)
-    return any(one.offset > group.offsets.get(at, NO_OFFSET).offset for at, one in others)
+    not_copied = ((at, one) for at, one in here.get(group.group_id, {}).items() if one.origin != OFFSET_ORIGIN_COPIED)
+    return any(one.offset > group.offsets.get(at, NO_OFFSET).offset for at, one in not_copied)
 
 
 def _gone_on(groups: Sequence[SourceGroup], here: Mapping[str, Offsets]) -> Iterator[str]:
     """Report groups that read on at the source after they moved here. Copying those offsets could skip records."""
     for group in groups:
         kept = {at: one.offset for at, one in here.get(group.group_id, {}).items() if one.origin in KEPT_ORIGINS}
-        if again := sum(max(0, one.offset - kept[at]) for at, one in group.offsets.items() if at in kept):
+        if repeated := sum(max(0, one.offset - kept[at]) for at, one in group.offsets.items() if at in kept):
             text = f"group {group.group_id!r} has moved, and then gone on at the source"
-            yield f"{text}: it keeps its offsets here, and will get {again} offsets again"
+            yield f"{text}: it keeps its offsets here, and will get {repeated} offsets again"
 
 
 def _still_at_source(groups: Sequence[SourceGroup], ends: Ends) -> Iterator[str]:

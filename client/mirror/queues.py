@@ -2,6 +2,7 @@
 
 A queue hands the records of its topics to workers, as jobs. Its progress in a partition is a cursor and the "open"
 (unfinished) jobs below it. A queue "follows" if its copy is kept up to date. "Here" is the target, "there" the source.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import contextlib
@@ -40,19 +41,19 @@ Queues = dict[str, Progress]
 
 async def read_queues(admin: BackupAdmin, selection: GroupSelection, origins: Names) -> tuple[Listing, Queues]:
     """Return the chosen queues, and their progress in the topics of `origins`, which maps names to the source's."""
-    listed, found = Listing(), Queues()
+    listed, queues = Listing(), Queues()
 
     async def read(name: str) -> None:
         with contextlib.suppress(UnknownQueueError):
             pages = await admin.read_queue_state(name)
             for one in (one for page in pages for one in page.partitions if one.topic in origins):
-                first = found.setdefault(name, {}).setdefault(TopicPartition(origins[one.topic], one.partition), one)
-                first.jobs.extend(() if first is one else one.jobs)
+                merged = queues.setdefault(name, {}).setdefault(TopicPartition(origins[one.topic], one.partition), one)
+                merged.jobs.extend(() if merged is one else one.jobs)
 
     with contextlib.suppress(UnknownCallError):  # the cluster's version has no queues
         listed = {one.name: one for one in await admin.list_queues() if selection.wants(one.name)}
     await for_each([at for at, one in listed.items() if one.error or origins.keys() & one.topics], read, GROUPS_AT_ONCE)
-    return listed, found
+    return listed, queues
 
 
 def first_jobs(queues: Queues) -> dict[str, dict[TopicPartition, int]]:
@@ -65,16 +66,16 @@ def first_jobs(queues: Queues) -> dict[str, dict[TopicPartition, int]]:
 
 def held_back(newest: Progress, other: Progress, ends: Mapping[TopicPartition, int]) -> Progress:
     """Return the progress that both have reached, up to `ends`. A job whose dead letter is not written stays open."""
-    found = {at: pb.QueuePartitionState(partition=at.partition, source=one.source) for at, one in newest.items()}
-    for at, state in found.items():
-        one, former = newest[at], other.get(at, pb.QueuePartitionState(cursor=LOG_START))
-        jobs = {job.offset: job for job in (*former.jobs, *one.jobs)}
-        state.cursor = min(one.cursor, former.cursor, ends.get(at, one.cursor))
-        state.floor = min(one.floor, former.floor, max(0, state.cursor))
+    common = {at: pb.QueuePartitionState(partition=at.partition, source=one.source) for at, one in newest.items()}
+    for at, state in common.items():
+        one, older = newest[at], other.get(at, pb.QueuePartitionState(cursor=LOG_START))
+        jobs = {job.offset: job for job in (*older.jobs, *one.jobs)}
+        state.cursor = min(one.cursor, older.cursor, ends.get(at, one.cursor))
+        state.floor = min(one.floor, older.floor, max(0, state.cursor))
         state.jobs.extend(jobs[offset] for offset in sorted(jobs) if offset < state.cursor)
         for job in state.jobs:
             job.ClearField("give_up_reason")
-    return found
+    return common
 
 
 def first_page(progress: Progress) -> Progress:
@@ -120,6 +121,7 @@ class QueueFollower:
         """A running mirror passes `topics`. A promotion does not: then all open jobs are copied, not only one page."""
         self.complete_ms = NEVER_MS
         """The jobs that were finished at this time are finished here, except for the queues in `left_out`."""
+        # `left_out` says which queues are not copied, and why. `there` is the queues' progress at the source.
         self.left_out, self.there = list[str](), Queues()
         self.working: list[str] = []
         """Queues that have workers at the source."""
@@ -153,6 +155,7 @@ class QueueFollower:
 
     @contextlib.contextmanager
     def _noting(self, what: str) -> Iterator[None]:
+        """Catch an error of the block, and record it: in `_troubles` if it is temporary, else in `_refusals`."""
         try:
             yield
         except (MirrorError, PenstockError) as error:
@@ -164,15 +167,17 @@ class QueueFollower:
     async def _follow(self, source: PenstockSource, names: Names, topics: Collection[TargetTopic], now_ms: int) -> int:
         """Copy the progress once its jobs' output records are here (rule 78). Return when that progress was read."""
         listed, self.there = await read_queues(source.admin, self._selection, {one: one for one in names})
-        existing, found = await read_queues(self._target, self._selection, {new: old for old, new in names.items()})
+        existing, target_progress = await read_queues(
+            self._target, self._selection, {new: old for old, new in names.items()}
+        )
         self.working = sorted(name for name in self.there if listed[name].workers)
         others = (one for one in existing.values() if one.name not in listed)
-        old = (one.name for one in others if not one.topics or {*names.values()} & {*one.topics})
-        self.notes = [f"queue {name!r} {ONLY_HERE}" for name in old]
+        stale = (one.name for one in others if not one.topics or {*names.values()} & {*one.topics})
+        self.notes = [f"queue {name!r} {ONLY_HERE}" for name in stale]
         partitions = {(one.setting.origin.topic_id, index) for one in topics for index in range(one.partitions)}
         there = _only(self.there, lambda one: not topics or (one.topic_id, one.partition) in partitions)
         there = {name: first_page(one) if self._topics else one for name, one in there.items()}
-        here = _only(found, lambda one: not one.source.endswith(one.topic_id))  # skips the target's own state
+        here = _only(target_progress, lambda one: not one.source.endswith(one.topic_id))  # skips the target's own state
         read_ms, barrier, oldest = self._waiting or (now_ms, OutputBarrier(source, self._target, self._topics), there)
         waiting = {name: held_back(there[name], one, {}) for name, one in oldest.items() if name in there}
         if why := await barrier.settle(topics) if topics and there != here else "":
@@ -188,14 +193,16 @@ class QueueFollower:
             safe = copy if why else {at: one for at, one in waiting.get(name, {}).items() if at in ends}
             wanted = copy if progress == copy else held_back(progress, safe, ends)
             with self._noting(f"queue {name!r} is left out"):
-                if gone := {names[at.topic] for at in copy if at in ends} - {names[at.topic] for at in progress}:
-                    await self._drop(source.admin, existing[name], gone, is_listed=name in listed)
+                if dropped := {names[at.topic] for at in copy if at in ends} - {names[at.topic] for at in progress}:
+                    await self._drop(source.admin, existing[name], dropped, is_listed=name in listed)
                 if progress:
-                    read = set(existing[name].topics if name in existing else ())
-                    promoted = {topic for topic in read & {*copies.values()} if not present[topic].mirror}
+                    read_topics = set(existing[name].topics if name in existing else ())
+                    promoted = {topic for topic in read_topics & {*copies.values()} if not present[topic].mirror}
                     followed = {*map(copies.get, listed[name].topics), *(names[at.topic] for at in (*copy, *progress))}
-                    if own := sorted(read - promoted - followed):
-                        raise PenstockError(Reason.QUEUE_EXISTS, f"another queue of its name reads topic {own[0]} here")
+                    if extra := sorted(read_topics - promoted - followed):
+                        raise PenstockError(
+                            Reason.QUEUE_EXISTS, f"another queue of its name reads topic {extra[0]} here"
+                        )
                     changed = {} if wanted == copy else wanted
                     await self._copy(listed[name], existing.get(name), changed, copies, is_live=bool(promoted))
 
@@ -209,26 +216,26 @@ class QueueFollower:
 
         The progress goes first: a queue that is in use here refuses it, and a new one must not start at the log end.
         """
-        name, letters, only = queue.name, queue.settings.dead_letter_topic or "", not self._tokens
-        settings = replace(queue.settings, dead_letter_topic=names.get(letters, letters) or None)
+        name, dead_letters, is_dry_run = queue.name, queue.settings.dead_letter_topic or "", not self._tokens
+        settings = replace(queue.settings, dead_letter_topic=names.get(dead_letters, dead_letters) or None)
         if here is None:
             with contextlib.suppress(UnknownQueueError):  # raises another error if the node is too old for the call
                 await self._target.copy_queue_state(pb.CopyQueueStateRequest(queue=name))
             at_start = replace(settings, start="earliest", start_duration_ms=None)
-            await self._target.create_queue(name, validate_only=only, **asdict(at_start))
+            await self._target.create_queue(name, validate_only=is_dry_run, **asdict(at_start))
         elif here.error is not None:  # its topics are not known
             raise here.error
         elif here.settings.ordered != settings.ordered:
             raise PenstockError(Reason.QUEUE_EXISTS, "it is ordered on one side only: delete it here")
         for at, one in progress.items():
             one.topic = names[at.topic]
-        for page in copy_pages(one for one in progress.values() if one.topic) if here or not only else ():
-            request = pb.CopyQueueStateRequest(queue=name, state=page, tokens=self._tokens, validate_only=only)
+        for page in copy_pages(one for one in progress.values() if one.topic) if here or not is_dry_run else ():
+            request = pb.CopyQueueStateRequest(queue=name, state=page, tokens=self._tokens, validate_only=is_dry_run)
             await self._target.copy_queue_state(request)
-        if (here.settings != settings and not is_live) if here else not only:
+        if (here.settings != settings and not is_live) if here else not is_dry_run:
             changes = {key: one for key, one in asdict(settings).items() if key != "ordered"}
             changes["dead_letter_topic"] = settings.dead_letter_topic or ""
-            await self._target.alter_queue(name, validate_only=only, **changes)
+            await self._target.alter_queue(name, validate_only=is_dry_run, **changes)
 
     async def _drop(self, source: BackupAdmin, queue: QueueSummary, topics: set[str], *, is_listed: bool) -> None:
         """Delete or reset a queue that the source has deleted or reset. An unlisted queue may only be hidden there."""

@@ -44,10 +44,10 @@ async def expiring_offsets(
     logs = {at: log for at, log in (await source_logs(source, cluster, limited)).items() if log}
     counts = dict.fromkeys(logs, 0)
     for limit_ms in sorted({config.retention_ms for config in limited.values() if config.retention_ms}):
-        some = [at for at in logs if limited[at.topic].retention_ms == limit_ms]
+        partitions = [at for at in logs if limited[at.topic].retention_ms == limit_ms]
         time_ms = max(0, now_ms - limit_ms + min(HEAD_START_MS, limit_ms // 10))
-        kept = await source.offsets_at(some, time_ms) if some else {}
-        counts |= {at: max(0, kept.get(at, logs[at].stop) - logs[at].start) for at in some}
+        first_kept = await source.offsets_at(partitions, time_ms) if partitions else {}
+        counts |= {at: max(0, first_kept.get(at, logs[at].stop) - logs[at].start) for at in partitions}
     sized = [at for at in logs if limited[at.topic].retention_bytes]
     for at, size in (await source.sizes(sized) if sized else {}).items():
         counts[at] = max(counts[at], len(logs[at]) * (size - (limited[at.topic].retention_bytes or 0)) // max(1, size))
@@ -91,13 +91,13 @@ def retention_findings(
             if at in expiring and 0 <= offset < expiring[at].stop:
                 missed = expiring[at].stop - max(offset, expiring[at].start)
                 unread.setdefault(names.get(at.topic, at.topic), Counter())[group_id] += missed
-    found = RetentionFindings([], [])
+    findings = RetentionFindings([], [])
     for name, count in sorted(deleted.items()):
         text = f"once topic {name} is promoted, retention will delete about {count:,} of its records"
         if groups := unread.get(name):
             named = ", ".join(f"{group!r} ({missed:,})" for group, missed in groups.most_common(NAMED_GROUPS))
             more = f" and {len(groups) - NAMED_GROUPS:,} more" if len(groups) > NAMED_GROUPS else ""
-            found.unread.append(f"{text}, and these groups have not read them: {named}{more}")
+            findings.unread.append(f"{text}, and these groups have not read them: {named}{more}")
         else:
-            found.deleted.append(text)
-    return found
+            findings.deleted.append(text)
+    return findings

@@ -3,6 +3,7 @@
 A mirrored topic accepts writes only with its fencing token. A mirror "takes" a topic by replacing that token with its
 own (rule 63). At its start, it takes each existing topic once, even from another mirror. Later it takes only topics
 that have no owner or are already its own. So of two mirrors the later one wins, and the earlier one ends.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections import Counter
@@ -52,6 +53,7 @@ OUTLINE_PAUSES = 10
 _NOT_COPIED = frozenset({TopicAction.SKIP, TopicAction.TAKEN, TopicAction.WAIT})
 _LEFT_OUT = frozenset({TopicAction.TAKEN, TopicAction.WAIT})
 _OVERTAKEN = frozenset({Reason.MIRROR_FENCED, Reason.TOPIC_EXISTS, Reason.UNKNOWN_TOPIC})
+"""The errors which mean that somebody else has taken, created or deleted the topic meanwhile."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,6 +188,7 @@ class MirrorRunner:
         await tasks.pause(most_ms - WATCH_MS)
 
     async def _look_again(self, copier: RecordCopier) -> bool:
+        """Refresh topics and schemas. Return False if that must be repeated soon."""
         try:
             is_settled = await self._follow_topics(copier)
             if self._schemas is not None:
@@ -232,17 +235,19 @@ class MirrorRunner:
                 self._messages.say("failed", plan.name, "")
 
         await for_each(own, follow, TOPICS_AT_ONCE)
-        passing = any(is_retriable(one) or is_unknown(one) or one.reason in _OVERTAKEN for one in failures.values())
+        is_retry_due = any(
+            is_retriable(one) or is_unknown(one) or one.reason in _OVERTAKEN for one in failures.values()
+        )
         taken = [plan.note for plan in plans if plan.action is TopicAction.TAKEN]
-        if not self.has_started and (failures or taken) and not passing and not copier.topics:
+        if not self.has_started and (failures or taken) and not is_retry_due and not copier.topics:
             raise next(iter(failures.values())) if failures else MirrorError(taken[0])
-        if not passing:
+        if not is_retry_due:
             refused = [f"topic {name}: {error.message}" for name, error in sorted(failures.items())]
             self._leave_out("topics", [*(plan.note for plan in plans if plan.action in _LEFT_OUT), *refused])
             self._partitions = {name: one.partitions for name, one in cluster.topics.items()}
             self._coverage.topics_ms = max(self._coverage.topics_ms, began_ms)
         await self._watch_promoted(cluster, plans)
-        return not passing and all(plan.action is not TopicAction.PROMOTING for plan in plans)
+        return not is_retry_due and all(plan.action is not TopicAction.PROMOTING for plan in plans)
 
     async def _watch_promoted(self, cluster: SourceCluster, plans: Sequence[TopicPlan]) -> None:
         """Warn if the source still gets records for a promoted topic, as in a failover drill. Nothing copies them."""
@@ -253,6 +258,7 @@ class MirrorRunner:
             if (offsets := one.present.promoted_offsets) is not None
         }
         for at, log in (await source_logs(self._source, cluster, ends)).items():
+            # The sum of the ends at the promotion becomes negative if the source's logs have grown since.
             ends[at.topic] -= 0 if log is None else log.stop
         text = "is promoted, but the source has further records. Use --exclude; after a drill, delete it here"
         self._leave_out("promoted", [f"topic {name} {text}" for name, left in ends.items() if left < 0])
@@ -277,8 +283,10 @@ class MirrorRunner:
 
     def _leave_out(self, kind: str, sentences: Sequence[str]) -> None:
         self._left_out[kind] = sentences
-        found = [sentence for some in self._left_out.values() for sentence in some]
-        self._coverage.left_out = "".join(found[:1]) + (f" (and {len(found) - 1:,} more)" if found[1:] else "")
+        all_sentences = [sentence for some in self._left_out.values() for sentence in some]
+        self._coverage.left_out = "".join(all_sentences[:1]) + (
+            f" (and {len(all_sentences) - 1:,} more)" if all_sentences[1:] else ""
+        )
 
     def _is_own(self, plan: TopicPlan) -> bool:
         if plan.action is not TopicAction.CONTINUE or plan.present is None:
@@ -395,9 +403,9 @@ class MirrorRunner:
     def _tell_of_stops(self, name: str, topic: HeldTopic) -> None:
         stopped = [(one.index, one.core.stop) for one in topic.partitions if one.core.stop is not None]
         counts = Counter(stop.cause for _, stop in stopped)
-        first = {stop.cause: (index, stop.problem) for index, stop in reversed(stopped)}
+        first_by_cause = {stop.cause: (index, stop.problem) for index, stop in reversed(stopped)}
         lines = []
-        for cause, (index, problem) in first.items():
+        for cause, (index, problem) in first_by_cause.items():
             more = f" and {counts[cause] - 1} more" if counts[cause] > 1 else ""
             lines.append(f"topic {name}, partition {index}{more}: stopped: {problem}")
         self._messages.say("stopped", name, "\n".join(lines))

@@ -1,4 +1,7 @@
-"""Makes a mirror wait with copying records until the target cluster has their schemas (rule 67)."""
+"""Makes a mirror wait with copying records until the target cluster has their schemas (rule 67).
+
+Rule numbers refer to docs/replication-rules.md.
+"""
 
 import asyncio
 

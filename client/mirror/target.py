@@ -1,4 +1,7 @@
-"""The calls of a mirror to the cluster that it copies to. Each write carries the topic's fencing token (rule 63)."""
+"""The calls of a mirror to the cluster that it copies to. Each write carries the topic's fencing token (rule 63).
+
+Rule numbers refer to docs/replication-rules.md.
+"""
 
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Literal
@@ -60,15 +63,15 @@ class MirrorTarget(BackupAdmin):
 
     async def topics(self) -> dict[str, TargetTopic]:
         """Return all topics by name."""
-        found: dict[str, TargetTopic] = {}
+        by_name: dict[str, TargetTopic] = {}
         request = topic_pb.ListTopicsRequest(page_size=PAGE_SIZE)
         while True:
             request.min_metadata_version = self._caller.version
             answer = await self._caller.read(lambda c: c.topics.ListTopics, request, topic_pb.ListTopicsResponse)
-            found |= {topic.name: TargetTopic.of(topic) for topic in answer.topics}
+            by_name |= {topic.name: TargetTopic.of(topic) for topic in answer.topics}
             request.page_token = answer.next_page_token
             if not request.page_token:
-                return found
+                return by_name
 
     async def machine_count(self) -> int:
         """Return the number of the cluster's machines, which limits the replication factor."""
@@ -175,13 +178,13 @@ class MirrorTarget(BackupAdmin):
         session = self._caller.open_session()
         self.watch(topic.name for topic in topics)
         await session.metadata.refresh(self._caller.timeout_ms)
-        asked = [
+        partitions = [
             TopicPartition(topic.name, index)
             for topic in topics
             for index in range(topic.partitions)
             if self.leader_address(topic, index) is not None
         ]
-        answer = await ask_leaders(session, dict.fromkeys(asked, position), "read_uncommitted")
+        answer = await ask_leaders(session, dict.fromkeys(partitions, position), "read_uncommitted")
         return {partition: found.offset for partition, found in answer.found.items()}
 
     # ---- state and offsets
@@ -231,14 +234,14 @@ class MirrorTarget(BackupAdmin):
         self, topics: Iterable[str] = (), *, include_partitions: bool = False
     ) -> list[pb.MirroredTopic]:
         """Return these mirrored topics, or all, with how far behind they are."""
-        found: list[pb.MirroredTopic] = []
+        mirrors: list[pb.MirroredTopic] = []
         request = pb.ListMirrorsRequest(topics=topics, include_partitions=include_partitions, page_size=PAGE_SIZE)
         while True:
             answer = await self._mirror_page(request)
-            found += answer.topics
+            mirrors += answer.topics
             request.page_token = answer.next_page_token
             if not request.page_token:
-                return found
+                return mirrors
 
     async def _mirror_page(self, request: pb.ListMirrorsRequest) -> pb.ListMirrorsResponse:
         request.min_metadata_version = self._caller.version

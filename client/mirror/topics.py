@@ -1,6 +1,7 @@
 """Plans which topics a mirror copies, under which names and settings, and what it must do for each. It does no IO.
 
 "Here" is the target cluster. A "promoted" topic is a former copy that was made writable, and is no longer mirrored.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import contextlib
@@ -238,12 +239,12 @@ def copies_of(cluster: SourceCluster, topics: Iterable[TargetTopic]) -> list[Tar
 
 def selections_of(topics: Iterable[TargetTopic]) -> list[TopicSelection]:
     """Return which topics the mirrors of these copies were last told to copy."""
-    found = []
+    selections = []
     for entry in sorted({one for topic in topics for one in topic.explicit if one.startswith(CHOSEN_TOPICS)}):
         with contextlib.suppress(ValueError, TypeError, MirrorError):  # anybody who alters the topic may have set it
             patterns, excluded, renamed = (list(map(str, one)) for one in json.loads(entry.partition("=")[2]))
-            found.append(TopicSelection(patterns, excluded, {name: name for name in renamed}))
-    return found
+            selections.append(TopicSelection(patterns, excluded, {name: name for name in renamed}))
+    return selections
 
 
 def missing_topics(
@@ -321,6 +322,7 @@ def resets_for(config: pb.TopicConfig, present: TargetTopic) -> Iterator[str]:
     named = {one.name for one, _ in config.ListFields()}.union(_OWN_SETTINGS, _OF_TIERS)
     named |= {"finished_retention_time"} - {one.name for one, _ in present.config.ListFields()}  # older nodes lack it
     yield from (setting.field for setting in TOPIC_SETTINGS if setting.field not in named)
+    # An entry "KEY=VALUE" of `explicit` is reset by the name "KEY=".
     yield from (one.partition("=")[0] + "=" for one in present.explicit if "=" in one)
 
 
@@ -330,9 +332,9 @@ def deletes_sooner(here: TopicConfig, there: TopicConfig) -> str:
         return ""
     for name in ("retention_ms", "retention_bytes"):
         limit = getattr(here, name)
-        other = getattr(there, name) if "delete" in there.cleanup_policy else None
-        if limit and limit < (other or math.inf):
-            return f"{name} is {limit} here, and {other or 'unlimited'} there"
+        source_limit = getattr(there, name) if "delete" in there.cleanup_policy else None
+        if limit and limit < (source_limit or math.inf):
+            return f"{name} is {limit} here, and {source_limit or 'unlimited'} there"
     return ""
 
 

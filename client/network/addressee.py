@@ -41,7 +41,7 @@ from penstock.protocol.reasons import Reason
 from penstock.v1.cluster_service_pb2 import ClusterMetadata, GetMetadataResponse
 
 GONE_AFTER_S = 15.0
-"""The client's cluster counts as gone when it has not answered, and another cluster has answered at most bootstrap
+"""The client's cluster counts as gone when it has not answered, and another one has answered at over half the bootstrap
 addresses, for this long. This is half of an admin call's default timeout, so that the call can still be served."""
 LONGEST_GAP_S = 10.0
 """The time between two refusals counts towards GONE_AFTER_S only if it is at most this long. A call needs less than
@@ -119,12 +119,12 @@ class ClusterIdentityGuard:
         Metadata without a UUID comes from a cluster that was founded before 0.8. Such a cluster gets a UUID only when
         all its nodes can report it. From then on, a node that reports none belongs to another cluster, or lags behind.
         """
-        said, known = cluster_uuid or UPGRADED, self.cluster_uuid
-        is_same = said.startswith(known) if known in {"", UPGRADED} else said == known
+        reported, known = cluster_uuid or UPGRADED, self.cluster_uuid
+        is_same = reported.startswith(known) if known in {"", UPGRADED} else reported == known
         if not is_same or self.cluster_id not in {"", cluster_id}:
             return False
-        self.cluster_id, self.cluster_uuid = cluster_id, said
-        self.named = ((CLUSTER_ID_KEY, cluster_id.encode()), (CLUSTER_UUID_KEY, said))
+        self.cluster_id, self.cluster_uuid = cluster_id, reported
+        self.named = ((CLUSTER_ID_KEY, cluster_id.encode()), (CLUSTER_UUID_KEY, reported))
         return True
 
     def may_be(self, other: "ClusterIdentityGuard") -> bool:
@@ -145,8 +145,9 @@ class ClusterIdentityGuard:
     def is_gone(self, tried: Iterable[str]) -> bool:
         """Return whether to give the cluster up, after a call has just tried these addresses: see GONE_AFTER_S."""
         spans = [self._strangers.get(address) for address in self._bootstrap]
-        taken = sum(span is not None and span[0] >= GONE_AFTER_S for span in spans)
-        return 2 * taken > len(spans) and set(tried).issuperset(self.addresses)
+        taken_over = sum(span is not None and span[0] >= GONE_AFTER_S for span in spans)
+        # Another cluster has a majority of the bootstrap addresses, and the call has tried every known node.
+        return 2 * taken_over > len(spans) and set(tried).issuperset(self.addresses)
 
     def was_sought_at(self, tried: Iterable[str]) -> None:
         """Note that a call has tried these addresses in vain. If the cluster is gone, start afresh.
@@ -284,7 +285,7 @@ class ClusterBoundChannel:
     async def _unary(
         self, method: str, invoke: Any, request: Any, *, node_id: int | None = None, **options: Any
     ) -> Any:
-        asks = self._cluster.cluster_uuid in {"", UPGRADED}
+        needs_identity = self._cluster.cluster_uuid in {"", UPGRADED}
         timeout_s = options.pop("timeout", None) if clock.is_set() else None
         call = invoke(request, metadata=self._named(method, node_id, options.pop("metadata", None)), **options)
         self._calls.add(id(call))
@@ -298,14 +299,17 @@ class ClusterBoundChannel:
         if isinstance(answer, GetMetadataResponse):
             self.check_cluster(answer.metadata)
             return answer
-        if asks:
+        if needs_identity:
             self._take_trailers(dict(iter(await call.trailing_metadata() or ())))
         self._cluster.has_answered()
         return answer
 
-    def _take_trailers(self, said: dict[str, Any]) -> None:
+    def _take_trailers(self, trailers: dict[str, Any]) -> None:
         """Check a call's trailers. The client may have learned more during the call than the node knew at its start."""
-        cluster_id, cluster_uuid = said.get(CLUSTER_ID_KEY, b"").decode(errors="replace"), said.get(CLUSTER_UUID_KEY)
+        cluster_id, cluster_uuid = (
+            trailers.get(CLUSTER_ID_KEY, b"").decode(errors="replace"),
+            trailers.get(CLUSTER_UUID_KEY),
+        )
         if cluster_uuid and not (cluster_uuid == UPGRADED and self._cluster.cluster_uuid.startswith(UPGRADED)):
             self._learn(cluster_id, cluster_uuid)
 
@@ -330,6 +334,7 @@ class ClusterBoundChannel:
         self._idle.set()
 
     def _note(self, error: PenstockError) -> None:
+        """Record what a node's error reveals: a wrong node, another cluster, or a successor of the cluster."""
         self.is_misled = self.is_misled or is_wrong_addressee(error)
         if error.metadata.get(WRONG_ADDRESSEE) == OTHER_NODE:
             self.wrong_node = error.message

@@ -2,7 +2,7 @@
 
 It learns from metadata and from the hints in NOT_LEADER errors. Invariants: metadata with a lower version than seen
 before is ignored. A lower leader epoch never replaces a higher one of the same topic id (rule 12). A topic that was
-deleted and created again is another topic (rule 24).
+deleted and created again is another topic (rule 24). Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections import Counter
@@ -78,15 +78,22 @@ class MetadataCatalog:
 
         Such metadata has a lower leader epoch, or a broker registration at a version at which this client saw none.
         """
-        known = {broker.node_id: broker.node_epoch for broker in self._last.brokers}
+        node_epochs = {broker.node_id: broker.node_epoch for broker in self._last.brokers}
+        # A node epoch is the metadata version at which the broker registered.
         is_rewritten = any(
-            known.get(broker.node_id, broker.node_epoch) != broker.node_epoch <= self._last.metadata_version
+            node_epochs.get(broker.node_id, broker.node_epoch) != broker.node_epoch <= self._last.metadata_version
             for broker in metadata.brokers
         )
-        last = {topic.topic_id: topic.partitions for topic in self._last.topics}  # hints may be ahead of any version
-        pairs = (pair for t in metadata.topics for pair in zip(t.partitions, last.get(t.topic_id, ()), strict=False))
-        is_lower = any(a.leader_epoch < b.leader_epoch for a, b in pairs)
-        return metadata.metadata_version >= self.version and (is_rewritten or is_lower)
+        last_partitions = {
+            topic.topic_id: topic.partitions for topic in self._last.topics
+        }  # hints may be ahead of any version
+        pairs = (
+            pair
+            for t in metadata.topics
+            for pair in zip(t.partitions, last_partitions.get(t.topic_id, ()), strict=False)
+        )
+        has_lower_epoch = any(a.leader_epoch < b.leader_epoch for a, b in pairs)
+        return metadata.metadata_version >= self.version and (is_rewritten or has_lower_epoch)
 
     def learn(self, metadata: cluster_service_pb2.ClusterMetadata, names: Iterable[str] | None) -> bool:
         """Store the metadata of the topics in `names`, or of all topics for None. Return False if it is outdated."""
@@ -100,12 +107,12 @@ class MetadataCatalog:
         self._fenced = frozenset(broker.node_id for broker in metadata.brokers if broker.fenced)
         self._racks = {broker.node_id: broker.rack for broker in metadata.brokers if _is_usable(broker)}
         self._described |= {topic.name: topic for topic in metadata.topics}
-        found = {topic.name: self._merged(topic) for topic in metadata.topics}
-        asked = dict.fromkeys((*self.topics, *found) if names is None else names)
-        self.denied = self.denied.difference(asked) | set(metadata.denied_topics)
-        for name in asked:
-            if name in found:
-                self.topics[name] = found[name]
+        received = {topic.name: self._merged(topic) for topic in metadata.topics}
+        requested = dict.fromkeys((*self.topics, *received) if names is None else names)
+        self.denied = self.denied.difference(requested) | set(metadata.denied_topics)
+        for name in requested:
+            if name in received:
+                self.topics[name] = received[name]
                 self.absent.discard(name)
             else:
                 self.topics.pop(name, None)

@@ -296,14 +296,17 @@ class BrokerConnectionPool:
             return connection
         del self._open[connection.address]
         self._former[connection] = asyncio.create_task(self._close_later(connection))
-        fresh = self.get(connection.address)
-        fresh.was_reached, fresh.is_in_doubt = connection.was_reached, not (is_leaving or has_new_certificates)
+        replacement = self.get(connection.address)
+        replacement.was_reached, replacement.is_in_doubt = (
+            connection.was_reached,
+            not (is_leaving or has_new_certificates),
+        )
         if refusal := connection.addressed.wrong_node:
-            is_recent = fresh.made_at_s - connection.made_at_s < LAST_CALLS_S
-            fresh.wrong_nodes = connection.wrong_nodes + 1 if is_recent else 1
-            if fresh.wrong_nodes == SAY_AFTER_WRONG_NODES and self.needs_each_node:
+            is_recent = replacement.made_at_s - connection.made_at_s < LAST_CALLS_S
+            replacement.wrong_nodes = connection.wrong_nodes + 1 if is_recent else 1
+            if replacement.wrong_nodes == SAY_AFTER_WRONG_NODES and self.needs_each_node:
                 _LOG.warning("%s", leads_elsewhere(connection.address, refusal))
-        return fresh
+        return replacement
 
     async def _close_later(self, connection: BrokerConnection) -> None:
         """Close a replaced connection after a delay, which is short if it never connected or reached the wrong node."""
@@ -355,13 +358,13 @@ class BrokerConnectionPool:
         if why is None:
             return error
         others_answer = any(other.is_connected for other in self._open.values())
-        if down := outage(address, node, was_reached=connection.was_reached, others_answer=others_answer):
-            return self._logged(address, down, SAY_AFTER_S, logging.INFO)  # the program may not notice
+        if outage_error := outage(address, node, was_reached=connection.was_reached, others_answer=others_answer):
+            return self._logged(address, outage_error, SAY_AFTER_S, logging.INFO)  # the program may not notice
         others_work = any(other.was_reached and self.advertised_by(other.address) for other in self._open.values())
         only_reached = None if others_work else self.load_balancer()
-        wrong = unreachable(address, node.node_id, self._address_map.get(canonical(address)), why, only_reached)
+        address_error = unreachable(address, node.node_id, self._address_map.get(canonical(address)), why, only_reached)
         level = logging.WARNING if self.needs_each_node or only_reached is None else logging.DEBUG
-        return self._logged(address, wrong, SAY_AFTER_S * (PATIENCE if others_work else 1), level)
+        return self._logged(address, address_error, SAY_AFTER_S * (PATIENCE if others_work else 1), level)
 
     def _logged(self, address: str, error: UnavailableError, after_s: float, level: int) -> UnavailableError:
         now_s = asyncio.get_running_loop().time()
@@ -390,8 +393,8 @@ def _has_name(address: str) -> bool:
 
 def _options(address: str, client_id: str) -> ChannelOptions:
     is_sent = client_id and client_id.isascii() and client_id.isprintable()
-    named = (("grpc.primary_user_agent", client_id),) if is_sent else ()
-    return (*_OPTIONS, *named, DIRECT) if is_local(address) else (*_OPTIONS, *named)
+    user_agent = (("grpc.primary_user_agent", client_id),) if is_sent else ()
+    return (*_OPTIONS, *user_agent, DIRECT) if is_local(address) else (*_OPTIONS, *user_agent)
 
 
 def parse_bootstrap(bootstrap: str | Sequence[str]) -> tuple[str, ...]:

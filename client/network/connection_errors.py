@@ -124,6 +124,7 @@ async def refused_by_tls(address: str, way: ConnectionPath, details: str) -> Tls
     whose broker is starting, but it does not answer with TLS.
     """
     presented = presented_by(way.credentials)
+    # A host name may have several addresses, and a refusal at one can hide a TLS failure at another.
     may_hide_it = way.proxy is None and NOBODY_LISTENS.search(details) and not is_address(host_of(way.address))
     if may_hide_it and (presented is not None or await way.uses_tls(way.address)):
         details = await failure_where_it_listens(way.address, way.credentials)

@@ -66,12 +66,13 @@ class HeartbeatThread:
             self._goes_on.release()
 
     def _run(self) -> None:
-        sent_ms, told, address = 0, "", ""
+        sent_ms, snapshot_address, address = 0, "", ""
         while not self._goes_on.acquire(timeout=self._beat.interval_ms / LOOKS_PER_INTERVAL / 1000):
             beat, now_ms = self._beat, self._clock.monotonic_ms()
             if beat.address and now_ms - max(beat.alive_ms, sent_ms) > beat.interval_ms:
-                if told != beat.address:
-                    told = address = beat.address
+                # A redirect that `_send` has followed holds until the event loop names another coordinator.
+                if snapshot_address != beat.address:
+                    snapshot_address = address = beat.address
                 sent_ms = now_ms
                 address = self._send(address, beat, now_ms)
         self._close()

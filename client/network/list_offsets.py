@@ -59,24 +59,24 @@ async def list_offsets(
     deadline = session.clock.monotonic_ms() + timeout_ms
     for topic in dict.fromkeys(partition.topic for partition in wanted):
         await session.metadata.topic(topic, timeout_ms)
-    found: dict[TopicPartition, PartitionOffset] = {}
+    offsets: dict[TopicPartition, PartitionOffset] = {}
     backoff = Backoff(session.rng)
-    last: PenstockError | None = None
+    last_error: PenstockError | None = None
     while True:
-        missing = {partition: position for partition, position in wanted.items() if partition not in found}
+        missing = {partition: position for partition, position in wanted.items() if partition not in offsets}
         answer = await ask_leaders(session, missing, isolation)
         if answer.final is not None:
             raise answer.final
-        found |= answer.found
-        last = answer.passing or last
-        if len(found) == len(wanted):
-            return found
+        offsets |= answer.found
+        last_error = answer.passing or last_error
+        if len(offsets) == len(wanted):
+            return offsets
         left_ms = deadline - session.clock.monotonic_ms()
         if left_ms <= 0:
-            message = f"offsets not found within {timeout_ms} ms; last error: {last or 'no leader is known'}"
+            message = f"offsets not found within {timeout_ms} ms; last error: {last_error or 'no leader is known'}"
             raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, message)
         await session.clock.sleep_ms(min(left_ms, backoff.next_ms()))
-        if not by_leader(session, missing) or last is not None:
+        if not by_leader(session, missing) or last_error is not None:
             await refresh_leaders(session, left_ms)
 
 
@@ -87,16 +87,16 @@ async def ask_leaders(
 
     Errors of some partitions or leaders do not hide the answers of the others.
     """
-    rounds = [
+    calls = [
         _ask(session, node, [(led.partition, _query(led, wanted[led.partition])) for led in group], isolation)
         for node, group in by_leader_node(session, wanted).items()
     ]
-    whole = OffsetLookupResult({}, None, None)
-    for answer in await asyncio.gather(*rounds):
-        whole = OffsetLookupResult(
-            whole.found | answer.found, answer.passing or whole.passing, whole.final or answer.final
+    merged = OffsetLookupResult({}, None, None)
+    for answer in await asyncio.gather(*calls):
+        merged = OffsetLookupResult(
+            merged.found | answer.found, answer.passing or merged.passing, merged.final or answer.final
         )
-    return whole
+    return merged
 
 
 async def refresh_leaders(session: ClientSession, left_ms: float) -> None:
@@ -170,22 +170,22 @@ async def _ask(
         for partition, query in group:
             error = with_name(error, query.topic_id, partition.topic)
         return OffsetLookupResult({}, error, None) if is_retriable(error) else OffsetLookupResult({}, None, error)
-    found: dict[TopicPartition, PartitionOffset] = {}
-    passing: PenstockError | None = None
-    final: PenstockError | None = None
+    offsets: dict[TopicPartition, PartitionOffset] = {}
+    retriable_error: PenstockError | None = None
+    permanent_error: PenstockError | None = None
     for (partition, query), result in zip(group, answer.results, strict=True):
         if result.HasField("found"):
             stamp = result.found.timestamp_ms if result.found.HasField("timestamp_ms") else None
-            found[partition] = PartitionOffset(*partition, result.found.offset, stamp, result.found.leader_epoch)
+            offsets[partition] = PartitionOffset(*partition, result.found.offset, stamp, result.found.leader_epoch)
             continue
-        why = error_of(result.error)
-        session.metadata.catalog.learn_leader(query.topic_id, query.partition, why.metadata)
-        gone = why.reason in {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
-        if is_retriable(why) or (gone and session.metadata.catalog.topic_of(query.topic_id) is not None):
-            passing = why
+        partition_error = error_of(result.error)
+        session.metadata.catalog.learn_leader(query.topic_id, query.partition, partition_error.metadata)
+        gone = partition_error.reason in {Reason.UNKNOWN_TOPIC, Reason.UNKNOWN_PARTITION}
+        if is_retriable(partition_error) or (gone and session.metadata.catalog.topic_of(query.topic_id) is not None):
+            retriable_error = partition_error
         else:
-            final = why
-    return OffsetLookupResult(found, passing, final)
+            permanent_error = partition_error
+    return OffsetLookupResult(offsets, retriable_error, permanent_error)
 
 
 async def find_places(
@@ -196,18 +196,18 @@ async def find_places(
 ) -> dict[TopicPartition, PartitionOffset]:
     """Like `list_offsets`, but also for BeforeEnd, which the client computes from the log's start and end."""
     deadline = session.clock.monotonic_ms() + timeout_ms
-    ask: dict[TopicPartition, Literal["earliest", "latest"] | Timestamp] = {
+    positions: dict[TopicPartition, Literal["earliest", "latest"] | Timestamp] = {
         partition: "latest" if isinstance(at, BeforeEnd) else at for partition, at in wanted.items()
     }
-    found = await list_offsets(session, ask, isolation, timeout_ms)
-    back = {partition: at.offsets for partition, at in wanted.items() if isinstance(at, BeforeEnd)}
+    offsets = await list_offsets(session, positions, isolation, timeout_ms)
+    distances = {partition: at.offsets for partition, at in wanted.items() if isinstance(at, BeforeEnd)}
     left_ms = max(1, deadline - session.clock.monotonic_ms())
-    starts = await list_offsets(session, dict.fromkeys(back, "earliest"), isolation, left_ms) if back else {}
-    for partition, count in back.items():
-        found[partition] = replace(
-            found[partition], offset=max(starts[partition].offset, found[partition].offset - count)
+    starts = await list_offsets(session, dict.fromkeys(distances, "earliest"), isolation, left_ms) if distances else {}
+    for partition, count in distances.items():
+        offsets[partition] = replace(
+            offsets[partition], offset=max(starts[partition].offset, offsets[partition].offset - count)
         )
-    return found
+    return offsets
 
 
 # Former names, which programs may still import.

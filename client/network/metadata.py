@@ -140,9 +140,9 @@ class MetadataUpdater:
 
     def want(self, names: Iterable[str]) -> None:
         """Keep these topics up to date from now on. So one refresh serves the next calls of `topic` for all of them."""
-        fresh = [name for name in names if name not in self._wanted]
-        self._wanted |= dict.fromkeys(fresh)
-        if fresh and self._watch_call is not None:
+        new_names = [name for name in names if name not in self._wanted]
+        self._wanted |= dict.fromkeys(new_names)
+        if new_names and self._watch_call is not None:
             self._watch_call.cancel()
 
     async def topic(self, name: str, timeout_ms: int) -> CachedTopicMetadata:
@@ -219,16 +219,17 @@ class MetadataUpdater:
 
     async def _refresh_when_stale(self) -> None:
         backoff = Backoff(self._rng)
-        last: PenstockError | None = None
+        last_refusal: PenstockError | None = None
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self.refresh_interval_ms / 1000):
                     await self._stale.wait()
-            asked = self._stale.is_set()
+            was_requested = self._stale.is_set()
             self._stale.clear()
-            former, last = last, await self._refusal_of_refresh()
-            self.refusal = last if former is not None else None  # a single refusal may be due to a token just replaced
-            if asked:
+            previous_refusal, last_refusal = last_refusal, await self._refusal_of_refresh()
+            # A single refusal does not count: it may be due to a token that was just replaced.
+            self.refusal = last_refusal if previous_refusal is not None else None
+            if was_requested:
                 await self._clock.sleep_ms(backoff.next_ms())
             else:
                 backoff.reset()

@@ -113,9 +113,9 @@ class RetryingCaller:
         """Make the call and return its answer, which has the type `returns`. Raises PenstockError."""
         deadline = self._clock.monotonic_ms() + policy.timeout_ms
         backoff, refusals = Backoff(self._rng), _ConnectionRefusalTimer()
-        last: PenstockError | None = None
+        last_error: PenstockError | None = None
         errors: dict[str, PenstockError] = {}
-        unknown = False
+        may_have_effect = False
         rpc, fresh_starts = self._connections.cluster.only_here(rpc), self._connections.cluster.fresh_starts
         while True:
             addresses, refusing = self._addresses(), 0
@@ -126,26 +126,26 @@ class RetryingCaller:
                 try:
                     return await self._attempt(rpc, request, returns, address, min(left_ms, policy.attempt_timeout_ms))
                 except (ClientClosedError, ClusterGoneError) as ended:
-                    unknown = unknown or isinstance(ended, ClientClosedError)
-                    raise _final(ended, unknown=unknown and policy.write) from None
+                    may_have_effect = may_have_effect or isinstance(ended, ClientClosedError)
+                    raise _final(ended, unknown=may_have_effect and policy.write) from None
                 except UnavailableError as error:
-                    last = errors[address] = error
+                    last_error = errors[address] = error
                     refusing += isinstance(error, RefusedError) and self._connections.gives_up(error)
                 except grpc.aio.AioRpcError as failure:
-                    last = errors[address] = error_of_call(failure, write=policy.write)
-                    unknown = unknown or is_unknown(last)
-                    self._connections.cluster.note_rollback(fresh_starts, is_proved=WENT_BACK in last.metadata)
-                    if not _is_worth_another(last, policy):
-                        raise _final(last, unknown=unknown and policy.write) from None
+                    last_error = errors[address] = error_of_call(failure, write=policy.write)
+                    may_have_effect = may_have_effect or is_unknown(last_error)
+                    self._connections.cluster.note_rollback(fresh_starts, is_proved=WENT_BACK in last_error.metadata)
+                    if not _is_worth_another(last_error, policy):
+                        raise _final(last_error, unknown=may_have_effect and policy.write) from None
             else:
                 self._connections.cluster.was_sought_at(addresses)
             now_ms = self._clock.monotonic_ms()
             patience_ms = refusals.patience_ms(now_ms, all_refuse=refusing == len(addresses))
-            if hopeless := _hopeless(errors, sorted(addresses), patience_ms):
-                raise _final(hopeless, unknown=unknown and policy.write)
+            if fatal_error := _hopeless(errors, sorted(addresses), patience_ms):
+                raise _final(fatal_error, unknown=may_have_effect and policy.write)
             wait_ms = min(backoff.next_ms(), patience_ms)
             if now_ms + wait_ms >= deadline:
-                raise _given_up(last, policy, errors, unknown=unknown and policy.write)
+                raise _given_up(last_error, policy, errors, unknown=may_have_effect and policy.write)
             await self._clock.sleep_ms(wait_ms)
 
     async def once(
@@ -199,14 +199,14 @@ class RetryingCaller:
         try:
             return await once(rpc, address=address)
         except UnavailableError as error:
-            other = connections.load_balancer() if connections.is_out_of_reach(address) else None
+            detour_address = connections.load_balancer() if connections.is_out_of_reach(address) else None
             if error.metadata.get(WRONG_ADDRESSEE) == OTHER_NODE:
-                other = address
-            if connections.needs_each_node or other is None:
+                detour_address = address
+            if connections.needs_each_node or detour_address is None:
                 raise
             on_detour(error)
             try:
-                return await once(forwarded(rpc), address=other)
+                return await once(forwarded(rpc), address=detour_address)
             except UnavailableError:
                 raise error from None
 
@@ -269,12 +269,12 @@ def _why(last: PenstockError | None, errors: Mapping[str, PenstockError]) -> str
     """Name the problem of each broker, since the last error alone may hide a more useful one."""
     if len(errors) < 2:
         return f"last error: {last or 'no broker was tried'}"
-    each = [
+    messages = [
         error.message if address in error.message else f"{address}: {error.message}"
         for address, error in sorted(errors.items())
     ]
-    more = [f"{len(each) - MAX_ERRORS_SHOWN} more"] if len(each) > MAX_ERRORS_SHOWN else []
-    return f"last error: {'; '.join([*each[:MAX_ERRORS_SHOWN], *more])}"
+    more = [f"{len(messages) - MAX_ERRORS_SHOWN} more"] if len(messages) > MAX_ERRORS_SHOWN else []
+    return f"last error: {'; '.join([*messages[:MAX_ERRORS_SHOWN], *more])}"
 
 
 # Former names, which programs may still import.

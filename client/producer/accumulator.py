@@ -146,9 +146,9 @@ class RecordAccumulator(BufferMemory):
 
     def fit(self, lane: PartitionBatchQueue, max_batch_bytes: int) -> None:
         """Set a lane's limits. `max_batch_bytes` is the topic's limit for a serialized batch."""
-        most = max_batch_bytes - BATCH_OVERHEAD
-        lane.max_record_bytes = min(most, self.buffer_bytes - RECORD_MEMORY)
-        lane.full_bytes = min(self.limits.batch_bytes, most)
+        max_records_bytes = max_batch_bytes - BATCH_OVERHEAD
+        lane.max_record_bytes = min(max_records_bytes, self.buffer_bytes - RECORD_MEMORY)
+        lane.full_bytes = min(self.limits.batch_bytes, max_records_bytes)
         if lane.open is not None:
             lane.open.room += lane.full_bytes - lane.open.full_bytes
             lane.open.full_bytes = lane.full_bytes
@@ -232,7 +232,7 @@ class RecordAccumulator(BufferMemory):
             batch = None
         try:
             key, value = checked_content(key), checked_content(value)
-            content = encode_headers(headers) if headers else None
+            encoded_headers = encode_headers(headers) if headers else None
             timestamp_ms = checked_timestamp(timestamp_ms, None if batch is None else batch.stamp_runs[0][1])
         except TypeError as error:
             raise WrongTypeError(Reason.INVALID_ARGUMENT, f"invalid record: {error}") from error
@@ -244,8 +244,8 @@ class RecordAccumulator(BufferMemory):
             batch.timestamp_ms = timestamp_ms
             batch.stamp_runs.append((len(batch.waiters), timestamp_ms))
             batch.latest_ms = max(batch.latest_ms, timestamp_ms)
-        if content is not None:
-            batch.headers[len(batch.waiters)] = content
+        if encoded_headers is not None:
+            batch.headers[len(batch.waiters)] = encoded_headers
         if key is not None and batch.keys is None:
             batch.keys = [None] * len(batch.waiters)
         return batch, key, value
@@ -308,6 +308,7 @@ class RecordAccumulator(BufferMemory):
         return self.used_bytes <= self.limits.buffer_bytes * 3 // 4
 
     def _roll(self, lane: PartitionBatchQueue, timestamp_ms: int) -> PendingBatch:
+        """Close the lane's open batch, and begin a new one."""
         self.close(lane)
         now_ms = self._monotonic_ms()
         batch = PendingBatch(self, lane, now_ms, now_ms + self.limits.delivery_timeout_ms, timestamp_ms)
@@ -334,6 +335,7 @@ def _size_of(headers: Headers) -> int:
     """Return the most bytes that the headers need on the wire."""
     size = HEADER_OVERHEAD * len(headers)  # fails for an iterator, which the loop below would exhaust
     for name, content in headers:
+        # A character of the name takes at most 4 bytes in UTF-8.
         size += 4 * len(name) + (len(content) if content else 0)
     return size
 

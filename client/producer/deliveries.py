@@ -209,14 +209,14 @@ class DeliveryReporter:
         offsets = repeat(NO_OFFSET) if base == NO_OFFSET else count(base)
         stamps = repeat(answer.append_time_ms) if append_time else batch.stamps
         topic, partition, epoch = batch.lane.topic, batch.lane.partition, answer.leader_epoch
-        kind, is_callback = type(None), False
+        waiter_type, is_callback = type(None), False
         fields = zip(repeat(topic), repeat(partition), offsets, stamps, repeat(epoch), strict=False)
         deliveries = map(_new_delivery, repeat(Delivery), fields)
         for waiter, delivery in zip(batch.waiters, deliveries, strict=False):
             if waiter is None:
                 continue
-            if type(waiter) is not kind:  # checked once for waiters of one type
-                kind = type(waiter)
+            if type(waiter) is not waiter_type:  # checked once for waiters of one type
+                waiter_type = type(waiter)
                 is_callback = callable(waiter) and not isinstance(waiter, asyncio.Future)
             if is_callback:  # as in _tell, without the cost of its call
                 try:

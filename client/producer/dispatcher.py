@@ -508,6 +508,7 @@ class BatchDispatcher:
     # -- time
 
     def _arm(self, at_ms: float) -> None:
+        """Set the timer to this time, unless it fires earlier anyway."""
         at_ms = math.ceil(at_ms)  # the clock counts whole ms, so a fraction would fire too early, many times
         if self._timer is not None:
             if self._timer_at_ms <= at_ms:
@@ -542,13 +543,15 @@ class BatchDispatcher:
     def _review_windows(self, now_ms: float) -> None:
         """Let the buffer grow only by the room left in the fullest send window, which counts its own node's batches."""
         sizes = ((address, window.review(now_ms)) for address, window in self._windows.items())
-        left = {address: size for address, size in sizes if size is not None}
-        for batch in self._accumulator.live if left else ():
+        free_bytes = {address: size for address, size in sizes if size is not None}
+        for batch in self._accumulator.live if free_bytes else ():
             stream = batch.lane.stream if isinstance(batch.lane, PartitionSendQueue) else None
-            if stream is not None and stream.trouble is None and stream.address in left:
-                left[stream.address] -= batch.memory_bytes
+            if stream is not None and stream.trouble is None and stream.address in free_bytes:
+                free_bytes[stream.address] -= batch.memory_bytes
         was_limited = self._full_at_bytes != sys.maxsize
-        self._full_at_bytes = max(0, self._accumulator.used_bytes + min(left.values())) if left else sys.maxsize
+        self._full_at_bytes = (
+            max(0, self._accumulator.used_bytes + min(free_bytes.values())) if free_bytes else sys.maxsize
+        )
         if was_limited:
             self.memory_freed()
 
@@ -580,6 +583,7 @@ class BatchDispatcher:
         self._session.metadata.refresh_soon()
 
     def _mark(self, lane: PartitionSendQueue) -> None:
+        """Wake the lane's stream, so that it sends what the lane has ready."""
         if lane.stream is not None:
             lane.stream.mark(lane)
 
@@ -613,6 +617,7 @@ class BatchDispatcher:
                 self._abort_lane(lane, denial)
 
     def _lead(self, route: TopicPartitioner, leaders: tuple[LeaderAndEpoch, ...]) -> None:
+        """Give the route a lane for each partition, and connect each lane to the stream of its leader."""
         known = self._session.metadata.catalog.topics[route.topic]
         for partition in range(len(route.lanes), len(leaders)):
             lane = PartitionSendQueue(route.topic_id, route.topic, partition)
@@ -634,17 +639,18 @@ class BatchDispatcher:
                 self._follow(lane, leadership)
 
     def _follow(self, lane: PartitionSendQueue, leadership: LeaderAndEpoch) -> None:
+        """Move a lane to this leader. With idempotence, its attempts at another broker count as lost."""
         address = self._session.metadata.catalog.leader_address(leadership)
         stream = self._stream_to(address) if address is not None else None
         if stream is lane.stream and leadership.leader_epoch == lane.leader_epoch:
             return
-        former, lane.stream = lane.stream, stream
+        old_stream, lane.stream = lane.stream, stream
         lane.leader_epoch = leadership.leader_epoch
         lane.window.retry_now()
         self._retrying.pop(lane, None)
         settled: list[Done] = []
-        if former is not None and former is not stream and self._config.is_idempotent:
-            former.forget(lane)
+        if old_stream is not None and old_stream is not stream and self._config.is_idempotent:
+            old_stream.forget(lane)
             message = f"the leader of {lane.topic}-{lane.partition} changed before it answered"
             settled = lane.window.lost(OutcomeUnknownError(Reason.OUTCOME_UNKNOWN, message), self._clock.monotonic_ms())
             lane.window.retry_now()

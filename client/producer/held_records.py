@@ -141,6 +141,7 @@ class MetadataWaitQueue:
         try:
             known = await self._metadata.topic(topic, self._timeout_ms)
             self._metadata.catalog.check_own_addresses()
+            # `record[4]` is the partition that the application has chosen, if any.
             if any((record[4] or 0) >= len(known.partitions) for record, _ in self._records.get(topic, ())):
                 known = await self._metadata.newest_topic(topic, self._timeout_ms)  # the partition may be new
             route = self._dependencies.begin_route(known)
@@ -178,6 +179,7 @@ class MetadataWaitQueue:
 
 
 def _is_through(task: "asyncio.Task[None] | None") -> bool:
+    """Return whether a lookup that has ended did so normally, and so has passed on or failed its records."""
     return task is not None and not task.cancelled() and task.exception() is None
 
 

@@ -126,7 +126,7 @@ class TopicPartitioner:
             self._accumulator.close(full)
             if full.stream is not None:
                 full.stream.mark(full)
-        led = [lane for lane in self.lanes if lane.stream is not None] or self.lanes
-        present = led.index(full) if full in led else None
-        self.sticky = led[next_sticky(self._rng, len(led), present)]
+        candidates = [lane for lane in self.lanes if lane.stream is not None] or self.lanes
+        present = candidates.index(full) if full in candidates else None
+        self.sticky = candidates[next_sticky(self._rng, len(candidates), present)]
         return self.sticky

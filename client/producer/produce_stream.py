@@ -32,6 +32,7 @@ PRODUCE = "/penstock.v1.ProducerService/Produce"
 _BATCHES = b"\x1a"  # tag of ProduceRequest.batches
 _BATCH = b"2"  # tag of PartitionBatch.batch
 NOTHING_READ = -1
+"""The result of `last_read` if the leader has read no batch."""
 MAX_REQUEST_BYTES = 2 * 1024 * 1024
 """A request of this size takes no more batches."""
 HOLD_MS = 50
@@ -69,8 +70,8 @@ class ProduceRequestBuilder:
         """Add a batch. `stamp` has its producer id, epoch and sequence. `place` is its PartitionBatch, still empty."""
         head = serialized_head(sealed.header.stamped(stamp), sealed.records)
         batch_size = len(head) + len(sealed.records)
-        placed = place.SerializeToString() + _BATCH + varint(batch_size) + head
-        self._parts += (_BATCHES, varint(len(placed) + len(sealed.records)), placed, sealed.records)
+        prefix = place.SerializeToString() + _BATCH + varint(batch_size) + head
+        self._parts += (_BATCHES, varint(len(prefix) + len(sealed.records)), prefix, sealed.records)
         self.size += batch_size
 
     def serialized(self) -> bytes:
@@ -149,6 +150,7 @@ class LeaderProduceStream:
         self._clock = clock
         self._acked = request.acks != common_pb2.ACKS_NONE
         self._dirty: dict[PartitionSendQueue, None] = {}
+        """The marked lanes, which may have something to send."""
         self._attempts: dict[int, tuple[PartitionSendQueue, float, int]] = {}
         """The unanswered attempts, in order: the lane, when it was sent, and the number of its request."""
         self._requests = 0

@@ -233,9 +233,9 @@ class Producer(RecordSender[V, K]):
         parts = ProducerTransactionDependencies(
             self._accumulator, self._dispatcher, self._transactional_id, self._wall_ms, self._writing
         )
-        made: Transaction[V, K] = Transaction(parts, consumers)
-        made.trace_with(self._tracing)
-        return made
+        transaction: Transaction[V, K] = Transaction(parts, consumers)
+        transaction.trace_with(self._tracing)
+        return transaction
 
     async def append(
         self,
@@ -270,8 +270,8 @@ class Producer(RecordSender[V, K]):
                 new.headers.add(key=name, value=content)
         answer = await publish(self._session, request, int(timeout * 1000))
         return [
-            Delivery(topic, done.partition, done.offset, stamp)
-            for done, stamp in zip(answer.records, stamps, strict=True)
+            Delivery(topic, appended.partition, appended.offset, stamp)
+            for appended, stamp in zip(answer.records, stamps, strict=True)
         ]
 
     async def close(self, timeout: float = FLUSH_AT_CLOSE_S) -> None:  # noqa: ASYNC109 - the blocking producer has it too
@@ -299,7 +299,7 @@ class Producer(RecordSender[V, K]):
         self._drop_orphan()
         if not self._is_open:
             return
-        dispatcher, held = self._dispatcher, self._held
+        dispatcher, exit_hooks = self._dispatcher, self._held
         try:
             occasion = await self._flush_and_end(timeout_s, occasion)
             if dispatcher.deliveries.losses.has_futures:
@@ -308,8 +308,8 @@ class Producer(RecordSender[V, K]):
                 dispatcher.raise_unobserved()
         finally:
             dispatcher.deliveries.losses.warn(occasion)
-            if held is not None:
-                exits.closed(held)
+            if exit_hooks is not None:
+                exits.closed(exit_hooks)
 
     async def _flush_and_end(self, timeout_s: float | None, occasion: str, spent_s: float = 0.0) -> str:
         """Flush and end. Return `occasion`, plus why records were left. `spent_s` of the timeout are already used."""
@@ -407,13 +407,13 @@ class Producer(RecordSender[V, K]):
         self._dispatcher.disown()
 
     async def _take_over(self) -> None:
-        transactional_id = TransactionManager(self._session, self.config)
+        manager = TransactionManager(self._session, self.config)
         try:
-            await transactional_id.take_over()
+            await manager.take_over()
         except BaseException:
             await self._close(None, "")
             raise
-        self._transactional_id = transactional_id
+        self._transactional_id = manager
         text = "this producer has a transactional_id: use `async with producer.transaction() as tx`, and tx.send"
         self._refusal = invalid(text)
 

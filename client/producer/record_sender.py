@@ -147,10 +147,10 @@ class RecordSender(Generic[V, K]):
             if batch is None or headers or not batch.add(key, value, timestamp_ms, on_delivery):  # type: ignore[arg-type]  # bytes
                 self._dispatcher.append(route, (value, key, headers, timestamp_ms, partition, on_delivery))  # type: ignore[arg-type]  # bytes
         except (TypeError, ValueError):
-            wrong = wrong_type(topic, value, key, headers, partition)
-            if wrong is None:
+            type_error = wrong_type(topic, value, key, headers, partition)
+            if type_error is None:
                 raise
-            raise wrong from None
+            raise type_error from None
 
     def send_many_nowait(self, topic: str, values: Sequence[V], *, partition: int | None = None) -> int:
         """Send many records without keys, in order. Return how many were taken: fewer if the memory is full.
@@ -199,8 +199,8 @@ class RecordSender(Generic[V, K]):
             async with asyncio.timeout(timeout):
                 await self._dispatcher.flush()
         except TimeoutError:
-            left = self._dispatcher.unsettled_records()
-            message = f"{left} records are not acknowledged after {timeout} s"
+            unsettled = self._dispatcher.unsettled_records()
+            message = f"{unsettled} records are not acknowledged after {timeout} s"
             raise RequestTimeoutError(Reason.LEADER_NOT_AVAILABLE, message) from None
         self._dispatcher.raise_unobserved()
 

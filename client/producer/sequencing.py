@@ -113,7 +113,9 @@ class InFlightBatchWindow(Generic[B, A]):
         self._producer: tuple[int, int] | None = None
         self._next_sequence = 0
         self._draining = False
+        """An attempt has failed, so nothing is sent until all other attempts have ended."""
         self._gap = False
+        """A batch was given up, which has left a gap in the sequence numbers."""
 
     @property
     def needs_producer(self) -> bool:
@@ -249,6 +251,7 @@ class InFlightBatchWindow(Generic[B, A]):
         return settled + self._mend()
 
     def _landed(self, attempt: int) -> InFlightBatch[B] | None:
+        """Mark this attempt as answered, and return its flight. Return None if the attempt no longer counts."""
         for flight in self.flights:
             if flight.attempt == attempt:
                 flight.attempt = None

@@ -126,10 +126,10 @@ class Transaction(RecordSender[V, K]):
         if scope is None or self._id.open is not scope:
             self._open_loop()  # raises
             return
-        joined = len(self._staged)
+        staged_before = len(self._staged)
         part = self._part_of(consumer)  # even after a failure, since the abort must rewind this consumer too
         self._open_loop()
-        if len(self._staged) > joined and self._id.rewinds.is_due(part):
+        if len(self._staged) > staged_before and self._id.rewinds.is_due(part):
             text = "the consumer had records of an aborted transaction; it is back at its committed offsets"
             scope.fail(TransactionAbortedError(Reason.TRANSACTION_ABORTED, text, {"cause": text}))
             raise after_failure(scope.failed.result())

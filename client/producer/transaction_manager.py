@@ -73,9 +73,9 @@ class OngoingTransaction:
             partition: topic for partition, topic in self.partitions.items() if name not in (topic, partition[0].hex())
         }
         groups = {group: None for group in self.groups if group != name}
-        is_less = len(partitions) + len(groups) < len(self.partitions) + len(self.groups)
+        has_dropped = len(partitions) + len(groups) < len(self.partitions) + len(self.groups)
         self.partitions, self.groups = partitions, groups
-        return is_less
+        return has_dropped
 
     @property
     def failure(self) -> PenstockError | None:
@@ -153,10 +153,10 @@ class TransactionManager:
 
     async def commit(self, parts: Sequence[TransactionOffsets]) -> None:
         """Commit the open transaction. Raises TransactionAbortedError, and errors after which no other can begin."""
-        scope, self.open = self.open, None
-        if scope is None or not scope.is_used:
+        ongoing, self.open = self.open, None
+        if ongoing is None or not ongoing.is_used:
             return
-        task = self._run(self._commit(scope, parts))
+        task = self._run(self._commit(ongoing, parts))
         try:
             await asyncio.shield(task)
         except asyncio.CancelledError:
@@ -167,15 +167,15 @@ class TransactionManager:
 
     def abort(self, parts: Sequence[TransactionOffsets]) -> "asyncio.Task[None] | None":
         """Abort the open transaction, and rewind its consumers. Return the task that tells the coordinator, if any."""
-        scope, self.open = self.open, None
+        ongoing, self.open = self.open, None
         for part in parts:
             part.go_back()
         self.rewinds.aborted(parts)
-        if scope is None or not scope.is_used:
+        if ongoing is None or not ongoing.is_used:
             return None
-        self._to_abort = scope
+        self._to_abort = ongoing
         self._pauses.reset()
-        return self._run(self._abort(scope))
+        return self._run(self._abort(ongoing))
 
     async def abort_after(self, failure: PenstockError, parts: Sequence[TransactionOffsets]) -> PenstockError:
         """Abort after something of the transaction has failed. Return the error for the application."""
@@ -202,13 +202,13 @@ class TransactionManager:
         """Wait for the end of the former transaction. Raises the error of an attempt that began meanwhile."""
         if self._ending is not None:
             await asyncio.wait([self._ending])
-        again = self._ending
-        if self._to_abort is None or again is None:
+        next_attempt = self._ending
+        if self._to_abort is None or next_attempt is None:
             return
-        await asyncio.wait([again])
-        if again.cancelled():
+        await asyncio.wait([next_attempt])
+        if next_attempt.cancelled():
             raise ClientClosedError(Reason.NOT_SERVING, "the producer was closed")
-        if (error := again.exception()) is not None:
+        if (error := next_attempt.exception()) is not None:
             raise error
 
     # -- the coordinator
@@ -228,10 +228,10 @@ class TransactionManager:
                 raise
             self._stopped = error
 
-    async def _end(self, scope: OngoingTransaction, outcome: "pb.TransactionOutcome.ValueType") -> None:
-        request = pb.EndTransactionRequest(transactional_id=self._name, outcome=outcome, group_ids=scope.groups)
-        request.producer_id, request.producer_epoch = scope.identity
-        for topic_id, partition in scope.partitions:
+    async def _end(self, ongoing: OngoingTransaction, outcome: "pb.TransactionOutcome.ValueType") -> None:
+        request = pb.EndTransactionRequest(transactional_id=self._name, outcome=outcome, group_ids=ongoing.groups)
+        request.producer_id, request.producer_epoch = ongoing.identity
+        for topic_id, partition in ongoing.partitions:
             request.partitions.add(topic_id=topic_id, partition=partition)
         request.metadata_version = self._session.metadata.catalog.version
         self._identity = None
@@ -239,7 +239,7 @@ class TransactionManager:
             answer = await self._caller.call(_end, request, pb.EndTransactionResponse, self._policy)
         except PenstockError as error:
             self._identity = next_identity(error)
-            for (topic_id, _), topic in scope.partitions.items():
+            for (topic_id, _), topic in ongoing.partitions.items():
                 error = with_name(error, topic_id, topic)
             raise error from None
         self._learn(answer)
@@ -254,9 +254,9 @@ class TransactionManager:
         coordinator, others = metadata.catalog.brokers.get(self._coordinator), metadata.addresses()
         return others if coordinator is None else tuple(dict.fromkeys((coordinator, *others)))
 
-    async def _commit(self, scope: OngoingTransaction, parts: Sequence[TransactionOffsets]) -> None:
+    async def _commit(self, ongoing: OngoingTransaction, parts: Sequence[TransactionOffsets]) -> None:
         try:
-            await self._end(scope, pb.TRANSACTION_OUTCOME_COMMIT)
+            await self._end(ongoing, pb.TRANSACTION_OUTCOME_COMMIT)
         except PenstockError as error:
             if error.reason in {Reason.TRANSACTION_ABORTED, Reason.UNKNOWN_TRANSACTIONAL_ID}:
                 for part in parts:
@@ -267,9 +267,9 @@ class TransactionManager:
                 for part in parts:
                     part.go_back()
                 self.rewinds.aborted(parts)
-                self._to_abort = scope
+                self._to_abort = ongoing
                 with suppress(PenstockError):  # if this fails, `_tried` repeats the abort
-                    await self._abort(scope)
+                    await self._abort(ongoing)
                 raise after_failure(error) from None
             self._stopped = commit_unknown(error) if is_retriable(error) or is_unknown(error) else error
             raise self._refusal() from None
@@ -277,14 +277,14 @@ class TransactionManager:
             part.committed()
         self.rewinds.committed(parts)
 
-    async def _abort(self, scope: OngoingTransaction) -> None:
+    async def _abort(self, ongoing: OngoingTransaction) -> None:
         try:
-            await self._end(scope, pb.TRANSACTION_OUTCOME_ABORT)
+            await self._end(ongoing, pb.TRANSACTION_OUTCOME_ABORT)
         except PenstockError as error:
             if is_retriable(error) or is_unknown(error):
                 raise  # it is repeated
-            if scope.leave_out(error):
-                await self._abort(scope)
+            if ongoing.leave_out(error):
+                await self._abort(ongoing)
                 return
             if error.reason is not Reason.UNKNOWN_TRANSACTIONAL_ID:
                 self._stopped = error
@@ -326,9 +326,9 @@ class TransactionManager:
         if self._to_abort is not None:
             self._run(self._abort_again(self._to_abort))
 
-    async def _abort_again(self, scope: OngoingTransaction) -> None:
+    async def _abort_again(self, ongoing: OngoingTransaction) -> None:
         await self._session.clock.sleep_ms(self._pauses.next_ms())
-        await self._abort(scope)
+        await self._abort(ongoing)
 
 
 def _init(connection: BrokerConnection) -> object:

@@ -21,6 +21,7 @@ from penstock.protocol.reasons import Reason
 NOT_TOLD_WHY = frozenset({Reason.TRANSACTION_OVER, Reason.PRODUCER_FENCED})
 """The reasons with which a partition or a group reports an ended transaction. Only the coordinator knows why."""
 _PASSES = NOT_TOLD_WHY | {Reason.TRANSACTION_ABORTED, Reason.OUT_OF_ORDER_SEQUENCE, Reason.UNKNOWN_PRODUCER}
+"""The reasons after which the same transaction may succeed when it is repeated."""
 
 
 class ProducerIdAndEpoch(NamedTuple):
@@ -35,8 +36,8 @@ def after_failure(failure: PenstockError, cause: str = "") -> PenstockError:
     if isinstance(failure, TransactionAbortedError):
         return failure
     why = cause or failure.message
-    passes = is_retriable(failure) or is_unknown(failure) or failure.reason in _PASSES
-    if passes or isinstance(failure, CommitFailedError):
+    is_temporary = is_retriable(failure) or is_unknown(failure) or failure.reason in _PASSES
+    if is_temporary or isinstance(failure, CommitFailedError):
         return aborted(why, failure)
     return make_error(failure.reason, f"{why}; the transaction was aborted", failure.metadata)
 

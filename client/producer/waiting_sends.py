@@ -47,11 +47,11 @@ class WaitingSends(OrderedDict[_PendingSend, tuple[Callable[[], None], float]]):
 
     def add_send(self, take: Callable[[], None]) -> "asyncio.Future[None]":
         """Call `take` in its turn, unless the future is cancelled before. The future gets its error."""
-        taken = _PendingSend()
-        self[taken] = partial(copy_context().run, take), self._now_ms() + PATIENCE_MS
-        taken.add_done_callback(self._withdraw)
+        pending = _PendingSend()
+        self[pending] = partial(copy_context().run, take), self._now_ms() + PATIENCE_MS
+        pending.add_done_callback(self._withdraw)
         self.resume()
-        return taken
+        return pending
 
     def resume(self) -> None:
         """Schedule taking the records that fit. Call this when the window may have room, and as time passes."""
@@ -64,14 +64,15 @@ class WaitingSends(OrderedDict[_PendingSend, tuple[Callable[[], None], float]]):
         while self:
             self._take_first()
 
-    def _withdraw(self, taken: _PendingSend) -> None:
-        if not self._is_left_behind(taken):
-            self.pop(taken, None)
-        while taken in self:  # do it before the caller resumes, since it may send a last record
+    def _withdraw(self, pending: _PendingSend) -> None:
+        if not self._is_left_behind(pending):
+            self.pop(pending, None)
+        while pending in self:  # do it before the caller resumes, since it may send a last record
             self._take_first()
 
-    def _is_left_behind(self, taken: _PendingSend) -> bool:
-        return taken.cancelled() and not taken.is_withdrawn and self.is_loop_ending()
+    def _is_left_behind(self, pending: _PendingSend) -> bool:
+        """Return whether only the end of the event loop has cancelled this call, so its record is still due."""
+        return pending.cancelled() and not pending.is_withdrawn and self.is_loop_ending()
 
     def _take_due(self) -> None:
         self._is_due, now_ms = False, self._now_ms()
@@ -79,9 +80,9 @@ class WaitingSends(OrderedDict[_PendingSend, tuple[Callable[[], None], float]]):
             self._take_first()
 
     def _take_first(self) -> None:
-        taken, (take, _) = self.popitem(last=False)
-        if taken.cancelled():
-            if self._is_left_behind(taken):
+        pending, (take, _) = self.popitem(last=False)
+        if pending.cancelled():
+            if self._is_left_behind(pending):
                 with suppress(Exception):  # the call would have raised it
                     try:
                         take()
@@ -91,6 +92,6 @@ class WaitingSends(OrderedDict[_PendingSend, tuple[Callable[[], None], float]]):
         try:
             take()
         except Exception as error:  # noqa: BLE001  the caller gets it from the future
-            taken.set_exception(error)
+            pending.set_exception(error)
         else:
-            taken.set_result(None)
+            pending.set_result(None)

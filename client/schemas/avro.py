@@ -131,11 +131,11 @@ class _FastavroForm:
         has_string = any(one == "string" or (isinstance(one, dict) and one["type"] == "string") for one in union)
         for branch in union:
             with contextlib.suppress(*_WRONG_SHAPE):
-                found = self._value(branch, value, must_fit=True)
+                converted = self._value(branch, value, must_fit=True)
                 if self._is_reader and branch is not union[0] and union[0] is not _UNCHANGED:
                     union.insert(0, _UNCHANGED)
                 # For writing, a text default is a string, even if the union has bytes first.
-                return value if has_string and isinstance(found, bytes) and not self._is_reader else found
+                return value if has_string and isinstance(converted, bytes) and not self._is_reader else converted
         return self._value(union[0], value, must_fit)
 
 
@@ -223,8 +223,10 @@ def decoder(writer: Any, reader: Any, load: Callable[[Any], Any] | None) -> Deco
 def _explained(error: Exception) -> str:
     """Reword a validation error so that it names the fields."""
     problems = getattr(error, "errors", None) or ()
-    told = (f"{one.field or 'the value'} is {_cut(repr(one.datum))}, not {_cut(_name(one.schema))}" for one in problems)
-    return "; ".join(told) or str(error) or type(error).__name__
+    texts = (
+        f"{one.field or 'the value'} is {_cut(repr(one.datum))}, not {_cut(_name(one.schema))}" for one in problems
+    )
+    return "; ".join(texts) or str(error) or type(error).__name__
 
 
 def _name(schema: Any) -> str:

@@ -103,10 +103,10 @@ def _default(default: Any, factory: Any, missing: Any) -> Any:
     if factory is missing or factory is None:
         return NO_DEFAULT
     try:
-        made, again = factory(), factory()
+        first, second = factory(), factory()
     except TypeError:  # pydantic's factories may take the other values
         return NO_DEFAULT
-    return made if made == again and (isinstance(made, _COLLECTIONS) or is_model(type(made))) else NO_DEFAULT
+    return first if first == second and (isinstance(first, _COLLECTIONS) or is_model(type(first))) else NO_DEFAULT
 
 
 # ---- Turns values of Python types into those of fastavro, and back.
@@ -208,6 +208,7 @@ class AvroUnionConverter:
 
 
 def _common(schema: Any, values: Mapping[str, Any]) -> int:
+    """Score how well a record's schema fits these values: shared names, minus the difference in their counts."""
     fields = schema["fields"] if isinstance(schema, dict) else []
     return sum(field["name"] in values for field in fields) - abs(len(fields) - len(values))
 
@@ -327,8 +328,8 @@ def _logical_default(logical: str, schema: Mapping[str, Any], value: Any) -> Any
     if isinstance(value, UUID):
         return str(value)
     if isinstance(value, datetime):
-        passed = value - _EPOCH
-        return (passed.days * 86_400 + passed.seconds) * 1_000_000 + passed.microseconds
+        elapsed = value - _EPOCH
+        return (elapsed.days * 86_400 + elapsed.seconds) * 1_000_000 + elapsed.microseconds
     if isinstance(value, date):
         return value.toordinal() - _EPOCH.toordinal()
     if isinstance(value, time):
@@ -453,14 +454,14 @@ class _AvroTypeMapper:
 
     def _record(self, model: type) -> AvroTypeMapping:
         full = self._define(model, model.__name__)
-        objects = AvroRecordConverter(model)
-        self._known[model] = AvroTypeMapping(full, (model,), objects.dump, objects.load)
+        converter = AvroRecordConverter(model)
+        self._known[model] = AvroTypeMapping(full, (model,), converter.dump, converter.load)
         fields: list[dict[str, Any]] = []
         schema = {"type": "record", "name": full, "fields": fields}
         for field in fields_of(model):
             name = field.name if NAME.fullmatch(field.name) else field.attribute
             part = self.of(field.kind, f"{model.__name__}.{name}")
-            objects.add(name, field.attribute, part)
+            converter.add(name, field.attribute, part)
             fields.append(self._field(name, field, part))
         self._named[full] = schema
         return self._known[model]._replace(schema=schema)

@@ -98,12 +98,12 @@ def validator(schema: SchemaText) -> Callable[[Any], Any]:
         kind.check_schema(root)
         if note := dialect_note(root):
             logging.getLogger("penstock.client").warning("%s", note)
-        unknown = library("referencing.jsonschema", "JSON Schema").DRAFT7
-        found = [
-            (name, referencing.Resource.from_contents(text, default_specification=unknown))
+        default_draft = library("referencing.jsonschema", "JSON Schema").DRAFT7
+        resources = [
+            (name, referencing.Resource.from_contents(text, default_specification=default_draft))
             for name, text in _texts(schema.uses).items()
         ]
-        registry = referencing.Registry().with_resources(found)
+        registry = referencing.Registry().with_resources(resources)
         problems: Callable[[Any], Any] = kind(root, registry=registry).iter_errors
     except (ValueError, RecursionError, jsonschema.SchemaError) as error:
         text = getattr(error, "message", str(error))
@@ -127,11 +127,11 @@ def _bytes_of(value: Any) -> bytes:
 
 
 def _texts(uses: Mapping[str, SchemaText]) -> dict[str, Any]:
-    found: dict[str, Any] = {}
+    documents: dict[str, Any] = {}
     for name, used in uses.items():
-        found |= _texts(used.uses)
-        found[name] = json.loads(used.text)
-    return found
+        documents |= _texts(used.uses)
+        documents[name] = json.loads(used.text)
+    return documents
 
 
 def _closed(schema: Any) -> Any:

@@ -50,11 +50,11 @@ class ProtobufCodec:
             raise ValueError(f"it was written with {written.format.upper()}, and the consumer's class is PROTOBUF")
         file = _file(written.text)
         wanted, parse = self._kind.DESCRIPTOR.full_name, self._kind.FromString
-        usual = next((encode_path(path) for path, name in _types(file) if name == wanted), b"")
+        expected_path = next((encode_path(path) for path, name in _types(file) if name == wanted), b"")
 
         def decode(data: bytes) -> Any:
-            if usual and data.startswith(usual, HEAD_BYTES):
-                return parse(data[HEAD_BYTES + len(usual) :])
+            if expected_path and data.startswith(expected_path, HEAD_BYTES):
+                return parse(data[HEAD_BYTES + len(expected_path) :])
             path, start = decode_path(data)
             name = name_at(file, path)
             if name != wanted:
@@ -127,10 +127,10 @@ def _add(
             _add(pool, descriptor_pb2.FileDescriptorProto(name=name), {})
         elif name in _CONFLUENT:
             _add(pool, text_format.Parse(_CONFLUENT[name], descriptor_pb2.FileDescriptorProto(name=name)), {})
-        elif found := _BUILT_IN_NAME.fullmatch(name):
-            known = import_module(f"{found[1].replace('/', '.')}_pb2").DESCRIPTOR
-            own = descriptor_pb2.FileDescriptorProto.FromString(known.serialized_pb)
-            _add(pool, own, {})
+        elif match := _BUILT_IN_NAME.fullmatch(name):
+            known = import_module(f"{match[1].replace('/', '.')}_pb2").DESCRIPTOR
+            built_in = descriptor_pb2.FileDescriptorProto.FromString(known.serialized_pb)
+            _add(pool, built_in, {})
     pool.AddSerializedFile(file.SerializeToString())
 
 

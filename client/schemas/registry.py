@@ -39,8 +39,8 @@ class SchemaRegistryClient:
         """Return a schema as a protobuf message. The schemas it refers to must be registered, or `register` does it."""
         message = pb.Schema(type=TYPES[schema.format], text=schema.text)
         for name, used in schema.uses.items():
-            found = await self._version(name, used, register=register)  # as Confluent's serializers name it
-            message.references.add(name=name, subject=name, version=found.version)
+            registered = await self._version(name, used, register=register)  # as Confluent's serializers name it
+            message.references.add(name=name, subject=name, version=registered.version)
         return message
 
     async def _version(self, subject: str, schema: SchemaText, *, register: bool) -> pb.SchemaVersion:
@@ -73,16 +73,16 @@ class SchemaRegistryClient:
         answer = await self.session.caller.call(
             lambda c: c.schemas.GetSchema, request, pb.GetSchemaResponse, CallRetryPolicy(self.timeout_ms)
         )
-        found = answer.schema.schema
+        schema = answer.schema.schema
         if depth > MAX_DEPTH:
             raise UnknownSchemaError(Reason.UNKNOWN_SCHEMA, f"references are nested more than {MAX_DEPTH} deep")
         uses = {}
-        for one in found.references:
-            wanted = pb.GetSchemaRequest(
+        for one in schema.references:
+            reference_request = pb.GetSchemaRequest(
                 subject=one.subject, version=one.version, include_deleted=True, serialized=True
             )
-            uses[one.name] = await self._fetch(wanted, depth + 1)
-        return SchemaText(NAMES.get(found.type, "avro"), found.text, uses)
+            uses[one.name] = await self._fetch(reference_request, depth + 1)
+        return SchemaText(NAMES.get(schema.type, "avro"), schema.text, uses)
 
 
 # Former names, which programs may still import.

@@ -205,8 +205,8 @@ def _avro_of_type(kind: Any, namespace: str | None) -> SchemaCodec:
     from penstock.client.schemas.avro import AvroCodec  # noqa: PLC0415 - only what is used is imported
     from penstock.client.schemas.avro_types import mapped  # noqa: PLC0415 - the same
 
-    found = mapped(kind, namespace)
-    return AvroCodec(SchemaText("avro", json.dumps(found.schema)), found.dump, found.load)
+    mapping = mapped(kind, namespace)
+    return AvroCodec(SchemaText("avro", json.dumps(mapping.schema)), mapping.dump, mapping.load)
 
 
 def _json_of_type(kind: Any) -> SchemaCodec:

@@ -86,14 +86,14 @@ class RecordSerializer:
         Raises NotRegisteredError: call `register`, wait, and try again. Raises EncodingError for a wrong value, and the
         error of a registration that has failed.
         """
-        heads = self._known.get(topic)
-        if heads is None:
+        prefixes = self._known.get(topic)
+        if prefixes is None:
             self._refuse(topic)
             raise NotRegisteredError(Reason.OVERLOADED, f"the schemas of topic {topic!r} are being registered")
-        if key is not None and heads.key is not None:
-            key = heads.key + _encoded(self._key, topic, "key", key)
-        if value is not None and heads.value is not None:
-            value = heads.value + _encoded(self._value, topic, "value", value)
+        if key is not None and prefixes.key is not None:
+            key = prefixes.key + _encoded(self._key, topic, "key", key)
+        if value is not None and prefixes.value is not None:
+            value = prefixes.value + _encoded(self._value, topic, "value", value)
         return key, value
 
     def _refuse(self, topic: str) -> None:
@@ -144,14 +144,14 @@ class RecordSerializer:
         session = registry.session
         try:
             await session.metadata.topic(topic, registry.timeout_ms)  # no schema for a topic that is not there
-            heads = _SchemaIdPrefixes(
+            prefixes = _SchemaIdPrefixes(
                 await _head(registry, f"{topic}-key", key, self._key),
                 await _head(registry, f"{topic}-value", value, self._value),
             )
         except PenstockError as error:
             self._failed[topic] = _SchemaRegistrationFailure(error, session.clock.monotonic_ms() + FAILURE_MS)
             return
-        self._known[topic] = heads
+        self._known[topic] = prefixes
         if len(self._known) > MAX_TOPICS:
             self._known.popitem(last=False)
 
@@ -317,10 +317,10 @@ class _KeyOrValueDeserializer:
                 return decode(data)
             schema_id = id_of(data)
         except Exception as error:  # libraries and the application's classes raise anything
-            stays = self._schema.keeps_others and not isinstance(error.__cause__, MissingLibraryError)
-            if stays or self._is_raw:
+            stays_bytes = self._schema.keeps_others and not isinstance(error.__cause__, MissingLibraryError)
+            if stays_bytes or self._is_raw:
                 self._tell(None if decode is None else id_of(data), error)
-            if stays:
+            if stays_bytes:
                 return data
             if decode is None:
                 raise NotFramedError(f"the {self._name} was written without a schema: {error}") from None

@@ -40,8 +40,10 @@ def system_authorities() -> bytes | None:
     if paths.capath:  # the names are hashes: c_rehash(1)
         files = sorted(Path(paths.capath).glob("[0-9a-f]*.[0-9]"))
         return b"\n".join(path.read_bytes() for path in files) or None
-    found: list[bytes] = ssl.create_default_context().get_ca_certs(binary_form=True)  # Windows has them in a store
-    return "".join(map(ssl.DER_cert_to_PEM_cert, found)).encode() or None
+    certificates: list[bytes] = ssl.create_default_context().get_ca_certs(
+        binary_form=True
+    )  # Windows has them in a store
+    return "".join(map(ssl.DER_cert_to_PEM_cert, certificates)).encode() or None
 
 
 # ---- The credentials.
@@ -100,8 +102,8 @@ class FileCredentials(grpc.ChannelCredentials):
     def __init__(self, settings: CredentialSettings) -> None:
         self._settings = settings
         self._stamps = _stamps(settings)
-        made, self.presented = _load(settings)
-        self.__dict__.update(vars(made))  # gRPC has no other way to subclass its credentials
+        credentials, self.presented = _load(settings)
+        self.__dict__.update(vars(credentials))  # gRPC has no other way to subclass its credentials
 
     def renewed(self) -> Self:
         """Return credentials from the present files, or these if nothing has changed or a file cannot be used."""
@@ -141,11 +143,13 @@ def _load(settings: CredentialSettings) -> tuple[grpc.ChannelCredentials, Client
         certificate, key = _read(settings.certificate), _read_key(key_file, settings.key_password)
         _check_pair(settings.certificate, key_file, certificate, key)
         until = valid_until(certificate.decode("ascii", "ignore"))
-    made = grpc.ssl_channel_credentials(authorities, key, certificate)
+    credentials = grpc.ssl_channel_credentials(authorities, key, certificate)
     if settings.token or settings.token_file:
         _token(settings)
-        made = grpc.composite_channel_credentials(made, grpc.metadata_call_credentials(_TokenAuthPlugin(settings)))
-    return made, ClientTlsSummary(
+        credentials = grpc.composite_channel_credentials(
+            credentials, grpc.metadata_call_credentials(_TokenAuthPlugin(settings))
+        )
+    return credentials, ClientTlsSummary(
         settings.ca, settings.certificate, until, next(iter(read_all(certificate or b"")), None)
     )
 
@@ -220,7 +224,7 @@ def _stamps(settings: CredentialSettings) -> tuple[tuple[int, int, int] | None, 
 
 def _stamp(path: str) -> tuple[int, int, int] | None:
     try:
-        found = os.stat(path)
+        status = os.stat(path)
     except OSError:
         return None
-    return found.st_ino, found.st_mtime_ns, found.st_size
+    return status.st_ino, status.st_mtime_ns, status.st_size

@@ -21,6 +21,7 @@ class ClientTlsSummary(NamedTuple):
     """The file of the client's certificate, or empty if there is none."""
     valid_until: str
     shown: Certificate | None = None
+    """The client's certificate, parsed, if it has one."""
 
 
 OTHERS = ClientTlsSummary("the credentials", "the client's certificate", "")
@@ -60,8 +61,9 @@ def refused_client(presented: ClientTlsSummary | None) -> str:
             f"{_CLOSES} the broker wants the certificate of a user. Set PENSTOCK_TLS_CERTIFICATE and "
             "PENSTOCK_TLS_KEY, or credentials=tls(CA, CERTIFICATE, KEY)"
         )
-    if (own := presented.shown) is not None and (
-        problem := problem_of_usage(own, "clientAuth") or problem_of_time(own.begins, own.ends, datetime.now(UTC))
+    if (certificate := presented.shown) is not None and (
+        problem := problem_of_usage(certificate, "clientAuth")
+        or problem_of_time(certificate.begins, certificate.ends, datetime.now(UTC))
     ):
         return f"the broker refuses {presented.certificate}, which {problem}"
     until = f", which is valid until {presented.valid_until}" if presented.valid_until else ""

@@ -88,6 +88,7 @@ def _widened_scalar(one: pa.DataType, other: pa.DataType) -> pa.DataType:
         return max(both, key=lambda kind: _UNITS.index(kind.unit))
     if all(map(types.is_time, both)):
         return pa.time64("us")
+    # Every 64-bit integer fits into 20 decimal digits.
     numbers = [pa.decimal128(20, 0) if types.is_integer(kind) else kind for kind in both]
     if all(map(types.is_decimal, numbers)):
         scale = max(kind.scale for kind in numbers)
@@ -103,8 +104,8 @@ def converted(array: pa.Array, to: pa.DataType) -> pa.Array:
     if array.null_count == len(array):
         return pa.nulls(len(array), to)
     if types.is_struct(to):
-        have = dict(zip(fields_of(array.type), array.flatten(), strict=True))
-        children = [converted(have.get(field.name, pa.nulls(len(array))), field.type) for field in to]
+        present_fields = dict(zip(fields_of(array.type), array.flatten(), strict=True))
+        children = [converted(present_fields.get(field.name, pa.nulls(len(array))), field.type) for field in to]
         return pa.StructArray.from_arrays(children, fields=list(to), mask=array.is_null())
     if types.is_nested(to):
         return _converted_items(pa.concat_arrays([array]), to)  # Arrow takes no slice here, so this copies it

@@ -67,8 +67,8 @@ class AvroDecoder:
         return in_slices(self._array, values)
 
     def _array(self, values: list[bytes]) -> pa.Array:
-        found = self._read(values)
-        return pa.array([fitted(one, self.type) for one in found] if self._has_text else found, self.type)
+        rows = self._read(values)
+        return pa.array([fitted(one, self.type) for one in rows] if self._has_text else rows, self.type)
 
     def check(self, value: bytes) -> None:
         """See Decoder."""

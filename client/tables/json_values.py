@@ -48,9 +48,9 @@ class JsonDecoder:
         try:
             array = _parsed_by_arrow(values, kind)
         except (pa.ArrowException, ValueError):
-            found = [json.loads(value) for value in values]
-            kind = self._type_for(found)
-            array = pa.array([fitted(value, kind) for value in found], kind)
+            parsed = [json.loads(value) for value in values]
+            kind = self._type_for(parsed)
+            array = pa.array([fitted(value, kind) for value in parsed], kind)
         if types.is_struct(self.type) and kind == TEXT:
             _LOG.warning(
                 "a JSON value is no object, or the objects have more than %d undeclared names: "
@@ -194,15 +194,15 @@ class _SchemaMapper:
         if depth >= MAX_DEPTH:
             return TEXT
         names = node.get("type", ["object"] if "properties" in node else [])
-        found = [
+        kinds = [
             self._named(name, node, document, around, depth) for name in ([names] if isinstance(names, str) else names)
         ]
         if "$ref" in node:
-            found.append(self.referenced(document, node["$ref"], around, depth))
+            kinds.append(self.referenced(document, node["$ref"], around, depth))
         branches = [one for word in ("allOf", "anyOf", "oneOf") for one in node.get(word, ())]
-        found += [self._mapped(one, document, around, depth) for one in branches]
-        found.append(_inferred(node.get("enum", []), _NULL, MAX_DEPTH))
-        return reduce(widened, found)
+        kinds += [self._mapped(one, document, around, depth) for one in branches]
+        kinds.append(_inferred(node.get("enum", []), _NULL, MAX_DEPTH))
+        return reduce(widened, kinds)
 
     def _named(
         self, name: str, node: dict[str, Any], document: SchemaText, around: tuple[object, ...], depth: int

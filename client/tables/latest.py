@@ -27,6 +27,7 @@ def latest_of(chunks: Iterable[Chunk], starts: Offsets, config: TableConfig) -> 
 
 
 def _steps(chunks: Iterable[Chunk], memory_bytes: int) -> Iterator[Chunk]:
+    # Maps (partition, key) to the timestamp, partition and offset of the key's last record in that partition.
     candidates: dict[tuple[int, bytes], tuple[int, int, int]] = {}
     ends: Offsets = {}
     keyless = 0
@@ -35,7 +36,7 @@ def _steps(chunks: Iterable[Chunk], memory_bytes: int) -> Iterator[Chunk]:
             last = {(one.partition, one.key): one for one in records if one.key is not None}
             candidates |= {key: (one.timestamp_ms, one.partition, one.offset) for key, one in last.items()}
             live = [tuple(one) for one in last.values() if one.value is not None]
-            pickle.dump(sorted(live, key=lambda one: one[1:3]), file)
+            pickle.dump(sorted(live, key=lambda one: one[1:3]), file)  # by partition and offset
             keyless += sum(one.key is None for one in records)
             ends = offsets
         winners: dict[bytes | None, tuple[int, int, int]] = {}

@@ -25,14 +25,14 @@ def write_parquet(tables: Iterable[pa.Table], path: Path) -> None:
     with TemporaryDirectory(".partial", ".penstock-", path.parent) as folder:
         runs: dict[Path, pa.Schema] = {}
         for schema, run in groupby(tables, lambda table: table.schema):
-            whole = Path(folder, str(len(runs)))
-            runs[whole] = schema
-            _write(run, schema, whole)
+            temporary = Path(folder, str(len(runs)))
+            runs[temporary] = schema
+            _write(run, schema, temporary)
         if len(runs) > 1:
-            whole, schema = Path(folder, "whole"), common_schema(list(runs.values()))
-            _write((with_schema(table, schema) for run in runs for table in _read(run)), schema, whole)
-        _sync(whole)
-        whole.replace(path)
+            temporary, schema = Path(folder, "whole"), common_schema(list(runs.values()))
+            _write((with_schema(table, schema) for run in runs for table in _read(run)), schema, temporary)
+        _sync(temporary)
+        temporary.replace(path)
     _sync(path.parent)
 
 

@@ -142,16 +142,16 @@ class _ColumnDecoder:
             errors.update(dict.fromkeys(rows, f"schema {schema_id} is not in the registry, or you may not read it"))
             return
         frames = _grouped(values, rows, _protobuf_frame) if schema.format == "protobuf" else {b"": rows}
-        for frame, some in frames.items():
+        for frame, frame_rows in frames.items():
             path = frame[HEAD_BYTES:]
             try:
                 decoder = self._decoder(schema_id, schema, path)
             except NotFramedError as error:
-                errors.update(dict.fromkeys(some, str(error)))
+                errors.update(dict.fromkeys(frame_rows, str(error)))
                 continue
             if isinstance(decoder, ProtobufDecoder):
                 self._add_versions((path, decoder.descriptor.full_name))
-            yield _Group(decoder, HEAD_BYTES + len(path), schema_id, some)
+            yield _Group(decoder, HEAD_BYTES + len(path), schema_id, frame_rows)
 
     def _decoder(self, schema_id: int, schema: SchemaText, path: bytes) -> Decoder:
         """Return the decoder for a schema. Raises InvalidSchemaError, and NotFramedError for an invalid path."""
@@ -162,8 +162,8 @@ class _ColumnDecoder:
                 raise
             except (InvalidSchemaError, ValueError, RecursionError) as error:
                 text = f"schema {schema_id} cannot be mapped to columns: {error}"
-                way = f"The {self._name} format 'bytes' reads its records undecoded"
-                raise InvalidSchemaError(Reason.INVALID_SCHEMA, f"{text}. {way}") from error
+                advice = f"The {self._name} format 'bytes' reads its records undecoded"
+                raise InvalidSchemaError(Reason.INVALID_SCHEMA, f"{text}. {advice}") from error
         return self._decoders[schema_id, path]
 
     def _add_versions(self, message: tuple[bytes, str] | None) -> None:
@@ -196,14 +196,14 @@ class _ColumnDecoder:
                 errors[row] = _reason(error)
         parts, waiting = [], [[row for row in rows if row not in errors]]
         while waiting:  # halves what still fails, until each bad value is alone
-            some = waiting.pop()
+            subset = waiting.pop()
             try:
-                parts += [(some, self._array(decoder, [data[row] for row in some]))] if some else []
+                parts += [(subset, self._array(decoder, [data[row] for row in subset]))] if subset else []
             except Exception as error:  # noqa: BLE001 - the same
-                if len(some) == 1:
-                    errors[some[0]] = _reason(error)
+                if len(subset) == 1:
+                    errors[subset[0]] = _reason(error)
                 else:
-                    waiting += [some[len(some) // 2 :], some[: len(some) // 2]]
+                    waiting += [subset[len(subset) // 2 :], subset[: len(subset) // 2]]
         return parts
 
     def _array(self, decoder: Decoder, values: list[bytes]) -> pa.Array:
@@ -302,7 +302,7 @@ class TableBuilder:
         self._count(errors, records)
         has_fields = pa.types.is_struct(values.array.type)
         fields = dict(zip(fields_of(values.array.type), values.array.flatten(), strict=True)) if has_fields else {}
-        own = {
+        record_columns = {
             "_key": keys.array,
             "_time": pa.array(_column_of(records, "timestamp_ms"), pa.int64()).cast(pa.timestamp("ms", "UTC")),
             "_partition": pa.array(_column_of(records, "partition"), pa.int32()),
@@ -314,7 +314,7 @@ class TableBuilder:
             "_raw": _sparse({row: raw_values[row] for row in values.errors}, count, pa.binary()),
             "_raw_key": _sparse({row: raw_keys[row] for row in keys.errors}, count, pa.binary()),
         }
-        return pa.table(fields | own)
+        return pa.table(fields | record_columns)
 
     def _count(self, errors: Mapping[int, str], records: Sequence[Record]) -> None:
         if errors and not self._undecoded:

@@ -75,8 +75,8 @@ class _ScanConsumer(Consumer):
         if isinstance(at, CommitPoint):
             return {one.partition: at for one in partitions}
         given, fallback = (at, default) if isinstance(at, dict) else ({}, at)
-        found = self._run(self._runtime.offsets(dict.fromkeys(partitions, fallback)))
-        return {one.partition: given.get(one.partition, CommitPoint(offset)) for one, offset in found.items()}
+        looked_up = self._run(self._runtime.offsets(dict.fromkeys(partitions, fallback)))
+        return {one.partition: given.get(one.partition, CommitPoint(offset)) for one, offset in looked_up.items()}
 
     def begin(self, starts: Mapping[TopicPartition, CommitPoint]) -> None:
         """Read from these offsets. With a leader epoch, the leader checks that its log has what was read before."""

@@ -1,7 +1,7 @@
 """Asks the leaders of a mirror's Penstock source for the bounds of their logs, and checks positions against them.
 
 It reads no records. The bounds come from ListOffsets, which a new leader answers only when it knows what is committed
-(rule 12). The offsets in a Consume stream may be too low until then.
+(rule 12 of docs/replication-rules.md). The offsets in a Consume stream may be too low until then.
 """
 
 import asyncio
@@ -36,12 +36,12 @@ class PositionInspector:
         clock, leaders = self._session.clock, self._leaders
         deadline_ms = clock.monotonic_ms() + INSPECT_TIMEOUT_MS
         leaders.use(position.partition.topic for position in positions)
-        asked = [(position, leaders.leader_for(position)) for position in positions]
-        reads, _ = await asyncio.gather(self._ask(asked, INSPECT_TIMEOUT_MS), leaders.renew())
-        present = ((position, leaders.leader_for(position)) for position in positions)
-        moved = {index: now for index, now in enumerate(present) if now[1] != asked[index][1]}
-        again = await self._ask(list(moved.values()), max(1, deadline_ms - clock.monotonic_ms()))
-        for index, read in zip(moved, again, strict=True):
+        with_leaders = [(position, leaders.leader_for(position)) for position in positions]
+        reads, _ = await asyncio.gather(self._ask(with_leaders, INSPECT_TIMEOUT_MS), leaders.renew())
+        refreshed = ((position, leaders.leader_for(position)) for position in positions)
+        moved = {index: pair for index, pair in enumerate(refreshed) if pair[1] != with_leaders[index][1]}
+        retried_reads = await self._ask(list(moved.values()), max(1, deadline_ms - clock.monotonic_ms()))
+        for index, read in zip(moved, retried_reads, strict=True):
             reads[index] = read
         return reads
 
@@ -56,43 +56,48 @@ class PositionInspector:
             else:
                 by_address.setdefault(leader.address, {})[index] = position, leader.leader_epoch
         calls = (self._ask_leader(address, list(led.values()), timeout_ms) for address, led in by_address.items())
-        for led, found in zip(by_address.values(), await asyncio.gather(*calls), strict=True):
-            reads.update(zip(led, found, strict=True))
+        for led, leader_reads in zip(by_address.values(), await asyncio.gather(*calls), strict=True):
+            reads.update(zip(led, leader_reads, strict=True))
         return [reads[index] for index in range(len(asked))]
 
     async def _ask_leader(self, address: str, led: Sequence[LedPosition], timeout_ms: int) -> list[SourceRead]:
         portions = [led[first : first + PARTITIONS_IN_CALL] for first in range(0, len(led), PARTITIONS_IN_CALL)]
-        faults, found = await asyncio.gather(
+        faults, portion_bounds = await asyncio.gather(
             self._checker.faults(address, led, timeout_ms),
             asyncio.gather(*(self._bounds(address, portion, timeout_ms) for portion in portions)),
         )
-        bounds = [one for portion in found for one in portion]
+        bounds = [one for portion in portion_bounds for one in portion]
         return [_judged(position, fault, one) for (position, _), fault, one in zip(led, faults, bounds, strict=True)]
 
     async def _bounds(
         self, address: str, led: Sequence[LedPosition], timeout_ms: int
     ) -> list[SourceBounds | SourceFault]:
         """Ask for the high watermark last: if it equals the last stable offset, no transaction is open."""
-        stable = pb.ListOffsetsRequest(isolation=common_pb2.ISOLATION_READ_COMMITTED)
+        stable_request = pb.ListOffsetsRequest(isolation=common_pb2.ISOLATION_READ_COMMITTED)
         for position, _ in led:
-            stable.queries.add(topic_id=position.topic_id, partition=position.partition.partition).latest.SetInParent()
-        rest = pb.ListOffsetsRequest(isolation=common_pb2.ISOLATION_READ_UNCOMMITTED, queries=stable.queries)
-        rest.queries.extend(stable.queries)
-        for query in rest.queries[: len(led)]:
+            stable_request.queries.add(
+                topic_id=position.topic_id, partition=position.partition.partition
+            ).latest.SetInParent()
+        # The second request names each partition twice: first for its log start, then for its high watermark.
+        bounds_request = pb.ListOffsetsRequest(
+            isolation=common_pb2.ISOLATION_READ_UNCOMMITTED, queries=stable_request.queries
+        )
+        bounds_request.queries.extend(stable_request.queries)
+        for query in bounds_request.queries[: len(led)]:
             query.earliest.SetInParent()
         try:
             async with asyncio.timeout(timeout_ms / 1000):
-                stables = await self._list(address, stable, timeout_ms)
-                for query, result in zip(rest.queries[len(led) :], stables, strict=True):
+                stable_results = await self._list(address, stable_request, timeout_ms)
+                for query, result in zip(bounds_request.queries[len(led) :], stable_results, strict=True):
                     if not result.HasField("found"):
                         query.earliest.SetInParent()  # otherwise the node would wait for this partition again
-                others = await self._list(address, rest, timeout_ms)
+                bounds_results = await self._list(address, bounds_request, timeout_ms)
         except PenstockError as error:
             return [unavailable(error.message)] * len(led)
         except TimeoutError:
             return [unavailable(f"its leader at {address} has not answered within {timeout_ms} ms")] * len(led)
-        results = zip(led, others[: len(led)], stables, others[len(led) :], strict=True)
-        return [_bounds_of(leader_epoch, three) for (_, leader_epoch), *three in results]
+        results = zip(led, bounds_results[: len(led)], stable_results, bounds_results[len(led) :], strict=True)
+        return [_bounds_of(leader_epoch, offset_results) for (_, leader_epoch), *offset_results in results]
 
     async def _list(self, address: str, request: pb.ListOffsetsRequest, timeout_ms: int) -> list[pb.OffsetResult]:
         caller = self._session.caller
@@ -117,6 +122,7 @@ def _bounds_of(leader_epoch: int, results: Sequence[pb.OffsetResult]) -> SourceB
 
 
 def _judged(position: SourcePosition, fault: SourceFault | None, bounds: SourceBounds | SourceFault) -> SourceRead:
+    """Return the answer for a position. `fault` is the result of the check for divergence."""
     if isinstance(bounds, SourceFault):
         return SourceRead(position, fault=fault or bounds)
     if fault is not None:

@@ -1,4 +1,7 @@
-"""Tracks the partition leaders of a mirror's Penstock source. Owns the task that refreshes the source's metadata."""
+"""Tracks the partition leaders of a mirror's Penstock source. Owns the task that refreshes the source's metadata.
+
+Rule numbers refer to docs/replication-rules.md.
+"""
 
 import asyncio
 from collections.abc import Iterable, Sequence

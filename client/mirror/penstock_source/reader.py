@@ -1,6 +1,7 @@
 """Reads the partitions that one node of a mirror's Penstock source leads, by one Consume stream that stays open.
 
 Invariant: a partition's buffered batches all came from one leader epoch, in which its position was checked (rule 61).
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -47,12 +48,12 @@ class LeaderReader:
         """See MirrorSource."""
         async with self._turn:
             clock, max_bytes = self._session.clock, max(1, max_bytes)
-            now_ms, asked = clock.monotonic_ms(), {position.partition: position for position in positions}
-            stream = await self._open(asked, max_bytes)
-            self._left_out = {one: self._left_out.get(one, now_ms) for one in stream.cursors if one not in asked}
-            fresh = [one for one in asked.values() if not _continues(stream.cursors.get(one.partition), one)]
-            refused = await self._assign(stream, fresh) if fresh else []
-            while not (reads := refused + _take(stream, asked, max_bytes)):
+            now_ms, wanted = clock.monotonic_ms(), {position.partition: position for position in positions}
+            stream = await self._open(wanted, max_bytes)
+            self._left_out = {one: self._left_out.get(one, now_ms) for one in stream.cursors if one not in wanted}
+            to_assign = [one for one in wanted.values() if not _continues(stream.cursors.get(one.partition), one)]
+            refused = await self._assign(stream, to_assign) if to_assign else []
+            while not (reads := refused + _take(stream, wanted, max_bytes)):
                 self._drop_left_out(stream, HOLD_MS)
                 if (left_ms := now_ms + wait_ms - clock.monotonic_ms()) <= 0:
                     break
@@ -64,9 +65,9 @@ class LeaderReader:
         if self._stream is not None:
             await self._stream.aclose()
 
-    async def _open(self, asked: Iterable[TopicPartition], window_bytes: int) -> StoredBatchStream:
+    async def _open(self, wanted: Iterable[TopicPartition], window_bytes: int) -> StoredBatchStream:
         """Fetch the metadata of new topics, and return a stream to the node's present address, with this window."""
-        topics = [one.topic for one in asked if self._stream is None or one not in self._stream.cursors]
+        topics = [one.topic for one in wanted if self._stream is None or one not in self._stream.cursors]
         if topics and not self._leaders.use(topics):
             await self._leaders.renew()
         address = self._session.metadata.catalog.brokers.get(self._node_id, "")
@@ -108,6 +109,7 @@ class LeaderReader:
 
 
 def _continues(cursor: StoredCursor | None, position: SourcePosition) -> bool:
+    """Return whether the stream's cursor is already at this position, and so needs no new assignment."""
     return (
         cursor is not None
         and (cursor.topic_id, cursor.fetch_offset) == (position.topic_id, position.offset)
@@ -116,12 +118,12 @@ def _continues(cursor: StoredCursor | None, position: SourcePosition) -> bool:
 
 
 def _take(
-    stream: StoredBatchStream, asked: Mapping[TopicPartition, SourcePosition], max_bytes: int
+    stream: StoredBatchStream, wanted: Mapping[TopicPartition, SourcePosition], max_bytes: int
 ) -> list[SourceRead]:
     """Return the batches and faults of these partitions. Those that are served now come last next time."""
     reads: list[SourceRead] = []
-    for cursor in [cursor for cursor in stream.ready if cursor.partition in asked]:
-        position, bounds, error = asked[cursor.partition], SourceBounds(*cursor.bounds), cursor.error
+    for cursor in [cursor for cursor in stream.ready if cursor.partition in wanted]:
+        position, bounds, error = wanted[cursor.partition], SourceBounds(*cursor.bounds), cursor.error
         if error is not None and not cursor.batches:
             stream.unassign(cursor.partition)
             if error.reason is Reason.OFFSET_BELOW_START:

@@ -115,8 +115,8 @@ class PenstockSource:
         """See MirrorSource."""
         async with _reading("the offsets of a time"):
             wanted = dict.fromkeys(partitions, Timestamp(time_ms))
-            found = await list_offsets(self._session, wanted, "read_uncommitted", self._caller.timeout_ms)
-        return {partition: one.offset for partition, one in found.items() if one.timestamp_ms is not None}
+            offsets = await list_offsets(self._session, wanted, "read_uncommitted", self._caller.timeout_ms)
+        return {partition: one.offset for partition, one in offsets.items() if one.timestamp_ms is not None}
 
     async def acls(self) -> tuple[list[Acl], list[str]]:
         """See MirrorSource."""
@@ -170,8 +170,8 @@ async def _reading(what: str) -> AsyncIterator[None]:
             f"the source does not tell {what}: {error.message}. Give the user this right there"
         ) from error
     except PenstockError as error:
-        may_pass = (is_retriable(error) or is_unknown(error)) and not isinstance(error, TlsError)
-        kind = SourceUnavailableError if may_pass else MirrorError
+        is_temporary = (is_retriable(error) or is_unknown(error)) and not isinstance(error, TlsError)
+        kind = SourceUnavailableError if is_temporary else MirrorError
         raise kind(f"the source does not tell {what}: {error.message}") from error
     except TimeoutError:
         raise SourceUnavailableError(f"the source has not told {what} within {CALL_TIMEOUT_MS // 1000} s") from None

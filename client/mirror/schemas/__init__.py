@@ -1,4 +1,7 @@
-"""Copies the schemas of a mirror's source with their ids, before the records that name them (rule 67)."""
+"""Copies the schemas of a mirror's source with their ids, before the records that name them (rule 67).
+
+Rule numbers refer to docs/replication-rules.md.
+"""
 
 from penstock.client.mirror.schemas.from_penstock import PenstockSchemaCopier
 from penstock.client.mirror.schemas.from_registry import RegistrySchemaCopier

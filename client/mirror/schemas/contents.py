@@ -38,6 +38,7 @@ class RegistryContents:
     last_id: int = 0
     """The highest id that the source is known to have given out."""
     release_epoch: int = 0
+    """The source registry's release epoch, which is 0 if it was never released (promoted) from a mirror."""
     notes: dict[str, None] = field(default_factory=dict)
     """Messages for the operator about what cannot be copied unchanged."""
     size: int = 0
@@ -64,6 +65,7 @@ def with_references(
     key: VersionKey, versions: Mapping[VersionKey, pb.SchemaVersion], seen: set[VersionKey]
 ) -> Iterator[VersionKey]:
     """Yield a version after all that it refers to, directly or not. Skips the keys in `seen`, and adds the others."""
+    # A depth-first walk. The flag says that the version's references have been yielded already.
     steps = [(key, False)]
     while steps:
         key, is_ready = steps.pop()

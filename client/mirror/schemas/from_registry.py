@@ -6,7 +6,7 @@ levels, new versions with known ids, and ids that were imported below the highes
 
 The probe is one small request: a known schema with `fetchMaxId=true`. A registry that does not report its highest id is
 asked for the id after the highest known one, which misses a jump in the ids until the next full read. The answers are
-as new as the registry's node that gives them.
+as new as the registry's node that gives them. Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -116,24 +116,27 @@ class RegistrySchemaCopier:
         """Add the schemas of the awaited ids. Return False if they refer to unknown versions."""
         if not self._awaited:
             return True
-        found = RegistryContents()
-        missing = [one for one in sorted(self._awaited) if not await self._reader.add_id(one, found)]
-        used = {key_of(one) for version in found.versions.values() for one in version.schema.references}
-        if not used <= contents.versions.keys() | found.versions.keys():
+        fetched = RegistryContents()
+        missing = [one for one in sorted(self._awaited) if not await self._reader.add_id(one, fetched)]
+        referenced = {key_of(one) for version in fetched.versions.values() for one in version.schema.references}
+        if not referenced <= contents.versions.keys() | fetched.versions.keys():
             return False
-        for key in sorted(used - found.versions.keys()):  # the version number may have been reused for a known id
-            now = RegistryContents()
-            await self._reader.add_version(key, now)
-            if key not in now.versions or now.versions[key].id != contents.versions[key].id:
+        for key in sorted(
+            referenced - fetched.versions.keys()
+        ):  # the version number may have been reused for a known id
+            reread = RegistryContents()
+            await self._reader.add_version(key, reread)
+            if key not in reread.versions or reread.versions[key].id != contents.versions[key].id:
                 return False
-        if found.versions:
-            self._merge(found, contents)
+        if fetched.versions:
+            self._merge(fetched, contents)
         self._awaited = {
             one: self._awaited[one] for one in missing[-AWAITED_IDS:] if self._awaited[one] > self._now_s()
         }
         return True
 
     def _reserve(self, max_id: int, contents: RegistryContents) -> None:
+        """Raise the highest known id. The next write then reserves the ids up to it in the target."""
         if max_id > contents.last_id:
             contents.last_id, self._is_written = max_id, False
 
@@ -143,11 +146,11 @@ class RegistrySchemaCopier:
         """Read everything. If it fails, the next call begins again."""
         await self._stop_reading()
         self._contents = None
-        found = await self._timed_reading()
-        smallest = min(found.versions.values(), key=lambda one: (not one.schema.text, one.ByteSize()), default=None)
+        fetched = await self._timed_reading()
+        smallest = min(fetched.versions.values(), key=lambda one: (not one.schema.text, one.ByteSize()), default=None)
         max_id = await self._reader.max_id(smallest.id) if smallest is not None else None
         self._known_id = smallest.id if smallest is not None and max_id is not None else 0
-        self._merge(found, contents)
+        self._merge(fetched, contents)
         self._awaited = {}
         if max_id is not None:
             await self._await_ids(max_id, contents)
@@ -195,12 +198,12 @@ class RegistrySchemaCopier:
             reading.cancel()
             await asyncio.wait([reading])
 
-    def _merge(self, found: RegistryContents, contents: RegistryContents, *, reserves: bool = True) -> None:
+    def _merge(self, fetched: RegistryContents, contents: RegistryContents, *, reserves: bool = True) -> None:
         """Merge a full read. Without `reserves`, the highest id stays, so that the probe still checks those above."""
         last_id = contents.last_id
-        for version in found.versions.values():
+        for version in fetched.versions.values():
             contents.put(version)
-        contents.compatibility |= found.compatibility
-        contents.notes |= found.notes
+        contents.compatibility |= fetched.compatibility
+        contents.notes |= fetched.notes
         contents.last_id = contents.last_id if reserves else last_id
         self._is_written = False

@@ -81,9 +81,9 @@ class RegistryHttpClient:
 
     def _get(self, address: RegistryAddress, path: str) -> HttpAnswer:
         try:
-            if (kept := self._take(address)) is not None:
+            if (idle_connection := self._take(address)) is not None:
                 try:
-                    return self._request(kept, address, path)
+                    return self._request(idle_connection, address, path)
                 except (ConnectionError, ssl.SSLError):
                     pass  # the registry has closed it meanwhile
             return self._request(self._connection(address), address, path)
@@ -145,6 +145,6 @@ def _content(address: RegistryAddress, path: str, answer: HttpAnswer) -> Any:
         raise MirrorError(f"{text}, a redirect, which a mirror does not follow: give it the final URL")
     if status == HTTPStatus.OK:
         raise MirrorError(f"{text}, but not with JSON: check the URL")
-    said = f": {printable(str(content.get('message'))[:200])}" if isinstance(content, dict) else ""
-    is_for_now = status in _FOR_NOW or status >= HTTPStatus.INTERNAL_SERVER_ERROR
-    raise (SourceUnavailableError if is_for_now else MirrorError)(text + said)
+    detail = f": {printable(str(content.get('message'))[:200])}" if isinstance(content, dict) else ""
+    is_temporary = status in _FOR_NOW or status >= HTTPStatus.INTERNAL_SERVER_ERROR
+    raise (SourceUnavailableError if is_temporary else MirrorError)(text + detail)

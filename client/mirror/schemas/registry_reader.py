@@ -62,8 +62,8 @@ class RegistryReader:
     async def max_id(self, known_id: int) -> int | None:
         """Return the highest id given out, or None if the registry does not report it or lacks `known_id`."""
         answer = await self._http.get(f"/schemas/ids/{known_id}?fetchMaxId=true")
-        found = None if answer is None else of_type(answer, dict, "a schema").get("maxId")
-        return None if found is None else number_of(found, "a highest id")
+        highest = None if answer is None else of_type(answer, dict, "a schema").get("maxId")
+        return None if highest is None else number_of(highest, "a highest id")
 
     async def add_id(self, schema_id: int, into: RegistryContents) -> bool:
         """Add the versions with this schema id, but not those they refer to. Return whether there are any."""
@@ -127,7 +127,7 @@ class RegistryReader:
         """
         for _ in range(LISTINGS):
             seen: set[VersionKey] = set()
-            offset, tells = 0, True
+            offset, marks_deletions = 0, True
             while True:
                 answer = await self._http.get(f"/schemas?{query}&offset={offset}&limit={PAGE_VERSIONS}")
                 if answer is None:
@@ -140,9 +140,9 @@ class RegistryReader:
                 seen.update(keys)
                 for listed in page:
                     self._put(listed, into)
-                    tells = tells and listed.tells_deletion
+                    marks_deletions = marks_deletions and listed.tells_deletion
                 if is_last:
-                    return tells
+                    return marks_deletions
                 if len(seen) > 2 * len(into.versions) + MAX_SCHEMA_SUBJECTS:
                     raise MirrorError("the schema registry lists too many versions of other contexts")
                 offset += len(page) - 1
@@ -202,9 +202,9 @@ class RegistryReader:
         except RegistryDeniedError:
             return
         names = [text_of(name, "a context") for name in of_type(answer or [], list, "a list of contexts")]
-        if others := [repr(name[:100]) for name in names if name != self._context][:NAMED_CONTEXTS]:
+        if foreign := [repr(name[:100]) for name in names if name != self._context][:NAMED_CONTEXTS]:
             into.notes[
-                f"the registry has other contexts, which are not copied: {', '.join(others)}. Their ids mean other "
+                f"the registry has other contexts, which are not copied: {', '.join(foreign)}. Their ids mean other "
                 "schemas here, so do not mirror topics that use them"
             ] = None
 
@@ -222,8 +222,8 @@ def _resolve_latest(contents: RegistryContents) -> None:
 
 async def _for_each(items: Iterable[Item], call: Callable[[Item], Awaitable[Result]]) -> None:
     """Make the calls in concurrent rounds. Raises the first error after the other calls of its round have ended."""
-    left = iter(items)
-    while turn := list(islice(left, PARALLEL_REQUESTS)):
-        for outcome in await asyncio.gather(*map(call, turn), return_exceptions=True):
+    remaining = iter(items)
+    while batch := list(islice(remaining, PARALLEL_REQUESTS)):
+        for outcome in await asyncio.gather(*map(call, batch), return_exceptions=True):
             if isinstance(outcome, BaseException):
                 raise outcome

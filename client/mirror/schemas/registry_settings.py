@@ -92,9 +92,11 @@ class RegistrySettings:
             user_info=None if is_from_url else values.get("basic.auth.user.info"),
             token=values.get("bearer.auth.token"),
         )
-        further = {name: _header_value(values[key], key) for key, name in _CLOUD_HEADERS.items() if values.get(key)}
+        cloud_headers = {
+            name: _header_value(values[key], key) for key, name in _CLOUD_HEADERS.items() if values.get(key)
+        }
         is_https = any(address.is_https for address in settings.addresses)
-        return cls(settings.addresses, {**settings.headers, **further}, _ssl_context(own) if is_https else None)
+        return cls(settings.addresses, {**settings.headers, **cloud_headers}, _ssl_context(own) if is_https else None)
 
 
 def _ssl_context(own: Mapping[str, str]) -> ssl.SSLContext | None:

@@ -157,10 +157,10 @@ class SchemaWriter:
             await self._target.import_schemas(header)
             self._header = header
         wanted = source.compatibility.items() if source.versions else ()
-        left = iter(
+        unwritten = iter(
             [(name, level) for name, level in wanted if self._levels.get(name) != level and name not in blocked]
         )
-        while levels := dict(islice(left, PORTION_VERSIONS)):
+        while levels := dict(islice(unwritten, PORTION_VERSIONS)):
             await self._target.import_schemas(pb.ImportSchemasRequest(compatibility=levels))
             self._levels.update(levels)
 
@@ -168,8 +168,8 @@ class SchemaWriter:
         self, keys: Iterable[VersionKey], usable: Mapping[VersionKey, pb.SchemaVersion], source: RegistryContents
     ) -> _Outcomes:
         outcomes: _Outcomes = {}
-        whole = [key for key in keys if all(one in usable for one in with_references(key, source.versions, set()))]
-        for request in _requests(portions(whole, usable), source):
+        resolvable = [key for key in keys if all(one in usable for one in with_references(key, source.versions, set()))]
+        for request in _requests(portions(resolvable, usable), source):
             answer = await self._target.import_schemas(request)
             for key, imported in zip(map(key_of, request.versions), answer.versions, strict=True):
                 outcomes.setdefault(key, imported)
@@ -181,6 +181,7 @@ class SchemaWriter:
 def _requests(
     parts: Iterable[Sequence[pb.SchemaVersion]], source: RegistryContents
 ) -> Iterable[pb.ImportSchemasRequest]:
+    # The keys are (subject, version) pairs, so this keeps the highest version of each subject.
     last = dict(sorted(source.versions))
     for part in parts:
         yield pb.ImportSchemasRequest(versions=part, last_versions={one.subject: last[one.subject] for one in part})
@@ -248,6 +249,7 @@ def _notes(outcomes: _Outcomes, source: RegistryContents) -> Iterable[str]:
 
 
 def _stays_promoted(source: RegistryContents, target: pb.ImportSchemasResponse) -> bool:
+    """Return whether the target is unlocked and was released, at an epoch no lower than the source's."""
     return not target.locked and 0 < target.release_epoch >= source.release_epoch
 
 
