@@ -4,6 +4,7 @@ Owns only the order in which they start and stop. At the start, the durable stat
 services on the listeners. Nothing is served until the node's session (its registration with the controller) allows it.
 At the stop, leaderships move away, then the listeners close, then the store's writer finishes its queue. If the disk
 fails, the process ends at once, because nobody knows then what is durable.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -267,10 +268,12 @@ class Broker:
 
     def _compose(self, stack: contextlib.AsyncExitStack) -> None:
         config, limits, platform = self.config, self.config.limits, self._platform
-        self._peers, writing, reading = (self._new_channels(stack, options) for options in ((), FOR_RECORDS, ()))
+        self._peers, write_channels, read_channels = (
+            self._new_channels(stack, options) for options in ((), FOR_RECORDS, ())
+        )
         table = LinkTable(config.node_id, limits.session_timeout_ms, monotonic_ms())
         self._links = LinkProber(table, self._peers.dial, self._raft.connected_channel)
-        forwarder, self._readers_forwarder = self._new_forwarder(self._peers), self._new_forwarder(reading)
+        forwarder, self._readers_forwarder = self._new_forwarder(self._peers), self._new_forwarder(read_channels)
         self._controller = Controller(self._raft, self._view, limits, self._refuses, platform.secret_rng)
         self._controller.links, self._controller.has_served = table, lambda: self._first_served_s is not None
         self._client = self._new_controller_client(self._peers)
@@ -314,7 +317,7 @@ class Broker:
                 limits.compaction_interval_ms, limits.compaction_key_bytes, limits.internal_compaction_bytes
             ),
         )
-        self._start_repairer(stack, reading)
+        self._start_repairer(stack, read_channels)
         self._locator = PartitionLocator(
             config.node_id, self._view, self._replicas, lambda: self._session.serving, self._raft.barrier
         )
@@ -323,14 +326,16 @@ class Broker:
         self._locator.counters, self._locator.rack = self._replicas.counters, config.rack
         self._locator.owners = self._transactions.owners
         stack.push_async_callback(self._locator.late_schemas.close)
-        self._publisher = PublishHandler(config.node_id, self._locator, self._new_forwarder(writing), limits)
+        self._publisher = PublishHandler(config.node_id, self._locator, self._new_forwarder(write_channels), limits)
         stack.push_async_callback(self._publisher.close)
         self._quotas = QuotaManager(lambda: self._view.image.quotas)
         self._consumer = ConsumerService(self._locator, limits, self._quotas)
         self._reads = ForwardingPartitionReader(
             config.node_id, self._locator, self._consumer.converted, self._readers_forwarder
         )
-        self._subscriptions = SubscriptionService(config, self._locator, self._quotas, reading, self._readers_forwarder)
+        self._subscriptions = SubscriptionService(
+            config, self._locator, self._quotas, read_channels, self._readers_forwarder
+        )
         parts = GroupSubsystemDependencies(
             config,
             self._view,
@@ -367,10 +372,10 @@ class Broker:
         except BackupError as error:
             raise BrokerStartError(f"tier.location: {error}") from error
         cache = TierCache(store, self.config.limits.tier_cache_bytes)
-        needs = TierManagerDependencies(
+        dependencies = TierManagerDependencies(
             self._view, replicas.partitions, self._client.change_tiers, self._wall, is_serving, self._spawn
         )
-        tiers = self._tiers = replicas.tiers = TierManager(location, cache, needs)
+        tiers = self._tiers = replicas.tiers = TierManager(location, cache, dependencies)
         cleaner = partial(RetentionCleaner, replicas.partitions, lambda: self._view.image, self._wall, is_serving)
         self._cleaner, self._local_cleaner = cleaner(topic_retention(tiers.expire)), cleaner(local_retention())
         for part in (cache, self._cleaner, self._local_cleaner):
@@ -506,7 +511,7 @@ class Broker:
             raise BrokerStartError(str(error)) from error
 
     def _watch(self) -> HealthSubsystem:
-        watched = HealthSubsystemDependencies(
+        dependencies = HealthSubsystemDependencies(
             config=self.config,
             platform=self._platform,
             writer=self._writer,
@@ -532,13 +537,13 @@ class Broker:
             raft=self._raft,
             counted=(self._groups.counts, self._transactions.counts, self._subscriptions.counts),
         )
-        return HealthSubsystem(watched)
+        return HealthSubsystem(dependencies)
 
     def _open_access(self, stack: contextlib.AsyncExitStack) -> AccessControlSubsystem:
         try:
             # Tokens expire by this machine's own clock, so that another node's wrong clock cannot expire them.
-            own = self._wall._replace(now_ms=machine_ms)
-            access = AccessControlSubsystem(self.config, self._view, self._client, self._others, own)
+            machine_clock = self._wall._replace(now_ms=machine_ms)
+            access = AccessControlSubsystem(self.config, self._view, self._client, self._others, machine_clock)
         except OSError as error:
             raise BrokerStartError(f"cannot write the audit log {error.filename}: {error.strerror}") from error
         except JwksFileError as error:
@@ -573,8 +578,8 @@ class Broker:
 
     def _on_view(self, old: MetadataImage, image: MetadataImage) -> None:
         self._replicas.apply(image, self._session.node_epoch, self._view.take_deleted())
-        for local in (self._groups, self._transactions, self._queues):
-            local.coordinators.on_image(old, image)  # after the replicas, so that it sees which leaderships ended
+        for subsystem in (self._groups, self._transactions, self._queues):
+            subsystem.coordinators.on_image(old, image)  # after the replicas, so that it sees which leaderships ended
 
     def _on_session(self, node_epoch: int | None, serving: bool) -> None:
         trouble = "" if serving else self._session.trouble

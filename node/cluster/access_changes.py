@@ -62,7 +62,7 @@ class AccessChangeSubmitter:
         await self._submit(controller_pb2.AlterAccessRequest(users=users), timeout_s)
 
     async def found(self, change: metadata.UserChange, timeout_s: float) -> bool:
-        """Create the first user of a cluster. Return False if there are users or ACLs already."""
+        """Found a cluster's access control: create its first user. Return False if there are users or ACLs already."""
         users = metadata.AlterUsers(changes=[change], founding=True)
         return await self._submit(controller_pb2.AlterAccessRequest(users=users), timeout_s)
 

@@ -10,7 +10,7 @@ If no majority of the clocks agrees, as with two that differ, none is trusted. B
 A clock that is behind must not be used for timestamps, because other nodes would delete those records early:
 `corrected` gives the time on which a majority last agreed instead, or the disputed median if none ever has. A clock
 that is ahead is not corrected. Its records are only kept longer, and it may be the right one: the monotonic clock,
-which advances the agreed time, stands still while a machine sleeps.
+which advances the agreed time, stands still while a machine sleeps. Rule numbers refer to docs/replication-rules.md.
 """
 
 TOLERANCE_MS = 60_000
@@ -91,11 +91,11 @@ class ClockSkewDetector:
         self._follow(offset, monotonic_ms, agrees=agrees)
         if self._stepped is None:
             self._agreed_before = self._agreed
-        former, self._trusted = self._trusted, agrees and self._stepped is None
+        was_trusted, self._trusted = self._trusted, agrees and self._stepped is None
         if self._trusted or self._trusted_ms is None:
             self._trusted_ms = monotonic_ms
         self.is_unconfirmed = monotonic_ms - self._trusted_ms > self._settle_ms
-        return former != self._trusted
+        return was_trusted != self._trusted
 
     def _follow(self, offset: int, monotonic_ms: int, *, agrees: bool) -> None:
         """Detect that the wall clock was set, and that it was set back or has run correctly for long enough since."""

@@ -25,6 +25,7 @@ class KnownFaults(NamedTuple):
     @classmethod
     def of(cls, table: LinkTable, now_ms: int) -> "KnownFaults":
         """Return the faults that the link table currently shows."""
+        # `link[:2]` is the caller and the callee.
         links = frozenset(frozenset(link[:2]) for link in table.broken(now_ms))
         return cls(links, frozenset(node.node_id for node in table.unfit(now_ms)))
 
@@ -36,8 +37,10 @@ class KnownFaults(NamedTuple):
         """Return the largest subset of these nodes that one of them can reach, and so could lead."""
         if not self.links:
             return node_ids
-        circles = ([other for other in node_ids if frozenset((one, other)) not in self.links] for one in node_ids)
-        return max(circles, key=len, default=[])
+        reachable_sets = (
+            [other for other in node_ids if frozenset((one, other)) not in self.links] for one in node_ids
+        )
+        return max(reachable_sets, key=len, default=[])
 
 
 NO_FAULTS = KnownFaults()
@@ -59,10 +62,10 @@ def objections(image: MetadataImage, *node_ids: int, faults: KnownFaults = NO_FA
     """
     gone = {*node_ids, *_absent(image), *faults.unfit}
     needed = _in_sync_on(image, node_ids, elr=faults != NO_FAULTS)
-    found = [text for topic, info in needed if (text := _objection(topic, info, gone, node_ids, faults))]
-    if len(found) > SHOWN:
-        found = [*found[:SHOWN], f"and {len(found) - SHOWN} more partitions"]
-    return [*found, *_quorum_objection(image, node_ids, gone, faults)]
+    reasons = [text for topic, info in needed if (text := _objection(topic, info, gone, node_ids, faults))]
+    if len(reasons) > SHOWN:
+        reasons = [*reasons[:SHOWN], f"and {len(reasons) - SHOWN} more partitions"]
+    return [*reasons, *_quorum_objection(image, node_ids, gone, faults)]
 
 
 def subject_of(node_ids: Collection[int]) -> str:
@@ -118,9 +121,11 @@ def _objection(
     """Check one partition. A faulty leader may be why others are out of sync; ELR members can go on without it."""
     if len(info.replicas) == 1:
         return None
-    lacking = {one for one in info.replicas if (f"{topic.name}/{info.partition}", str(one)) in faults.damaged}
-    if lacking and set(info.isr) <= gone | lacking and set(info.isr) & set(node_ids) - lacking:
-        return f"{_name(topic, info)} is damaged on {sorted(lacking)}, and needs {subject_of(node_ids)} for the repair"
+    damaged_on = {one for one in info.replicas if (f"{topic.name}/{info.partition}", str(one)) in faults.damaged}
+    if damaged_on and set(info.isr) <= gone | damaged_on and set(info.isr) & set(node_ids) - damaged_on:
+        return (
+            f"{_name(topic, info)} is damaged on {sorted(damaged_on)}, and needs {subject_of(node_ids)} for the repair"
+        )
     minimum, is_at_fault = topic.config.min_insync_replicas, info.leader in node_ids and faults.touch([info.leader])
     rest = [member for member in (info.isr + info.elr if is_at_fault else info.isr) if member not in gone]
     if not rest and info.leader not in node_ids and faults.touch(info.isr):

@@ -62,8 +62,8 @@ def leader_of(topic: TopicInfo, info: PartitionInfo, image: Callable[[], Metadat
     """Return the leader of a partition. Raises LEADER_NOT_AVAILABLE if there is none."""
 
     def is_current() -> bool:
-        now = image().partition(topic.topic_id, info.partition)
-        return now is not None and now.leader == info.leader
+        latest = image().partition(topic.topic_id, info.partition)
+        return latest is not None and latest.leader == info.leader
 
     role = f"the leader of partition {info.partition} of {topic.name!r}"
     if info.leader == NO_LEADER:
@@ -80,7 +80,7 @@ def coordinator_of(find: Callable[[], Result]) -> Result | Owner:
         try:
             find()
         except PenstockError as error:
-            return error.reason is Reason.NOT_SERVING or error.metadata.get("coordinator") == named
+            return error.reason is Reason.NOT_SERVING or error.metadata.get("coordinator") == coordinator_id
         return False
 
     try:
@@ -88,8 +88,8 @@ def coordinator_of(find: Callable[[], Result]) -> Result | Owner:
     except PenstockError as error:
         if error.reason is not Reason.NOT_COORDINATOR or "coordinator" not in error.metadata:
             raise
-        named = error.metadata["coordinator"]
-    return Owner(int(named), "the coordinator", is_current)
+        coordinator_id = error.metadata["coordinator"]
+    return Owner(int(coordinator_id), "the coordinator", is_current)
 
 
 def unknown_outcome(error: PenstockError) -> PenstockError:

@@ -2,6 +2,7 @@
 
 A fenced node does not count: it serves nobody, and it has applied the change before it serves again (rule 26). So the
 change holds everywhere as soon as each other node has said that it has applied it.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -47,25 +48,25 @@ class MetadataPropagationWaiter:
         With `topic_id`, it also waits until the nodes have taken up their leaderships in this topic. A timeout is no
         error, because the change was made: it just returns. Without `topic_id`, it then logs which nodes are late.
         """
-        others = [node_id for node_id in self._view.image.nodes if node_id != self._node_id]
-        asked = pb.AwaitAppliedRequest(metadata_version=version, topic_id=topic_id)
-        asking = {asyncio.create_task(self._await(node_id, asked)): node_id for node_id in others}
-        if not asking:
+        other_ids = [node_id for node_id in self._view.image.nodes if node_id != self._node_id]
+        request = pb.AwaitAppliedRequest(metadata_version=version, topic_id=topic_id)
+        tasks = {asyncio.create_task(self._await(node_id, request)): node_id for node_id in other_ids}
+        if not tasks:
             return
         try:
-            _, late = await asyncio.wait(asking, timeout=timeout_s)
+            _, late = await asyncio.wait(tasks, timeout=timeout_s)
             if late and not topic_id:
-                names = ", ".join(str(asking[task]) for task in late)
+                names = ", ".join(str(tasks[task]) for task in late)
                 _log.warning("nodes %s have not applied metadata version %d yet", names, version)
         finally:
-            for task in asking:
+            for task in tasks:
                 task.cancel()
-            await asyncio.gather(*asking, return_exceptions=True)
+            await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _await(self, node_id: int, asked: pb.AwaitAppliedRequest) -> None:
+    async def _await(self, node_id: int, request: pb.AwaitAppliedRequest) -> None:
         while self._may_serve(node_id):
             channel = await self._channel_to(node_id)
-            if channel is not None and await _has_applied(channel, asked):
+            if channel is not None and await _has_applied(channel, request):
                 return
             await asyncio.sleep(RETRY_S)
 
@@ -74,9 +75,9 @@ class MetadataPropagationWaiter:
         return node is not None and not node.fenced
 
 
-async def _has_applied(channel: grpc.aio.Channel, asked: pb.AwaitAppliedRequest) -> bool:
+async def _has_applied(channel: grpc.aio.Channel, request: pb.AwaitAppliedRequest) -> bool:
     try:
-        await services.AppliedServiceStub(channel).AwaitApplied(asked, timeout=ATTEMPT_S)
+        await services.AppliedServiceStub(channel).AwaitApplied(request, timeout=ATTEMPT_S)
     except grpc.aio.AioRpcError as error:
         return error.code() is grpc.StatusCode.UNIMPLEMENTED  # a node of an older version cannot say
     return True

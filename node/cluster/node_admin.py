@@ -1,4 +1,7 @@
-"""Administration of nodes: checks before a downtime, permanent removal, and changes of voters. Any node answers."""
+"""Administration of nodes: checks before a downtime, permanent removal, and changes of voters. Any node answers.
+
+Rule numbers refer to docs/replication-rules.md.
+"""
 
 import uuid
 
@@ -98,22 +101,22 @@ async def retire(
     client: ControllerClient, image: MetadataImage, request: v1.RetireBrokerRequest, timeout_s: float
 ) -> int:
     """Drain or unregister a node. Return the metadata version that has the change. Raises INVALID_ARGUMENT."""
-    asked = controller.RetireNodeRequest(node_id=request.node_id, unregister=request.unregister)
+    controller_request = controller.RetireNodeRequest(node_id=request.node_id, unregister=request.unregister)
     if request.validate_only:
         if request.unregister:
             check_level(image, REMOVAL_LEVEL)
-        rehearse(image, retirement(image, asked))
+        rehearse(image, retirement(image, controller_request))
         return image.version
-    return (await client.retire_node(asked, timeout_s)).metadata_version
+    return (await client.retire_node(controller_request, timeout_s)).metadata_version
 
 
 async def change_voters(
     client: ControllerClient, image: MetadataImage, request: v1.ChangeVotersRequest, timeout_s: float
 ) -> int:
     """Begin to make a node a voter, or an observer. Return the change's metadata version. Raises INVALID_ARGUMENT."""
-    asked = controller.ChangeVotersRequest(node_id=request.node_id, voter=request.voter)
+    controller_request = controller.ChangeVotersRequest(node_id=request.node_id, voter=request.voter)
     if request.validate_only:
         check_level(image, VOTERS_LEVEL)
-        rehearse(image, voter_change(asked))
+        rehearse(image, voter_change(controller_request))
         return image.version
-    return (await client.change_voters(asked, timeout_s)).metadata_version
+    return (await client.change_voters(controller_request, timeout_s)).metadata_version

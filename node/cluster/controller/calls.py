@@ -119,7 +119,7 @@ class ControllerClient:
     _require_level = ControllerRpc(Controller.require_level, Effect.NONE)
 
     alter_partitions = ControllerRpc(Controller.alter_partitions, Effect.IDEMPOTENT)
-    """OUTCOME_UNKNOWN: see rule 5."""
+    """For what a leader does after OUTCOME_UNKNOWN, see rule 5 of docs/replication-rules.md."""
     reassign_partitions = ControllerRpc(Controller.reassign_partitions, Effect.UNREPEATABLE)
     """A repetition could undo a later request of another caller."""
     throttle_copies = ControllerRpc(Controller.throttle_copies, Effect.UNREPEATABLE, level=THROTTLE_LEVEL)
@@ -178,16 +178,16 @@ class ControllerClient:
         """
         note_settings(*requested_settings(None, request.config))
         if not request.request_id:
-            named = v1.CreateTopicRequest()
-            named.CopyFrom(request)
-            named.request_id = self._new_id()
-            request = named
+            with_id = v1.CreateTopicRequest()
+            with_id.CopyFrom(request)
+            with_id.request_id = self._new_id()
+            request = with_id
         clock = asyncio.get_running_loop().time
         deadline, wrapped = clock() + timeout_s, pb.CreateTopicRequest(request=request)
-        made = (await self._create_topic(wrapped, timeout_s)).response
+        response = (await self._create_topic(wrapped, timeout_s)).response
         if not request.validate_only:
-            await self.until_usable(made.topic.topic_id, made.metadata_version, deadline - clock())
-        return made
+            await self.until_usable(response.topic.topic_id, response.metadata_version, deadline - clock())
+        return response
 
     async def alter_topic(self, request: v1.AlterTopicRequest, timeout_s: float) -> v1.AlterTopicResponse:
         """Change settings of a topic."""
@@ -201,10 +201,10 @@ class ControllerClient:
         """Add partitions to a topic. Returns when clients can use them, at every node."""
         clock = asyncio.get_running_loop().time
         deadline, wrapped = clock() + timeout_s, pb.AddPartitionsRequest(request=request)
-        made = (await self._add_partitions(wrapped, timeout_s)).response
+        response = (await self._add_partitions(wrapped, timeout_s)).response
         if not request.validate_only:
-            await self.until_usable(made.topic.topic_id, made.metadata_version, deadline - clock())
-        return made
+            await self.until_usable(response.topic.topic_id, response.metadata_version, deadline - clock())
+        return response
 
     async def delete_topic(self, request: v1.DeleteTopicRequest, timeout_s: float) -> v1.DeleteTopicResponse:
         """Delete a topic."""

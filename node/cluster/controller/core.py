@@ -4,7 +4,7 @@ There is one instance for each Raft term that this node leads. It owns the time 
 nodes want to stop, and which addresses to probe. All of this is lost when the term ends. It proposes one round of
 commands at a time. Each command is decided on a metadata image that was applied, never on an expected one, and is valid
 only for that image. Whatever happens to it, the next round is decided on a newer image. Without unclean elections,
-safety does not depend on this module.
+safety does not depend on this module. Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections.abc import Collection
@@ -265,10 +265,10 @@ class ControllerCore:
     def _changes(self, now_ms: int) -> list[pb.MetadataCommand]:
         """Return elections and completed reassignments, at most one for each partition: each raises its epoch."""
         elections = self._leaders.due(now_ms)
-        ends = self._reassignments.due({(election.topic_id, election.partition) for election in elections})
+        completions = self._reassignments.due({(election.topic_id, election.partition) for election in elections})
         complete = [
             pb.MetadataCommand(complete_reassignments=pb.CompleteReassignments(completions=part))
-            for part in _parts(ends, COMPLETIONS_PER_COMMAND)
+            for part in _parts(completions, COMPLETIONS_PER_COMMAND)
         ]
         return _elect(elections) + complete
 

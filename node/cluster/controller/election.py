@@ -14,6 +14,7 @@ ISR, since they would only block appends.
 
 A live leader is replaced if it cannot lead (rule 70): it is a suspect, or its partition is "stalled", that is, stays
 below the minimum ISR though enough replicas live. Electing an ELR member for a stalled partition is a "rescue".
+Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections import defaultdict
@@ -91,20 +92,20 @@ def better_leader(info: PartitionInfo, nodes: Mapping[int, NodeInfo], suspects: 
     a full store replaces only a leader that stops.
     """
     leaving = info.removing
-    fit = [
+    ranked = [
         node_id
         for node_id in sorted(
             info.replicas, key=lambda node_id: (is_full(nodes, node_id), suspects.get(node_id, 0), node_id in leaving)
         )
         if node_id in info.isr and is_live(nodes, node_id) and not nodes[node_id].draining
     ]
-    if not fit or info.leader in fit[:1] or info.leader == NO_LEADER:
+    if not ranked or info.leader in ranked[:1] or info.leader == NO_LEADER:
         return None
     leader_stops = info.leader in nodes and nodes[info.leader].draining
-    if is_full(nodes, fit[0]) and not leader_stops:
+    if is_full(nodes, ranked[0]) and not leader_stops:
         return None
-    gives_way = leader_stops or is_full(nodes, info.leader) or suspects.get(info.leader, 0) > suspects.get(fit[0], 0)
-    return fit[0] if gives_way or (fit[0] == info.replicas[0] and fit[0] not in suspects) else None
+    gives_way = leader_stops or is_full(nodes, info.leader) or suspects.get(info.leader, 0) > suspects.get(ranked[0], 0)
+    return ranked[0] if gives_way or (ranked[0] == info.replicas[0] and ranked[0] not in suspects) else None
 
 
 def rescuer(
@@ -181,17 +182,17 @@ class PendingElectionTracker:
     def update(self, image: MetadataImage, now_ms: int, suspects: Suspects = NO_SUSPECTS) -> None:
         """Use a newer image."""
         old, self._image = self._image, image
-        is_alike, self._suspects = image.nodes is old.nodes and suspects == self._suspects, suspects
-        changed = set() if is_alike else self._follow_nodes(old.nodes, image.nodes, now_ms)
+        is_unchanged, self._suspects = image.nodes is old.nodes and suspects == self._suspects, suspects
+        changed = set() if is_unchanged else self._follow_nodes(old.nodes, image.nodes, now_ms)
         if image.topics is old.topics and not changed:
             return
         for topic_id in old.topics.keys() - image.topics.keys():
             self._forget(old.topics[topic_id])
         for topic_id, topic in image.topics.items():
-            former = old.topics.get(topic_id)
-            if changed or former is not topic:
-                for info, was in zip_longest(topic.partitions, former.partitions if former else ()):
-                    if info is not was or not changed.isdisjoint(info.replicas):
+            old_topic = old.topics.get(topic_id)
+            if changed or old_topic is not topic:
+                for info, old_info in zip_longest(topic.partitions, old_topic.partitions if old_topic else ()):
+                    if info is not old_info or not changed.isdisjoint(info.replicas):
                         self._look_at((topic_id, info.partition), info, now_ms)
 
     def rest_ms(self, now_ms: int) -> int | None:
@@ -216,7 +217,7 @@ class PendingElectionTracker:
 
     def _follow_nodes(self, old: Mapping[int, NodeInfo], nodes: Mapping[int, NodeInfo], now_ms: int) -> set[int]:
         """Return the nodes whose change may matter to elections."""
-        former, suspects = self._standings, self._suspects
+        old_standings, suspects = self._standings, self._suspects
         self._standings = {
             (node, info.fenced, info.draining, is_full(nodes, node), suspects.get(node, -1))
             for node, info in nodes.items()
@@ -232,7 +233,7 @@ class PendingElectionTracker:
                 self._relapses.pop(node, None)
             elif node not in self._fit or nodes[node].node_epoch != old[node].node_epoch:
                 self._relapses[node].on_failed(now_ms)
-        return {standing[0] for standing in former ^ self._standings}
+        return {standing[0] for standing in old_standings ^ self._standings}
 
     def _forget(self, topic: TopicInfo) -> None:
         for info in topic.partitions:
@@ -252,8 +253,8 @@ class PendingElectionTracker:
             if self._started and self._is_outranked(key, better):  # a suspect may not have seen a restarted node's log
                 by_age = replace(info, replicas=tuple(sorted(info.replicas, key=lambda one: self._started.get(one, 0))))
                 better = better_leader(by_age, self._image.nodes, self._suspects) or better
-            since_ms, former = self._movable.get(key, (now_ms, better))
-            self._movable[key] = (since_ms if former == better else now_ms, better)
+            since_ms, previous_choice = self._movable.get(key, (now_ms, better))
+            self._movable[key] = (since_ms if previous_choice == better else now_ms, better)
         else:
             self._movable.pop(key, None)
         if info.elr or self._short_since:

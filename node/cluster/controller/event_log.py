@@ -69,10 +69,14 @@ def _of_nodes(command: pb.MetadataCommand, before: MetadataImage) -> str | None:
 def _of_topics(command: pb.MetadataCommand, before: MetadataImage) -> str | None:
     match command.WhichOneof("kind"):
         case "create_topic":
-            new = command.create_topic
-            source = f", and is being restored from backup {new.config.restoring!r}" if new.config.restoring else ""
-            source += f", as a mirror of {describe_source(new.config.mirror)}" if new.config.mirror else ""
-            return f"topic {new.name!r} was created with {_counted(len(new.partitions), 'partition')}{source}"
+            creation = command.create_topic
+            source = (
+                f", and is being restored from backup {creation.config.restoring!r}"
+                if creation.config.restoring
+                else ""
+            )
+            source += f", as a mirror of {describe_source(creation.config.mirror)}" if creation.config.mirror else ""
+            return f"topic {creation.name!r} was created with {_counted(len(creation.partitions), 'partition')}{source}"
         case "add_partitions":
             more = command.add_partitions
             total = more.present_partitions + len(more.partitions)
@@ -141,14 +145,18 @@ def _in_sync(changes: Sequence[pb.IsrChange], before: MetadataImage) -> Iterator
         for node_id in info.isr if info is not None and is_known else change.lost:
             if node_id not in change.isr:
                 (lost if node_id in change.lost else behind).setdefault(node_id, []).append(change)
-    for node_id, its in lost.items():
+    for node_id, group in lost.items():
         yield EventLogLine(
-            f"node {node_id} lacks records that it had, and copies them again: {_named(its, before)}", WARNING
+            f"node {node_id} lacks records that it had, and copies them again: {_named(group, before)}", WARNING
         )
-    for node_id, its in behind.items():
-        yield EventLogLine(f"node {node_id} is no longer in sync with node {its[0].leader} for {_named(its, before)}")
-    for node_id, its in joined.items():
-        yield EventLogLine(f"node {node_id} has caught up with node {its[0].leader}: in sync for {_named(its, before)}")
+    for node_id, group in behind.items():
+        yield EventLogLine(
+            f"node {node_id} is no longer in sync with node {group[0].leader} for {_named(group, before)}"
+        )
+    for node_id, group in joined.items():
+        yield EventLogLine(
+            f"node {node_id} has caught up with node {group[0].leader}: in sync for {_named(group, before)}"
+        )
 
 
 def _applied(changes: Iterable[Change], result: pb.MetadataResult) -> list[Change]:

@@ -2,6 +2,7 @@
 
 A "suspect" is a node with broken network links or a slow disk (see `links.table`). A controller with broken links would
 fence healthy nodes, so it transfers the Raft leadership to a better voter.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio

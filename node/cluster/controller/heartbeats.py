@@ -1,6 +1,6 @@
 """What the controller knows from the nodes' heartbeats: who is alive, how full their stores are, and their clocks.
 
-None of it is replicated: it ends with the controller's term.
+None of it is replicated: it ends with the controller's term. Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections.abc import Mapping
@@ -186,11 +186,11 @@ class HeartbeatReports:
         """
         if self._checked is None or self._checked[0] is not image:
             self._checked = (image, full_members(image))
-        members = self._checked[1]
+        full_in_isr = self._checked[1]
         store_state_commands = [
             pb.NoteStoreState(node_id=node_id, node_epoch=report.node_epoch, state=report.store_state)
             for node_id, report in sorted(self._present(image).items())
-            if _known(report.store_state) != _known(image.nodes[node_id].store_state) or node_id in members
+            if _known(report.store_state) != _known(image.nodes[node_id].store_state) or node_id in full_in_isr
         ]
         if store_state_commands and image.feature_level < COMPACTION_LEVEL:
             if any(node.supported_level < COMPACTION_LEVEL for node in image.nodes.values()):
@@ -202,12 +202,15 @@ class HeartbeatReports:
     def cluster_time(self, image: MetadataImage, now_ms: int) -> ClusterWallTime:
         """Return what the clocks say at this monotonic time."""
         live = {(node.node_id, node.node_epoch) for node in image.nodes.values() if not node.fenced}
-        ahead = [ahead_ms for node_id, (node_epoch, ahead_ms) in self._clocks.items() if (node_id, node_epoch) in live]
-        if 2 * len(ahead) <= len(live) or len(ahead) == 1 < len(image.nodes):
-            return ClusterWallTime(0, median_high_ms=now_ms + median_high(ahead) if len(ahead) > 1 else 0)
-        middle = round(median(ahead))
-        near = sum(abs(one - middle) <= TOLERANCE_MS for one in ahead)
-        return ClusterWallTime(now_ms + middle, 2 * near <= len(live), now_ms + median_high(ahead))
+        offsets_ms = [
+            ahead_ms for node_id, (node_epoch, ahead_ms) in self._clocks.items() if (node_id, node_epoch) in live
+        ]
+        # There is no median without the clocks of most live nodes, or with one clock in a cluster of several nodes.
+        if 2 * len(offsets_ms) <= len(live) or len(offsets_ms) == 1 < len(image.nodes):
+            return ClusterWallTime(0, median_high_ms=now_ms + median_high(offsets_ms) if len(offsets_ms) > 1 else 0)
+        median_ms = round(median(offsets_ms))
+        agreeing = sum(abs(one - median_ms) <= TOLERANCE_MS for one in offsets_ms)
+        return ClusterWallTime(now_ms + median_ms, 2 * agreeing <= len(live), now_ms + median_high(offsets_ms))
 
     def _present(self, image: MetadataImage) -> Mapping[int, NodeHeartbeatReport]:
         """Return the reports of live nodes in their current registration."""

@@ -74,9 +74,9 @@ class ReplicaCountCache:
 
     def load_of(self, topics: Mapping[bytes, TopicInfo]) -> ReplicaCountsByNode:
         """Return the load from the partitions of these topics. The caller may change it."""
-        former, self._topics = self._topics, topics
-        if topics is not former:
-            gone, new = _replicas_only_in(former, topics), _replicas_only_in(topics, former)
+        previous, self._topics = self._topics, topics
+        if topics is not previous:
+            gone, new = _replicas_only_in(previous, topics), _replicas_only_in(topics, previous)
             self._load.add_all(gone, Counter.subtract)
             self._load.add_all(new)
         return self._load.copy()
@@ -84,14 +84,16 @@ class ReplicaCountCache:
 
 def _replicas_only_in(topics: Mapping[bytes, TopicInfo], others: Mapping[bytes, TopicInfo]) -> list[tuple[int, ...]]:
     """Return the replicas of the partitions that `others` lack, or have on other nodes."""
-    found: list[tuple[int, ...]] = []
+    replicas: list[tuple[int, ...]] = []
     for topic_id, topic in topics.items():
         other = others.get(topic_id)
         if other is not topic:
-            same = other.partitions if other else ()
-            found += [info.replicas for info in topic.partitions[len(same) :]]
-            found += [a.replicas for a, b in zip(topic.partitions, same, strict=False) if a.replicas != b.replicas]
-    return found
+            other_partitions = other.partitions if other else ()
+            replicas += [info.replicas for info in topic.partitions[len(other_partitions) :]]
+            replicas += [
+                a.replicas for a, b in zip(topic.partitions, other_partitions, strict=False) if a.replicas != b.replicas
+            ]
+    return replicas
 
 
 _memo = ReplicaCountCache()
@@ -134,6 +136,7 @@ class _ReplicaPlacer:
         self._all = [*self.racks, *self.absent]
         self._as_leader = {node: self._cost_as_leader(node) for node in self._all}
         self._as_follower = {node: self._cost_as_follower(node) for node in self._all}
+        # By leader: the cost of each node as its follower. By replica: the cost of each node in the same partition.
         self._behind: dict[int, dict[int, int]] = {}
         self._beside: dict[int, list[int]] = {}
         self._live_machines = self.topology.machine_count(self.racks)

@@ -72,9 +72,9 @@ def is_complete(topic: TopicInfo, info: PartitionInfo) -> bool:
     """Return whether the reassignment can be completed. A partition without a leader gets one first."""
     if not info.target or info.leader == NO_LEADER:
         return False
-    left = set(info.isr).intersection(info.target)
-    turned_back = info.target == info.original
-    return len(left) >= topic.config.min_insync_replicas and (turned_back or len(left) == len(info.target))
+    in_sync = set(info.isr).intersection(info.target)
+    is_cancelled = info.target == info.original
+    return len(in_sync) >= topic.config.min_insync_replicas and (is_cancelled or len(in_sync) == len(info.target))
 
 
 def completion(topic_id: bytes, info: PartitionInfo, nodes: Mapping[int, NodeInfo]) -> pb.ReassignmentCompletion:

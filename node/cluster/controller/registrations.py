@@ -12,7 +12,7 @@ from penstock.raft.metadata.command import LISTENERS_LEVEL, MACHINE_LEVEL, SUPPO
 from penstock.raft.metadata.image import MetadataImage
 from penstock.raft.metadata.state import apply
 
-# ---- Creates the command for a node's registration, unless the request is late (rule 27).
+# ---- Creates the command for a node's registration, unless the request is late (rule 27 of docs/replication-rules.md).
 #
 # A request names the node's previous registration. So a delayed request of a former process, or a duplicate, cannot
 # undo what has happened since: it names an earlier registration than the present one. Nodes of version 0.1 name none.
@@ -70,7 +70,7 @@ def registration_command(
 def level_for(image: MetadataImage, registration: pb.Registration) -> int:
     """Return the highest feature level that is needed to store a registration and that all nodes support, or 0."""
     needs = {MACHINE_LEVEL: registration.machine, LISTENERS_LEVEL: registration.listeners}
-    levels = [level for level, kept in needs.items() if kept and all_support(image, level)]
+    levels = [level for level, value in needs.items() if value and all_support(image, level)]
     return max(levels, default=0) if registration.cluster_id == image.cluster_id else 0
 
 

@@ -3,6 +3,7 @@
 The metadata holds at most one reservation, without a timestamp. Each node measures the reservation's age on its own
 monotonic clock, from the moment at which it applied it. So clocks need not agree, and a new controller goes on
 counting. This module also decides who gets the reservation next. Loop thread only.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -74,14 +75,14 @@ class RestartReservations:
         They need not wait if the caller renews the reservation or repeats the request that made it, and they are among
         its holders or include all of them. `controller` is the node that would have to release it.
         """
-        image, held, asked = self._view.image, self._holders(), set(node_ids)
-        if image.restart is None or not held:
+        image, holder_ids, requested_ids = self._view.image, self._holders(), set(node_ids)
+        if image.restart is None or not holder_ids:
             return []
-        is_same = asked <= held or held <= asked
+        is_same = requested_ids <= holder_ids or holder_ids <= requested_ids
         is_repeated = bool(request_id) and request_id == image.restart.request_id
         if is_same and (renew or is_repeated):
             return []
-        who = f"node {min(held)}" if len(held) == 1 else f"the machine with nodes {sorted(held)}"
+        who = f"node {min(holder_ids)}" if len(holder_ids) == 1 else f"the machine with nodes {sorted(holder_ids)}"
         state = "is reserved already" if is_same else "was told that it may go offline, and holds the reservation"
         left_s = (self._expires_ms - self._clock()) // 1000 + 1
         parts = [f"{who} {state} until it has restarted and is in sync, for at most {left_s} s more"]
@@ -91,7 +92,7 @@ class RestartReservations:
             parts.append("that cannot be given up while the controller has an older version")
         else:
             parts.append(
-                f"if it will not stop, give that up with `penstock cluster restart-check {min(held)} --release`"
+                f"if it will not stop, give that up with `penstock cluster restart-check {min(holder_ids)} --release`"
             )
         return ["; ".join([*parts, "whoever only looks must pass --dry-run, because each other yes reserves"])]
 
@@ -102,8 +103,8 @@ class RestartReservations:
         node_ids = request.node_ids
         async with self._turn:
             reserved = self.objections(node_ids, renew=request.renew, request_id=request.request_id)
-            if found := [*all_objections(self._view.image, node_ids, faults), *reserved]:
-                return pb.ReserveRestartResponse(objections=found)
+            if reasons := [*all_objections(self._view.image, node_ids, faults), *reserved]:
+                return pb.ReserveRestartResponse(objections=reasons)
             await self._put(self._holders().union(node_ids), timeout_s, request.request_id)
             return pb.ReserveRestartResponse(reserved_ms=RESERVED_MS, metadata_version=self._view.image.version)
 

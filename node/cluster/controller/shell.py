@@ -4,6 +4,7 @@ Each term begins with a Raft barrier, so that all decisions are based on a metad
 committed before. It ends with the leadership. One loop submits the core's decisions. Calls submit their own commands at
 the same time; compare-and-set prevents conflicts. A call is planned on the latest image. If another command was applied
 first, the plan is made again, a limited number of times. Loop thread only.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 import asyncio
@@ -100,6 +101,7 @@ ATTEMPTS = 10
 TOPIC_ID_BYTES = 16
 Planned = TypeVar("Planned")
 _OVERTAKEN = {metadata.REFUSAL_STALE, metadata.REFUSAL_UNKNOWN_NODE}
+"""The refusals which mean that another command came first, so the request is planned again."""
 _OVERTAKEN_CREATION = _OVERTAKEN | {metadata.REFUSAL_TOPIC_EXISTS}
 """The refusals after which an internal topic is planned again. If another request created it, that is returned."""
 _REASONS = {
@@ -247,6 +249,7 @@ class Controller:
         self.links: LinkTable | None = None
         """The table of links between nodes. It must be set before `start`."""
         self.has_served: Callable[[], bool] = bool
+        """Returns whether this node has served since it started. The default, `bool`, returns False."""
         self._voters = VoterReconciler(raft, view, lambda command: self.submit(command, COMMAND_TIMEOUT_S))
         self.restarts = RestartReservations(view, self._submit_if_active, clock, limits.session_timeout_ms)
         self._term: ControllerTerm | None = None
@@ -364,8 +367,8 @@ class Controller:
             self.raft.cluster_id, cluster_uuid, self._timing, self.view.image, self.clock()
         )
         # If one of three voters is elected just after its start, the others were down too. With fewer, that is unknown.
-        is_telling = len(self.raft.voters) > 2 or len(self.view.image.nodes) < 2
-        core.may_follow_outage = is_telling and not self.has_served()
+        is_conclusive = len(self.raft.voters) > 2 or len(self.view.image.nodes) < 2
+        core.may_follow_outage = is_conclusive and not self.has_served()
         _log.info(
             "this node is the controller in term %d, from metadata version %d", term.number, self.view.image.version
         )
@@ -472,14 +475,15 @@ class Controller:
             core.check_registration(image, registration, self.clock())
             return registration_command(image, request, self.raft.voters, core.former_starts)
 
-        first: list[metadata.MetadataCommand] = []
+        replacement_commands: list[metadata.MetadataCommand] = []
         try:
             if is_replacing := self.active_core().is_replacing(self.view.image, registration, self.clock()):
                 await self._planned(plan, timeout_s)  # a request that is refused or late changes nothing
-                first = self.active_core().replace_former(self.view.image, registration.node_id)
+                replacement_commands = self.active_core().replace_former(self.view.image, registration.node_id)
             # Submit all at once, in this order. In a gap, an idle leader would add the former process to the ISR again.
             *_, outcome = await asyncio.gather(
-                *(self.submit(command, timeout_s) for command in first), self._submit_planned(plan, timeout_s)
+                *(self.submit(command, timeout_s) for command in replacement_commands),
+                self._submit_planned(plan, timeout_s),
             )
         except StaleRegistrationError as overtaken:
             return pb.RegisterResponse(present_node_epoch=overtaken.node_epoch)
@@ -906,8 +910,8 @@ def _log_decision(command: metadata.MetadataCommand, troubles: Mapping[int, str]
             node_id = command.fence_node.node_id
             _log.warning("fenced node %d: %s", node_id, troubles[node_id])
         case "elect_leaders":
-            chosen = len(command.elect_leaders.elections)
-            _log.info("chose the leader%s of %d partition%s", "s" * (chosen != 1), chosen, "s" * (chosen != 1))
+            count = len(command.elect_leaders.elections)
+            _log.info("chose the leader%s of %d partition%s", "s" * (count != 1), count, "s" * (count != 1))
         case "note_store_state":
             noted = command.note_store_state
             state = common_pb2.StoreState.Name(noted.state).removeprefix("STORE_STATE_")  # type: ignore[arg-type]
@@ -916,5 +920,5 @@ def _log_decision(command: metadata.MetadataCommand, troubles: Mapping[int, str]
 
 
 def _refusals(result: metadata.MetadataResult) -> list[str]:
-    whole = [result.detail] if result.refusal else []
-    return whole + [change.detail for change in result.changes if change.refusal]
+    of_command = [result.detail] if result.refusal else []
+    return of_command + [change.detail for change in result.changes if change.refusal]

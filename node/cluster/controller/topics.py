@@ -271,13 +271,13 @@ def requested_settings(
     """Return the present settings of a topic, if it is known, and those that a request names, if they are valid."""
     factor = DEFAULT_REPLICATION_FACTOR if topic is None else factor_of(topic)
     present = topic_config.defaults(factor) if topic is None else topic.config
-    named = {*reset, *(field.name for field, _ in asked.ListFields())}
+    named_fields = {*reset, *(field.name for field, _ in asked.ListFields())}
     try:
         new = setting_values(topic_config.altered(present, asked, reset, max(factor, asked.min_insync_replicas)))
     except topic_config.InvalidConfigError:
         return {}, {}
     old = {} if topic is None else setting_values(present)
-    return old, {one.name: new[one.name] for one in TOPIC_SETTINGS if one.field in named}
+    return old, {one.name: new[one.name] for one in TOPIC_SETTINGS if one.field in named_fields}
 
 
 def plan_add(image: MetadataImage, request: v1.AddPartitionsRequest, seed: int) -> TopicChangePlan:
@@ -405,20 +405,20 @@ def plan_internal(
 
     Raises INVALID_ARGUMENT, and LEADER_NOT_AVAILABLE until the required nodes have registered.
     """
-    kind = _INTERNAL_TOPICS.get(name)
-    if kind is None:
+    spec = _INTERNAL_TOPICS.get(name)
+    if spec is None:
         text = (
             f"no internal topic is named {name[:300]!r}; the internal topics are {', '.join(sorted(_INTERNAL_TOPICS))}"
         )
         raise PenstockError(Reason.INVALID_ARGUMENT, text)
-    present = image.topic_ids.get(name)
-    if present is not None:
-        return TopicChangePlan(None, image.topics[present])
+    topic_id = image.topic_ids.get(name)
+    if topic_id is not None:
+        return TopicChangePlan(None, image.topics[topic_id])
     _check_nodes(image, name, voters)
     factor = min(INTERNAL_REPLICATION_FACTOR, _machine_count(image))
-    assigned = place_on(image, kind.partitions(limits), factor, seed.placement)
-    config = topic_config.initial(kind.settings, len(assigned[0]))
-    return _creation(image, TopicInfo(seed.topic_id, name, config, (), internal=True), assigned, kind.level)
+    assigned = place_on(image, spec.partitions(limits), factor, seed.placement)
+    config = topic_config.initial(spec.settings, len(assigned[0]))
+    return _creation(image, TopicInfo(seed.topic_id, name, config, (), internal=True), assigned, spec.level)
 
 
 def _check_nodes(image: MetadataImage, name: str, voters: Collection[int]) -> None:
@@ -447,5 +447,5 @@ def _creation(image: MetadataImage, topic: TopicInfo, assigned: list[tuple[int, 
         partitions=placements,
         internal=True,
     )
-    made = TopicInfo(topic.topic_id, topic.name, topic.config, preview(image, placements, 0), internal=True)
-    return TopicChangePlan(pb.MetadataCommand(create_topic=command, feature_level=level), made)
+    planned_topic = TopicInfo(topic.topic_id, topic.name, topic.config, preview(image, placements, 0), internal=True)
+    return TopicChangePlan(pb.MetadataCommand(create_topic=command, feature_level=level), planned_topic)

@@ -10,7 +10,7 @@ from penstock.internal.v1 import metadata_pb2 as pb
 from penstock.raft.metadata.image import MetadataImage, NodeInfo, PendingVoterChange
 from penstock.raft.metadata.isr import is_live
 
-# ---- Replaces the journal of a voter that came back with a new one (rule 27).
+# ---- Replaces the journal of a voter that came back with a new one (rule 27 of docs/replication-rules.md).
 #
 # The voter is removed from the Raft configuration and added again with the new journal. Until then it casts no vote.
 # Each step begins only while all other voters are alive, because a smaller configuration must not lose its majority.
@@ -104,17 +104,17 @@ def next_change(image: MetadataImage, voters: Mapping[int, bytes], leader: int |
 
     A voter that came back with a new journal comes first, unless the requested change is about that voter.
     """
-    wish, admission = image.voter_change, next_admission_step(image, voters)
-    if admission is not None and (wish is None or wish.node_id != admission.node_id):
+    requested, admission = image.voter_change, next_admission_step(image, voters)
+    if admission is not None and (requested is None or requested.node_id != admission.node_id):
         return admission
-    return _overtaken(image, voters) if wish is None else _step(image, wish, voters, leader)
+    return _overtaken(image, voters) if requested is None else _step(image, requested, voters, leader)
 
 
 def _step(
-    image: MetadataImage, wish: PendingVoterChange, voters: Mapping[int, bytes], leader: int | None
+    image: MetadataImage, requested: PendingVoterChange, voters: Mapping[int, bytes], leader: int | None
 ) -> ChangeStep | None:
-    node = image.nodes[wish.node_id]
-    if not wish.voter:
+    node = image.nodes[requested.node_id]
+    if not requested.voter:
         if node.node_id not in voters:
             return RecordVoterRemoved(node.node_id)
         if not _has_majority(image, voters.keys() - {node.node_id}):

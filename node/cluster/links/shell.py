@@ -75,21 +75,22 @@ class LinkProber(services.LinkServiceServicer):
     async def _keep_probing(self, peer: int, hurry: asyncio.Event) -> None:
         failure = ""
         while True:
+            # A failing link is probed twice as often.
             await wait_with_timeout(hurry, self.table.interval_ms / (2000 if failure else 1000))
             hurry.clear()
             sent_ms = monotonic_ms()
-            telling = asyncio.create_task(self._tell(peer)) if failure else None
+            raft_exchange = asyncio.create_task(self._tell(peer)) if failure else None
             try:
                 failure = await self._probe(peer)
                 if self.table.on_probed(peer, sent_ms, monotonic_ms(), failure):
                     for other, (_, others_hurry) in self._watched.items():
                         if other != peer:
                             others_hurry.set()
-                if telling is not None:
-                    await asyncio.wait([telling])  # gRPC cancels it if Raft closes the channel
+                if raft_exchange is not None:
+                    await asyncio.wait([raft_exchange])  # gRPC cancels it if Raft closes the channel
             finally:
-                if telling is not None:
-                    telling.cancel()
+                if raft_exchange is not None:
+                    raft_exchange.cancel()
 
     async def _tell(self, peer: int) -> None:
         """Exchange reports over the Raft connection, while new connections fail."""

@@ -6,6 +6,7 @@ Each probe and each answer carries its sender's report. So one working direction
 found, and a node that nobody can call learns that it is at fault. Where both directions are dead, a third node passes
 reports on. A link counts as broken only while both of its nodes are known to run: a node that has ended, is frozen or
 has just started is handled by its session timeout instead. Times are monotonic ms.
+Rule numbers refer to docs/replication-rules.md.
 """
 
 from collections import Counter
@@ -94,9 +95,9 @@ class LinkTable:
             self._reports = {node: report for node, report in self._reports.items() if node in peers}
         self._running = self._own(now_ms)
         self._unfit = _Span(self._unfit.first_ms if self._unfit else now_ms, now_ms, unfit) if unfit else None
-        former = self._suspects
+        previous = self._suspects
         self._suspects = {
-            node: (weight, former[node][1] if node in former else now_ms)
+            node: (weight, previous[node][1] if node in previous else now_ms)
             for node, weight in self._weights(now_ms).items()
         }
 
@@ -124,13 +125,13 @@ class LinkTable:
 
     def on_probed(self, peer: int, sent_ms: int, now_ms: int, failure: str) -> bool:
         """Record a probe's result. Return whether the link has just broken or recovered, which the peers must learn."""
-        former = self._failing.pop(peer, None)
+        previous = self._failing.pop(peer, None)
         if not failure and self._breaks.get(peer, 0) >= BREAKS:
             failure = "connections break within seconds"
         if not failure or peer not in self._peers:
-            return former is not None and former.last_ms - former.first_ms >= self.timeout_ms
-        span = self._failing[peer] = _Span(former.first_ms if former else sent_ms, now_ms, failure[:WHY_CHARACTERS])
-        return (former.last_ms - former.first_ms if former else 0) < self.timeout_ms <= now_ms - span.first_ms
+            return previous is not None and previous.last_ms - previous.first_ms >= self.timeout_ms
+        span = self._failing[peer] = _Span(previous.first_ms if previous else sent_ms, now_ms, failure[:WHY_CHARACTERS])
+        return (previous.last_ms - previous.first_ms if previous else 0) < self.timeout_ms <= now_ms - span.first_ms
 
     # ---- queries
 
@@ -189,11 +190,13 @@ class LinkTable:
 
     def confirmed_version(self) -> int:
         """Return a metadata version that two other nodes have applied. One alone may be the broken one."""
+        # The second highest version, or 0 if fewer than two nodes have reported.
         return [0, 0, *sorted(report.metadata_version for _, report in self._reports.values())][-2]
 
     # ---- internals
 
     def _own(self, now_ms: int) -> _Span:
+        """Return the time for which this node has run without a pause. A long gap between ticks begins a new one."""
         was_frozen = now_ms - self._running.last_ms > self.timeout_ms // 2
         return _Span(now_ms if was_frozen else self._running.first_ms, now_ms)
 
@@ -216,7 +219,7 @@ class LinkTable:
     def _broken(self, now_ms: int) -> list[BrokenLink]:
         if not self._failing and not any(report.failing for _, report in self._reports.values()):
             return []
-        fresh, found = self._fresh(now_ms), []
+        fresh, links = self._fresh(now_ms), []
         runs = {node: _Span(made_ms - report.running_ms, made_ms) for node, (made_ms, report) in fresh.items()}
         for caller, (made_ms, report) in fresh.items():
             for link in report.failing:
@@ -224,8 +227,8 @@ class LinkTable:
                     spans = (_Span(made_ms - link.first_ms, made_ms - link.last_ms), runs[caller], runs[link.node_id])
                     first_ms, last_ms = max(span.first_ms for span in spans), min(span.last_ms for span in spans)
                     if last_ms - first_ms >= self.timeout_ms:
-                        found.append(BrokenLink(caller, link.node_id, link.why, now_ms - first_ms))
-        return sorted(found)
+                        links.append(BrokenLink(caller, link.node_id, link.why, now_ms - first_ms))
+        return sorted(links)
 
     def _weights(self, now_ms: int) -> dict[int, int]:
         pairs = {frozenset(link[:2]) for link in self._broken(now_ms)}
@@ -233,12 +236,12 @@ class LinkTable:
         for one, other in sorted(map(sorted, pairs)):
             weights.update({one: LINK_WEIGHT // counts[other], other: LINK_WEIGHT // counts[one]})
         if weights:  # a node that has just ended or started has no broken links, and is not the best one
-            known = (
+            steady_weights = (
                 weights[node]
                 for node, (made_ms, report) in self._fresh(now_ms).items()
                 if now_ms - made_ms <= self._round_ms <= report.running_ms
             )
-            weights.subtract(dict.fromkeys(weights, min(known, default=max(weights.values()))))
+            weights.subtract(dict.fromkeys(weights, min(steady_weights, default=max(weights.values()))))
         if self._unfit is not None or any(report.unfit for _, report in self._reports.values()):
             weights.update({node.node_id: UNFIT_WEIGHT for node in self.unfit(now_ms)})
-        return +weights
+        return +weights  # the unary plus drops weights of zero or less
