@@ -148,6 +148,7 @@ if TYPE_CHECKING:  # Type checkers read these lines, and so do tools that bundle
     from penstock.client.tables.reading import read_table as read_table
     from penstock.protocol.errors import PenstockError as PenstockError
 else:
+    # At run time, a name's module is imported only when the name is first used. These are the names by module.
     _NAMES = {
         "admin.access": "AccessCheck Acl AclFilter CreatedToken Identity TokenDescription UserDescription",
         "admin.admin": "Admin",

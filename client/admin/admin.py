@@ -256,11 +256,11 @@ class Admin:
         parsed = named(position, session.clock.wall_ms()) if isinstance(position, str) else position
         if isinstance(parsed, int):
             raise InvalidRequestError(Reason.INVALID_ARGUMENT, f"{position!r} is an offset already")
-        known = await session.metadata.topic(topic, self._caller.timeout_ms)
-        chosen = range(len(known.partitions)) if partitions is None else sorted(set(partitions))
+        topic_metadata = await session.metadata.topic(topic, self._caller.timeout_ms)
+        chosen = range(len(topic_metadata.partitions)) if partitions is None else sorted(set(partitions))
         wanted: dict[TopicPartition, FoundPlace] = {TopicPartition(topic, index): parsed for index in chosen}
-        found = await find_places(session, wanted, isolation, self._caller.timeout_ms)
-        return [found[partition] for partition in wanted]
+        offsets = await find_places(session, wanted, isolation, self._caller.timeout_ms)
+        return [offsets[partition] for partition in wanted]
 
     async def trim_topic(
         self, topic: str, before: TrimPoint | Mapping[int, TrimPoint], *, partitions: Iterable[int] | None = None
@@ -275,8 +275,8 @@ class Admin:
         """
         session = self._caller.open_session()
         with session.connections.cluster.unchanged():
-            known = await session.metadata.topic(topic, self._caller.timeout_ms)
-        wanted = points_of(topic, len(known.partitions), before, partitions)
+            topic_metadata = await session.metadata.topic(topic, self._caller.timeout_ms)
+        wanted = points_of(topic, len(topic_metadata.partitions), before, partitions)
         return list((await trim(session, wanted, self._caller.timeout_ms)).values())
 
     # -- the cluster and its brokers
@@ -337,8 +337,8 @@ class Admin:
         except PenstockError as error:
             if error.reason is not Reason.UNSUPPORTED:
                 raise
-        found = cluster.judged(await self.describe_cluster(), await self.health(), node_id)
-        return replace(found, caveat=cluster.NOT_RESERVED) if reserve and not found.objections else found
+        check = cluster.judged(await self.describe_cluster(), await self.health(), node_id)
+        return replace(check, caveat=cluster.NOT_RESERVED) if reserve and not check.objections else check
 
     async def check_machine_downtime(
         self, machine: str, *, reserve: bool = False, renew: bool = False
@@ -346,8 +346,8 @@ class Admin:
         """Like `check_downtime`, for all nodes of a machine at once. Raises InvalidRequestError if it has none."""
         node_ids = cluster.nodes_on_machine(await self.describe_cluster(), machine)
         request = cluster_pb.CheckDowntimeRequest(machine=machine, reserve=reserve, renew=renew)
-        found = cluster.downtime_of(request, await cluster.check_downtime(self._caller, request))
-        return replace(found, machine_nodes=tuple(node_ids))
+        check = cluster.downtime_of(request, await cluster.check_downtime(self._caller, request))
+        return replace(check, machine_nodes=tuple(node_ids))
 
     async def release_downtime(self, node_id: int = 0, *, machine: str = "") -> bool:
         """End the reservation of a node, or of a machine, that will not stop after all. Return whether it held one."""
@@ -391,13 +391,17 @@ class Admin:
     ) -> StoreCheck:
         """Have a node check its store, or its logs of a topic, and wait for the repairs. The timeout is per step."""
         topic_id = b"" if topic is None else (await self._caller.topic_ids([topic]))[topic]
-        request, read, first = cluster_pb.CheckStoreRequest(topic_id=topic_id), 0, None
+        request, read_bytes, first_step = cluster_pb.CheckStoreRequest(topic_id=topic_id), 0, None
         node = (node_id, await self._address_of(node_id))
         while True:
             step = await cluster.ask_node(self._caller, node, "CheckStore", request, write=False)
-            request.page_token, read, first = step.next_page_token, read + step.read_bytes, first or step
-            repaired = max(0, step.repaired - first.repaired_before)
-            check = StoreCheck(node_id, read, step.size_bytes, repaired, cluster.ranges_of(step.damaged))
+            request.page_token, read_bytes, first_step = (
+                step.next_page_token,
+                read_bytes + step.read_bytes,
+                first_step or step,
+            )
+            repaired = max(0, step.repaired - first_step.repaired_before)
+            check = StoreCheck(node_id, read_bytes, step.size_bytes, repaired, cluster.ranges_of(step.damaged))
             if not request.page_token:
                 return check
             if on_progress is not None:
@@ -410,10 +414,13 @@ class Admin:
 
         May be repeated. Raises UnavailableError if there is no leader, or without `force` if a replica may have them.
         """
-        found = await self.describe_topic(topic)
-        request = cluster_pb.GiveUpRecordsRequest(topic_id=found.topic_id, force=force, validate_only=validate_only)
-        leader = next((one.leader for one in found.partitions if one.partition == partition), None)
-        node_id, request.partition = leader or found.partitions[0].replicas[0], partition  # any node says what is wrong
+        described = await self.describe_topic(topic)
+        request = cluster_pb.GiveUpRecordsRequest(topic_id=described.topic_id, force=force, validate_only=validate_only)
+        leader = next((one.leader for one in described.partitions if one.partition == partition), None)
+        node_id, request.partition = (
+            leader or described.partitions[0].replicas[0],
+            partition,
+        )  # any node says what is wrong
         node = (node_id, await self._address_of(node_id))
         answer = await cluster.ask_node(self._caller, node, "GiveUpRecords", request, write=not validate_only)
         return cluster.ranges_of(answer.ranges)
@@ -487,10 +494,10 @@ class Admin:
         Racks are used evenly, then the nodes with the fewest bytes. The preferred leaders stay.
         """
         partitions, load = await self._placed()
-        own = [one for one in partitions if one.name.topic == topic]
-        if not own:
+        topic_partitions = [one for one in partitions if one.name.topic == topic]
+        if not topic_partitions:
             raise UnknownTopicError(Reason.UNKNOWN_TOPIC, f"topic {topic!r} does not exist", {"topic": topic})
-        return MovePlan.of(own, with_replication_factor(own, replication_factor, load))
+        return MovePlan.of(topic_partitions, with_replication_factor(topic_partitions, replication_factor, load))
 
     async def set_copy_throttle(self, bytes_per_second: int | None) -> None:
         """Set how fast each node copies moving partitions. 0 means no limit, and None the node's own setting.
@@ -780,8 +787,10 @@ class Admin:
         worker is still alive, it may run the job at the same time as the next one: `process` cancels a coroutine when
         it next extends the lease, but no plain function. A lost answer raises OutcomeUnknownError.
         """
-        asked = queue_pb.ChangeJobsRequest(queue=queue, action=action, worker=worker or "", validate_only=validate_only)
-        return await queues.change_jobs(self._caller, asked, jobs)
+        request = queue_pb.ChangeJobsRequest(
+            queue=queue, action=action, worker=worker or "", validate_only=validate_only
+        )
+        return await queues.change_jobs(self._caller, request, jobs)
 
     # -- transactions
 
@@ -1038,10 +1047,12 @@ class Admin:
         for quota in listed:
             if (quota.user, quota.client_id, quota.ip) == (user, client_id, ip):
                 present.update(quota.limits)
-        asked = present if names is None else set(names)
-        if asked:
+        to_remove = present if names is None else set(names)
+        if to_remove:
             entity = quota_pb.QuotaEntity(user=user, client_id=client_id, ip=ip)
             await quotas.alter_quota(
-                self._caller, quota_pb.QuotaChange(entity=entity, removed=sorted(asked)), validate_only=validate_only
+                self._caller,
+                quota_pb.QuotaChange(entity=entity, removed=sorted(to_remove)),
+                validate_only=validate_only,
             )
-        return sorted(present & asked)
+        return sorted(present & to_remove)
