@@ -28,22 +28,22 @@ def with_commit(version: str) -> str:
 
 def commit_of(package: str) -> str:
     """Return the commit of the package in this folder, or "" if it is not known."""
-    found = _read(package, STAMP)
+    commit_id = _read(package, STAMP)
     # Only in a checkout is `client` a symlink. A copy of the package may lie in the repository of another project.
-    if not found and os.path.islink(os.path.join(package, "client")):
-        found = _head(os.path.dirname(package))
-    return found[:DIGITS] if _ID.fullmatch(found) else ""
+    if not commit_id and os.path.islink(os.path.join(package, "client")):
+        commit_id = _head(os.path.dirname(package))
+    return commit_id[:DIGITS] if _ID.fullmatch(commit_id) else ""
 
 
 def _head(root: str) -> str:
     """Return the commit id of HEAD. In a linked worktree, `.git` is a file that names the git directory."""
-    own = os.path.join(root, _read(root, ".git").removeprefix("gitdir: ") or ".git")
-    head = _read(own, "HEAD")
+    git_dir = os.path.join(root, _read(root, ".git").removeprefix("gitdir: ") or ".git")
+    head = _read(git_dir, "HEAD")
     if not head.startswith("ref: "):
         return head
-    name, shared = head.removeprefix("ref: "), os.path.join(own, _read(own, "commondir"))
-    packed = (line.partition(" ") for line in _read(shared, "packed-refs").splitlines())
-    return _read(shared, name) or next((found for found, _, ref in packed if ref == name), "")
+    name, common_dir = head.removeprefix("ref: "), os.path.join(git_dir, _read(git_dir, "commondir"))
+    packed = (line.partition(" ") for line in _read(common_dir, "packed-refs").splitlines())
+    return _read(common_dir, name) or next((commit_id for commit_id, _, ref in packed if ref == name), "")
 
 
 def _read(folder: str, name: str) -> str:

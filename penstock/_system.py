@@ -287,9 +287,9 @@ def process_start(pid: int) -> str | None:
 
 def _process_start_by_ps(pid: int) -> str | None:
     command = ["/bin/ps", "-o", "stat=", "-o", "lstart=", "-p", str(pid)]
-    same = {"LC_ALL": "C", "TZ": "UTC"}  # the text must not depend on the caller's locale or time zone
-    done = subprocess.run(command, env=same, capture_output=True, text=True, check=False)  # noqa: S603  fixed command
-    state, _, started = done.stdout.strip().partition(" ")
+    environment = {"LC_ALL": "C", "TZ": "UTC"}  # the text must not depend on the caller's locale or time zone
+    result = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)  # noqa: S603  fixed command
+    state, _, started = result.stdout.strip().partition(" ")
     return None if not state or state.startswith("Z") else started.strip()
 
 
@@ -365,17 +365,18 @@ def peer_has_closed(connection: socket.socket) -> bool:
     """Whether the other side has closed a connection that has unread data. Only Linux tells."""
     if not hasattr(select, "POLLRDHUP"):
         return False
-    ends = select.poll()
-    ends.register(connection, select.POLLRDHUP)
-    return bool(ends.poll(0))
+    poller = select.poll()
+    poller.register(connection, select.POLLRDHUP)
+    return bool(poller.poll(0))
 
 
 def established_by_port() -> Counter[int] | None:
     """Count the TCP connections of each local port. None: the system does not tell."""
     files = [path for name in ("tcp", "tcp6") if (path := _PROC / "self/net" / name).exists()]
+    # Column 1 is the local address, as hexadecimal HOST:PORT, and column 3 the connection's state.
     rows = (line.split(None, 4) for path in files for line in path.read_bytes().splitlines()[1:])
-    found = Counter(int(row[1].rpartition(b":")[2], 16) for row in rows if row[3] == _ESTABLISHED)
-    return found if files else None
+    counts = Counter(int(row[1].rpartition(b":")[2], 16) for row in rows if row[3] == _ESTABLISHED)
+    return counts if files else None
 
 
 def is_listened_on(host: str, port: int) -> bool:
@@ -398,12 +399,12 @@ def reserve_port(port: int) -> int | None:
     socket with an abstract name on Linux, and the UDP port of the same number elsewhere.
     """
     is_linux = sys.platform == "linux"
-    with socket.socket(socket.AF_UNIX) if is_linux else socket.socket(type=socket.SOCK_DGRAM) as mark:
+    with socket.socket(socket.AF_UNIX) if is_linux else socket.socket(type=socket.SOCK_DGRAM) as reservation:
         try:
-            mark.bind(f"\0penstock-port-{port}" if is_linux else ("127.0.0.1", port))
+            reservation.bind(f"\0penstock-port-{port}" if is_linux else ("127.0.0.1", port))
         except OSError:
             return None
-        return mark.detach()
+        return reservation.detach()
 
 
 class _Timespec(ctypes.Structure):
@@ -419,7 +420,7 @@ def _clock_gettime() -> Any:
 
 def real_wall_s() -> float:
     """Return the wall time from the C library, as gRPC sees it, even if the library time-machine mocks `time`."""
-    now, ask = _Timespec(), _clock_gettime()
-    if ask is None or ask(time.CLOCK_REALTIME, ctypes.byref(now)) != 0:
+    now, clock_gettime = _Timespec(), _clock_gettime()
+    if clock_gettime is None or clock_gettime(time.CLOCK_REALTIME, ctypes.byref(now)) != 0:
         return time.time()
     return float(now.seconds + now.nanoseconds / 1e9)

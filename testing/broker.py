@@ -137,20 +137,20 @@ class LocalBroker:
 
     def _await_serving(self, process: "subprocess.Popen[bytes]", log: Path) -> None:
         """Wait until the node's process reports that it serves."""
-        deadline, said = time.monotonic() + self._start_timeout, b""
+        deadline, output = time.monotonic() + self._start_timeout, b""
         out = process.stdout
         if out is None:
             return
         with selectors.DefaultSelector() as selector:
             selector.register(out, selectors.EVENT_READ)
-            while b"\n" not in said:
-                left = deadline - time.monotonic()
-                if left <= 0 or not selector.select(left):
+            while b"\n" not in output:
+                left_s = deadline - time.monotonic()
+                if left_s <= 0 or not selector.select(left_s):
                     raise BrokerStartError(_story(f"the broker did not start within {self._start_timeout:g} s", log))
-                new = os.read(out.fileno(), 100)
-                if not new:
+                chunk = os.read(out.fileno(), 100)
+                if not chunk:
                     raise BrokerStartError(_story("the broker ended during its start", log))
-                said += new
+                output += chunk
 
     def new_topic(self, partitions: int = 1, config: "Mapping[str, ConfigValue] | None" = None) -> str:
         """Create a topic that no other test has, and return its name. `config`: as for `Admin.create_topic`."""

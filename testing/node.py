@@ -28,13 +28,13 @@ POLL_S = 0.01
 
 def _cluster_id(folder: Path) -> str:
     """Wait until the parent has written the settings, and return the cluster id that it sends."""
-    said = b""
-    while not said.endswith(b"\n"):
-        new = os.read(0, 100)
-        if not new:
+    line = b""
+    while not line.endswith(b"\n"):
+        chunk = os.read(0, 100)
+        if not chunk:
             _end(folder)
-        said += new
-    return said.decode().strip()
+        line += chunk
+    return line.decode().strip()
 
 
 def _end_with_parent(folder: Path) -> None:

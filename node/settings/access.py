@@ -26,8 +26,8 @@ class PrincipalMappingError(ValueError):
 
 def default_name(subject: str) -> str:
     """Return the whole subject, or the common name if there is nothing else."""
-    alone = _ONLY_A_COMMON_NAME.fullmatch(subject)
-    return alone[1] if alone else subject
+    common_name = _ONLY_A_COMMON_NAME.fullmatch(subject)
+    return common_name[1] if common_name else subject
 
 
 def names_by(rules: Sequence[str]) -> Callable[[str], str | None]:
@@ -59,10 +59,10 @@ def _step(rule: str) -> Callable[[str], str | None]:
         raise PrincipalMappingError(f"{rule!r} uses a group that its pattern does not have")
 
     def step(subject: str) -> str | None:
-        found = pattern.fullmatch(subject)
-        if found is None:
+        matched = pattern.fullmatch(subject)
+        if matched is None:
             return None
-        name = _GROUP.sub(lambda group: found.group(int(group[1])) or "", replacement)
+        name = _GROUP.sub(lambda group: matched.group(int(group[1])) or "", replacement)
         return {"L": name.lower(), "U": name.upper()}.get(parts[3], name)
 
     return step

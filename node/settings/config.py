@@ -346,8 +346,10 @@ class _ConfigFileReader:
             self.addresses(table.get(part, {}), kinds(f"listeners.NAME.{part}"), f"{key}.{part}")
             for part in ("listen", "advertise")
         )
-        if unheard := sorted(advertise.keys() - listen.keys()):
-            raise self.problem(f"{key}.advertise.{unheard[0]}", f"has no effect without {key}.listen.{unheard[0]}")
+        if only_advertised := sorted(advertise.keys() - listen.keys()):
+            raise self.problem(
+                f"{key}.advertise.{only_advertised[0]}", f"has no effect without {key}.listen.{only_advertised[0]}"
+            )
         if not listen:
             raise self.problem(f"{key}.listen", "needs `client`, `kafka` or both")
         return NamedListener(listen, listen | advertise)
@@ -498,10 +500,10 @@ def _check_addresses(reader: _ConfigFileReader, config: NodeConfig) -> None:
         raise reader.problem("listen.kafka", text)
     if config.schemas_listen in {config.client_listen, config.peer_listen, config.kafka_listen} - {None}:
         raise reader.problem("listen.schemas", "needs an address of its own")
-    others = {config.client_listen, config.peer_listen, config.kafka_listen, config.schemas_listen}
-    if config.metrics_listen in others - {None}:
+    taken = {config.client_listen, config.peer_listen, config.kafka_listen, config.schemas_listen}
+    if config.metrics_listen in taken - {None}:
         raise reader.problem("listen.metrics", "needs an address of its own")
-    if config.console_listen in (others | {config.metrics_listen}) - {None}:
+    if config.console_listen in (taken | {config.metrics_listen}) - {None}:
         raise reader.problem("listen.console", "needs an address of its own")
     _check_named_ports(reader, config)
     if not reader.table.get("security", {}).get("allow_insecure_listen", False):

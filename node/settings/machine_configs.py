@@ -53,15 +53,19 @@ class NodeConfigFile(NamedTuple):
 def derive(path: Path, layout: MachineLayout) -> list[NodeConfigFile]:
     """Return the files for the machine whose first node `path` describes. Raises ConfigError and OSError."""
     table = read_table(path)
-    first = from_table(path, table)
-    _check_first(path, table, first, layout)
-    limits = _memory_limits(layout) | table.get("limits", {}) | {"store_bytes": _store_bytes(first, layout)}
+    first_config = from_table(path, table)
+    _check_first(path, table, first_config, layout)
+    limits = _memory_limits(layout) | table.get("limits", {}) | {"store_bytes": _store_bytes(first_config, layout)}
     tables = [_node_table(table, layout, index) | {"limits": limits} for index in range(layout.nodes)]
     _check_ports(tables)
-    _check_voters(path, first, [one["node_id"] for one in tables])
+    _check_voters(path, first_config, [node_table["node_id"] for node_table in tables])
     files = [
-        NodeConfigFile(path.with_name(f"node-{one['node_id']}.toml"), "".join(_toml(one)), from_table(path, one))
-        for one in tables
+        NodeConfigFile(
+            path.with_name(f"node-{node_table['node_id']}.toml"),
+            "".join(_toml(node_table)),
+            from_table(path, node_table),
+        )
+        for node_table in tables
     ]
     if any(file.path.resolve() == path.resolve() for file in files):
         raise ConfigError(f"{path} would be replaced by the file of a node: rename it, for example to machine.toml")
@@ -79,19 +83,21 @@ def write(files: Sequence[NodeConfigFile], *, force: bool) -> None:
         file.path.write_bytes(file.text.encode())
 
 
-def _check_first(path: Path, table: Mapping[str, Any], first: NodeConfig, layout: MachineLayout) -> None:
-    if not first.machine:
+def _check_first(path: Path, table: Mapping[str, Any], first_config: NodeConfig, layout: MachineLayout) -> None:
+    if not first_config.machine:
         raise ConfigError(f'{path}: machine: is required: add machine = "NAME", with a name that no other machine has')
-    if first.node_id > layout.id_step > 1:
+    if first_config.node_id > layout.id_step > 1:
         text = (
             f"is above --id-step {layout.id_step}, so another machine may get the same ids: use a greater step on all"
         )
         raise ConfigError(f"{path}: node_id: {text}")
     if Path(table.get("security", {}).get("audit_log", "")).is_absolute():
         raise ConfigError(f"{path}: security.audit_log: all nodes would write to this file: make the path relative")
-    if first.store_dir.exists():
-        own = first.data_dir / f"node-{first.node_id}"
-        raise ConfigError(f"{first.data_dir} has the data of a node: stop that node, and move all of it into {own}")
+    if first_config.store_dir.exists():
+        own = first_config.data_dir / f"node-{first_config.node_id}"
+        raise ConfigError(
+            f"{first_config.data_dir} has the data of a node: stop that node, and move all of it into {own}"
+        )
 
 
 def _memory_limits(layout: MachineLayout) -> dict[str, int]:
@@ -101,10 +107,10 @@ def _memory_limits(layout: MachineLayout) -> dict[str, int]:
     return {name: getattr(NodeLimits(), name) * share // AMPLE_MEMORY_BYTES // mib * mib for name in _BUFFERS}
 
 
-def _store_bytes(first: NodeConfig, layout: MachineLayout) -> int:
-    total = layout.disk_bytes or first.limits.store_bytes
+def _store_bytes(first_config: NodeConfig, layout: MachineLayout) -> int:
+    total = layout.disk_bytes or first_config.limits.store_bytes
     if not total:
-        existing = next(folder for folder in (first.data_dir, *first.data_dir.parents) if folder.exists())
+        existing = next(folder for folder in (first_config.data_dir, *first_config.data_dir.parents) if folder.exists())
         total = shutil.disk_usage(existing).total * STORES_PERCENT // 100
     return _share("disk", total, layout.nodes, MIN_STORE_BYTES)
 
@@ -116,25 +122,35 @@ def _share(what: str, total: int, nodes: int, least: int) -> int:
     return total // nodes
 
 
-def _node_table(first: dict[str, Any], layout: MachineLayout, index: int) -> dict[str, Any]:
-    node_id = first["node_id"] + index * layout.id_step
-    by = index * layout.port_step
-    addresses = _shifted_tables(first, by)
-    if "listeners" in first:
-        addresses["listeners"] = {name: _shifted_tables(one, by) for name, one in first["listeners"].items()}
-    return first | addresses | {"node_id": node_id, "data_dir": str(Path(first["data_dir"], f"node-{node_id}"))}
+def _node_table(first_table: dict[str, Any], layout: MachineLayout, index: int) -> dict[str, Any]:
+    node_id = first_table["node_id"] + index * layout.id_step
+    port_shift = index * layout.port_step
+    addresses = _shifted_tables(first_table, port_shift)
+    if "listeners" in first_table:
+        addresses["listeners"] = {
+            name: _shifted_tables(one, port_shift) for name, one in first_table["listeners"].items()
+        }
+    return (
+        first_table
+        | addresses
+        | {"node_id": node_id, "data_dir": str(Path(first_table["data_dir"], f"node-{node_id}"))}
+    )
 
 
-def _shifted_tables(table: Mapping[str, Any], by: int) -> dict[str, Any]:
+def _shifted_tables(table: Mapping[str, Any], port_shift: int) -> dict[str, Any]:
     sections = [section for section in ("listen", "advertise") if section in table]
-    return {section: {name: _shifted(text, by) for name, text in table[section].items()} for section in sections}
+    return {
+        section: {name: _shifted(text, port_shift) for name, text in table[section].items()} for section in sections
+    }
 
 
-def _shifted(text: str, by: int) -> str:
+def _shifted(text: str, port_shift: int) -> str:
     address = Endpoint.parse(text)
-    if address.port + by > MAX_PORT:
-        raise ConfigError(f"{text} would become port {address.port + by}: use lower ports, or a smaller --port-step")
-    return address_text(address.host, address.port + by)
+    if address.port + port_shift > MAX_PORT:
+        raise ConfigError(
+            f"{text} would become port {address.port + port_shift}: use lower ports, or a smaller --port-step"
+        )
+    return address_text(address.host, address.port + port_shift)
 
 
 def _check_ports(tables: Sequence[Mapping[str, Any]]) -> None:
@@ -150,10 +166,10 @@ def _check_ports(tables: Sequence[Mapping[str, Any]]) -> None:
                     raise ConfigError(f"{clash}: use another --port-step")
 
 
-def _check_voters(path: Path, first: NodeConfig, node_ids: Sequence[int]) -> None:
-    hosts = Counter(address.host for address in first.voters.values() if not address.is_loopback)
-    same_host = [node_id for node_id, address in first.voters.items() if hosts[address.host] > 1]
-    for together in ([node_id for node_id in node_ids if node_id in first.voters], same_host):
+def _check_voters(path: Path, first_config: NodeConfig, node_ids: Sequence[int]) -> None:
+    hosts = Counter(address.host for address in first_config.voters.values() if not address.is_loopback)
+    same_host = [node_id for node_id, address in first_config.voters.items() if hosts[address.host] > 1]
+    for together in ([node_id for node_id in node_ids if node_id in first_config.voters], same_host):
         if len(together) > 1:
             raise ConfigError(
                 f"{path}: voters: {together} would share a machine: name one node of each machine at most"

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol
 
-SHOWING = ("required", "none")
+SHOWING = ("required", "none")  # the values of `client_certificates`
 MODES = ("required", "used", "accepted")
 
 
@@ -67,15 +67,15 @@ def client_tls(reader: ConfigReader, security: Mapping[str, Any]) -> ClientTlsSe
     prefix, table = "security.tls.", security["tls"]
     names = {"certificate": str, "key": str, "client_ca": str, "client_certificates": str, "plaintext": bool}
     reader.known(table, names, prefix)
-    showing = table.get("client_certificates")
-    _check_choice(reader, prefix + "client_certificates", showing, SHOWING)
-    if showing is not None and "client_ca" not in table:
+    client_certificates = table.get("client_certificates")
+    _check_choice(reader, prefix + "client_certificates", client_certificates, SHOWING)
+    if client_certificates is not None and "client_ca" not in table:
         raise reader.problem(prefix + "client_certificates", "has no effect without client_ca")
     return ClientTlsSettings(
         certificate=_file(reader, table, prefix, "certificate"),
         key=_file(reader, table, prefix, "key"),
         client_ca=_file(reader, table, prefix, "client_ca") if "client_ca" in table else None,
-        client_certificates=showing,
+        client_certificates=client_certificates,
         plaintext=table.get("plaintext", False),
     )
 

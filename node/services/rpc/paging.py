@@ -17,10 +17,10 @@ def page(items: Sequence[str], size: int, token: str) -> tuple[Sequence[str], st
     """Return one page of sorted `items`, and the token for the next page or "". `size` 0 means DEFAULT_PAGE."""
     if size > MAX_PAGE:
         raise PenstockError(Reason.INVALID_ARGUMENT, f"page_size is {size}, the limit is {MAX_PAGE}")
-    after = decode_token(token)
-    rest = [item for item in items if item > after] if token else items
-    shown = rest[: size or DEFAULT_PAGE]
-    return shown, encode_token(shown[-1]) if len(rest) > len(shown) else ""
+    last_returned = decode_token(token)
+    rest = [item for item in items if item > last_returned] if token else items
+    page_items = rest[: size or DEFAULT_PAGE]
+    return page_items, encode_token(page_items[-1]) if len(rest) > len(page_items) else ""
 
 
 def encode_token(item: str) -> str:

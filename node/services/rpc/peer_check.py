@@ -63,11 +63,11 @@ def is_node(settings: PeerTlsSettings | None, caller: Caller) -> bool:
     return settings is None or not settings.names or _other_names(caller.auth_context, settings.names) is None
 
 
-def _other_names(shown: Any, allowed: Sequence[str]) -> list[str] | None:
+def _other_names(auth_context: Any, allowed: Sequence[str]) -> list[str] | None:
     """Return the names in a caller's certificate if none of them is allowed, or None if the caller passes."""
-    if "ssl" not in _texts(shown.get("transport_security_type", ())):
+    if "ssl" not in _texts(auth_context.get("transport_security_type", ())):
         return None
-    names = _texts(shown.get("x509_subject_alternative_name", ()))
+    names = _texts(auth_context.get("x509_subject_alternative_name", ()))
     return None if is_named(names, allowed) else names
 
 

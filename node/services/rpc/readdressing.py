@@ -52,22 +52,22 @@ def readdressed(error: PenstockError, image: MetadataImage, listener: str) -> Pe
     return PenstockError(error.reason, error.message, error.metadata | {"host": host, "port": str(port)})
 
 
-def _names_node(kind: Any) -> bool:
-    return all(name in kind.fields_by_name for name in ("node_id", "host", "port"))
+def _names_node(descriptor: Any) -> bool:
+    return all(name in descriptor.fields_by_name for name in ("node_id", "host", "port"))
 
 
 @cache
-def _may_have_address(kind: Any) -> bool:
+def _may_have_address(descriptor: Any) -> bool:
     """Whether a type of message is or contains one with a node's address. The API has no recursive types."""
-    inner = (field.message_type for field in kind.fields if field.message_type is not None)
-    return kind is Status.DESCRIPTOR or _names_node(kind) or any(map(_may_have_address, inner))
+    inner = (field.message_type for field in descriptor.fields if field.message_type is not None)
+    return descriptor is Status.DESCRIPTOR or _names_node(descriptor) or any(map(_may_have_address, inner))
 
 
 def _readdress(message: Any, image: MetadataImage, listener: str) -> None:
     if isinstance(message, Status):
         error = from_status(message)
-        if (told := readdressed(error, image, listener)) is not error:
-            message.CopyFrom(to_status(told))
+        if (rewritten := readdressed(error, image, listener)) is not error:
+            message.CopyFrom(to_status(rewritten))
     elif _names_node(message.DESCRIPTOR):
         message.host, message.port = client_address(image, message.node_id, listener)
         if "kafka_address" in message.DESCRIPTOR.fields_by_name:

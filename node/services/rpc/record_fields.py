@@ -10,8 +10,10 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from penstock.protocol.record_set import TABLE_SIZE, varint
 from penstock.v1 import consumer_service_pb2 as pb
 
+# The protobuf tags of the fields: the field's number << 3 | its wire type.
 OFFSET, _TIME, _HEADERS = b"\x18", b"\x22", b"\x4a"
 KEY, VALUE, KEY_TEXT, VALUE_TEXT = b"\x2a", b"\x32", b"\x3a", b"\x42"
+# The whole field `offset` for the offsets 0 to 127. Protobuf omits a field whose value is 0.
 SMALL_OFFSETS = [b"", *(OFFSET + bytes([offset]) for offset in range(1, 128))]
 LOW_OFFSETS = [OFFSET + bytes([offset | 0x80]) for offset in range(128)]
 """The first byte of the field `offset`, with its tag, for offsets above 127: indexed by their low 7 bits."""
@@ -40,14 +42,14 @@ def is_text(content: bytes) -> bool:
 
 def encode_headers(headers: Sequence[tuple[str, bytes | None]], *, as_text: bool) -> bytes:
     """Encode the field `headers`. With `as_text`, values that are valid UTF-8 are sent as text."""
-    found = b""
+    encoded = b""
     for key, value in headers:
         if value is not None and as_text and is_text(value):
             header = pb.SubscribedHeader(key=key, value_text=value.decode())
         else:
             header = pb.SubscribedHeader(key=key, value=value)
-        found += length_delimited(_HEADERS, header.SerializeToString())
-    return found
+        encoded += length_delimited(_HEADERS, header.SerializeToString())
+    return encoded
 
 
 def encode_time(timestamp_ms: int) -> bytes:

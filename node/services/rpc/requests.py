@@ -50,11 +50,13 @@ class LimitedParser:
         self._parse = parse
         self._most_objects = FEW_OBJECTS if self.max_bytes == MAX_OPEN_REQUEST_BYTES else most_objects
         """The most items in a request. It is low where anyone may call, so that strangers cannot use up the memory."""
-        described = Default().FindMethodByName(method[1:].replace("/", "."))
-        request = described.input_type
-        if described.name in WITH_RECORDS:  # batches stay bytes
-            request = twins.DESCRIPTOR.message_types_by_name.get(request.name, request)
-        self._layout = layout_of(request)
+        method_descriptor = Default().FindMethodByName(method[1:].replace("/", "."))
+        request_type = method_descriptor.input_type
+        if (
+            method_descriptor.name in WITH_RECORDS
+        ):  # count as for the internal twin of the type, in which batches are bytes
+            request_type = twins.DESCRIPTOR.message_types_by_name.get(request_type.name, request_type)
+        self._layout = layout_of(request_type)
 
     def __call__(self, data: bytes) -> Any:
         """Check and parse a request in one step, for a server that calls this only with the complete request."""

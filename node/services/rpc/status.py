@@ -80,15 +80,15 @@ def _wrap(behavior: Any, method: str) -> Any:
         try:
             return await behavior(request, context)
         except PenstockError as error:
-            end = _end_of(error)
+            abort_arguments = _end_of(error)
         except NotImplementedError:
-            end = _not_offered(method)
+            abort_arguments = _not_offered(method)
         except (grpc.aio.AbortError, grpc.aio.InternalError):  # InternalError: the caller has disconnected
             raise
         except Exception:  # noqa: BLE001  the boundary: every error is answered and logged
-            end = _end_of(fault(method))
+            abort_arguments = _end_of(fault(method))
         del request
-        return await context.abort(*end)
+        return await context.abort(*abort_arguments)
 
     return call
 
@@ -99,16 +99,16 @@ def _wrap_generator(behavior: Any, method: str) -> Any:
             async for response in behavior(request, context):
                 yield response
         except PenstockError as error:
-            end = _end_of(error)
+            abort_arguments = _end_of(error)
         except NotImplementedError:
-            end = _not_offered(method)
+            abort_arguments = _not_offered(method)
         except (grpc.aio.AbortError, grpc.aio.InternalError):  # InternalError: the caller has disconnected
             raise
         except Exception:  # noqa: BLE001  the boundary: every error is answered and logged
-            end = _end_of(fault(method))
+            abort_arguments = _end_of(fault(method))
         else:
             return
         del request
-        await context.abort(*end)
+        await context.abort(*abort_arguments)
 
     return call

@@ -145,14 +145,14 @@ def reading_for(
     settings = ConsumerRuntimeSettings(
         (_address_of(cluster.node_id),), config, _group(options, client_id, session_ms), topics
     )
-    reading = ConsumerRuntime(settings, _dependencies(cluster), lambda: None)
-    reading.session.metadata.want(topics)  # or it would watch nothing first, and then ask and watch again
-    reading.session.metadata.refresh_interval_ms = REFRESH_INTERVAL_MS
-    return reading
+    consumer = ConsumerRuntime(settings, _dependencies(cluster), lambda: None)
+    consumer.session.metadata.want(topics)  # or it would watch nothing first, and then ask and watch again
+    consumer.session.metadata.refresh_interval_ms = REFRESH_INTERVAL_MS
+    return consumer
 
 
 async def start(reading: ConsumerRuntime, offsets: Mapping[tuple[str, int], int]) -> None:
-    """Start the consumer and seek to `offsets`. If it has no topics, it reads only the partitions in `offsets`."""
+    """Start the consumer `reading` and seek to `offsets`. Without topics, it reads only the partitions there."""
     await reading.start()
     starts = {TopicPartition(*partition): offset for partition, offset in offsets.items()}
     if not starts:

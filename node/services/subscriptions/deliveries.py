@@ -67,8 +67,8 @@ class UnacknowledgedDeliveryTracker:
         if not 0 < number <= self._last:
             raise PenstockError(Reason.INVALID_ARGUMENT, f"the stream has sent no response with the number {number}")
         lost = set[Partition]()
-        for one in [earlier for earlier in self._sent if earlier <= number] if all_before else [number]:
-            sent = self._sent.pop(one, None)
+        for acknowledged in [earlier for earlier in self._sent if earlier <= number] if all_before else [number]:
+            sent = self._sent.pop(acknowledged, None)
             if sent is not None:
                 self.records -= sent.records
                 lost |= sent.lost

@@ -38,19 +38,19 @@ _RECORDS, _POSITION = b"\x0a", b"\x12"  # the fields of SubscribeResponse
 
 def divided(records: Sequence[Any], most_bytes: int = RESPONSE_BYTES) -> Iterator[Sequence[Any]]:
     """Split the consumer's records into one slice for each response. Raises RECORD_TOO_LARGE."""
-    first, room = 0, most_bytes
+    slice_start, bytes_left = 0, most_bytes
     for index, (_, _, _, _, key, value, headers, _) in enumerate(records):
         size = OVERHEAD_BYTES + (len(value) if value else 0) + (len(key) if key else 0)
         if headers:
             size += sum(OVERHEAD_BYTES + len(name) + len(content or b"") for name, content in headers)
-        if size > room and index > first:
-            yield records[first:index]
-            first, room = index, most_bytes
+        if size > bytes_left and index > slice_start:
+            yield records[slice_start:index]
+            slice_start, bytes_left = index, most_bytes
         if size > MAX_MESSAGE_BYTES - RESPONSE_BYTES:
             raise _too_large(records[index], size)
-        room -= size
+        bytes_left -= size
     if records:
-        yield records[first:]
+        yield records[slice_start:]
 
 
 def _too_large(record: Any, size: int) -> PenstockError:
@@ -61,19 +61,25 @@ def _too_large(record: Any, size: int) -> PenstockError:
 
 def response(records: Sequence[Any], position: str = "", *, as_text: bool) -> bytes:
     """Return a serialized SubscribeResponse."""
+    # Consecutive records mostly share partition, timestamp and all but the low 7 bits of the offset. So each of these
+    # is encoded again only when it changes.
     parts: list[bytes] = []
-    current, time_ms, upper = None, None, -1
-    opening = time = offset_end = b""
+    current_partition, time_ms, offset_high_bits = None, None, -1
+    partition_fields = time = high_bits_varint = b""
     for topic, partition, offset, timestamp_ms, key, value, headers, _ in records:  # the hot path
-        if (topic, partition) != current:
-            current = topic, partition
-            opening = pb.SubscribedRecord(topic=topic, partition=partition).SerializeToString()
+        if (topic, partition) != current_partition:
+            current_partition = topic, partition
+            partition_fields = pb.SubscribedRecord(topic=topic, partition=partition).SerializeToString()
         if timestamp_ms != time_ms:
             time_ms, time = timestamp_ms, encode_time(timestamp_ms)
-        if offset >> 7 != upper:
-            upper = offset >> 7
-            offset_end = varint(upper)
-        body = opening + (LOW_OFFSETS[offset & 0x7F] + offset_end if upper else SMALL_OFFSETS[offset]) + time
+        if offset >> 7 != offset_high_bits:
+            offset_high_bits = offset >> 7
+            high_bits_varint = varint(offset_high_bits)
+        body = (
+            partition_fields
+            + (LOW_OFFSETS[offset & 0x7F] + high_bits_varint if offset_high_bits else SMALL_OFFSETS[offset])
+            + time
+        )
         if key is not None:
             body += length_delimited(KEY_TEXT if as_text and is_text(key) else KEY, key)
         if value is not None:

@@ -48,9 +48,9 @@ def reading_of_metadata(service: ClusterService) -> grpc.GenericRpcHandler:
 
 def relayed(handlers: Sequence[grpc.GenericRpcHandler]) -> grpc.GenericRpcHandler:
     """Return the peer listener's handler for the RELAYED methods, taken from the public services' `handlers`."""
-    found = {}
+    handlers_by_name = {}
     for method in RELAYED:
         details: grpc.HandlerCallDetails = RpcHandlerCallDetails(method)  # type: ignore[assignment]  # gRPC reads only fields
         served = [rpc for handler in handlers if (rpc := handler.service(details)) is not None]
-        found[path_at_peers(method).rpartition("/")[2]] = served[0]
-    return grpc.method_handlers_generic_handler(SERVICE, found)
+        handlers_by_name[path_at_peers(method).rpartition("/")[2]] = served[0]
+    return grpc.method_handlers_generic_handler(SERVICE, handlers_by_name)

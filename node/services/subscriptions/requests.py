@@ -94,7 +94,7 @@ def _since_ms(request: pb.SubscribeRequest) -> int | None:
     since = request.since
     if not 0 <= since.nanos < 1_000_000_000:
         raise _invalid(f"since.nanos is {since.nanos}, not 0 to 999999999")
-    return since.seconds * 1000 + -(-since.nanos // 1_000_000)
+    return since.seconds * 1000 + -(-since.nanos // 1_000_000)  # rounds up
 
 
 def _offsets(request: pb.SubscribeRequest) -> dict[tuple[str, int], int]:
@@ -152,8 +152,8 @@ class SubscribeAckToken(NamedTuple):
             group, node_id, subscription, number = parts
             if group and max(len(node_id), len(number)) < MAX_DIGITS:
                 return cls(group, int(node_id), subscription, int(number))
-        shown = text if len(text) <= 100 else f"{text[:100]}..."
-        problem = "is missing" if not text else f"{shown!r} is none"
+        shortened = text if len(text) <= 100 else f"{text[:100]}..."
+        problem = "is missing" if not text else f"{shortened!r} is none"
         text = f"position {problem}: send the one of a SubscribeResponse unchanged"
         raise PenstockError(Reason.INVALID_ARGUMENT, text)
 

@@ -122,16 +122,16 @@ class SubscriptionService:
         self._check_room()
         if (call := budgeted(context)) is not None:
             call.counts_responses = False  # limits.subscribers bounds them, and they may be acknowledged already
-        name = secrets.token_hex(8)
+        stream_id = secrets.token_hex(8)
         try:
             async with asyncio.timeout(None) as limit:
-                stream = self._streams[name] = _SubscribeStreamSlot(options.group, limit)
+                stream = self._streams[stream_id] = _SubscribeStreamSlot(options.group, limit)
                 self._check_later()
                 try:
                     with connected(self._quotas, context) as meter:
-                        await self._serve(name, stream, options, context, meter)
+                        await self._serve(stream_id, stream, options, context, meter)
                 finally:
-                    await self._end(name, stream)
+                    await self._end(stream_id, stream)
         except TimeoutError:
             if not limit.expired():
                 raise
@@ -146,8 +146,10 @@ class SubscriptionService:
 
     def unacknowledged(self) -> list[tuple[str, int]]:
         """Return the group of each stream that waits for an acknowledgement, and the time when the wait began."""
-        found = ((one.group, one.subscription and one.subscription.acknowledgements) for one in self._streams.values())
-        return [(group, acks.oldest_ms) for group, acks in found if acks and acks.oldest_ms is not None]
+        handlers = (
+            (slot.group, slot.subscription and slot.subscription.acknowledgements) for slot in self._streams.values()
+        )
+        return [(group, acks.oldest_ms) for group, acks in handlers if acks and acks.oldest_ms is not None]
 
     def _check_room(self) -> None:
         most = self._config.limits.subscribers
@@ -170,45 +172,50 @@ class SubscriptionService:
                 stream.subscription.look()
 
     async def _serve(
-        self, name: str, stream: _SubscribeStreamSlot, options: SubscribeOptions, context: Context, meter: QuotaMeter
+        self,
+        stream_id: str,
+        stream: _SubscribeStreamSlot,
+        options: SubscribeOptions,
+        context: Context,
+        meter: QuotaMeter,
     ) -> None:
         await context.send_initial_metadata(())  # a proxy times out on headers, and the first record may be late
         async with kept_alive(context.write, options.keepalive_interval_ms) as write:
             async with _slot(self._starts, STARTING_S):
-                stream.subscription = self._new_subscription(name, options, context, write, meter)
+                stream.subscription = self._new_subscription(stream_id, options, context, write, meter)
                 await stream.subscription.start()
             await stream.subscription.run()
 
     def _new_subscription(
-        self, name: str, options: SubscribeOptions, context: Context, write: Write, meter: QuotaMeter
+        self, stream_id: str, options: SubscribeOptions, context: Context, write: Write, meter: QuotaMeter
     ) -> SubscribeStreamHandler:
         agents = [str(value) for key, value in context.invocation_metadata() or () if key == "user-agent"]
         cluster = EmbeddedConsumerBootstrap(self._config.node_id, self._peers.present, self._config.rack)
         client_id = client_id_of("".join(agents[:1]))[:MAX_MEMBER_ID]
         session_ms = session_timeout_ms(len(self._streams), self._config.limits)
-        reading = reading_for(options, self._topics(options), client_id, cluster, session_ms)
-        position = partial(SubscribeAckToken, options.group, self._config.node_id, name)
+        consumer = reading_for(options, self._topics(options), client_id, cluster, session_ms)
+        ack_token = partial(SubscribeAckToken, options.group, self._config.node_id, stream_id)
         return SubscribeStreamHandler(
             options,
-            reading,
+            consumer,
             SubscribeCallContext(
                 send=write,
                 pause_s=partial(_pause_s, meter),
                 check=self._checker(PERMISSIONS.get(), options),
-                position=lambda number: str(position(number)),
+                position=lambda number: str(ack_token(number)),
                 group=lambda: self._locator.image.groups.get(options.group),
                 turn=partial(take_turn, self._response_turns),
             ),
         )
 
-    async def _end(self, name: str, stream: _SubscribeStreamSlot) -> None:
+    async def _end(self, stream_id: str, stream: _SubscribeStreamSlot) -> None:
         """Close the consumer, also if this is cancelled meanwhile."""
-        closing = asyncio.create_task(self._close(name, stream))
+        closing = asyncio.create_task(self._close(stream_id, stream))
         self._closing.add(closing)
         closing.add_done_callback(self._closing.discard)
         await asyncio.shield(closing)
 
-    async def _close(self, name: str, stream: _SubscribeStreamSlot) -> None:
+    async def _close(self, stream_id: str, stream: _SubscribeStreamSlot) -> None:
         try:
             if stream.subscription is not None:
                 stream.subscription.end()
@@ -217,7 +224,7 @@ class SubscriptionService:
         except PenstockError as error:
             _log.warning("the consumer of a subscriber did not end well: %s", error)
         finally:
-            del self._streams[name]
+            del self._streams[stream_id]
             stream.is_over.set()
 
     def _topics(self, options: SubscribeOptions) -> tuple[str, ...]:
@@ -225,10 +232,10 @@ class SubscriptionService:
         if options.group or not options.pattern:
             return options.topics
         image = self._locator.image
-        found = MemberSubscription(options.topics, options.pattern).selected(
+        topic_ids = MemberSubscription(options.topics, options.pattern).selected(
             SubscribableTopics.of(image.topics.values())
         )
-        names = sorted({image.topics[topic_id].name for topic_id in found}.union(options.topics))
+        names = sorted({image.topics[topic_id].name for topic_id in topic_ids}.union(options.topics))
         if not names:
             raise PenstockError(Reason.UNKNOWN_TOPIC, f"no topic matches the pattern {options.pattern!r}")
         return tuple(names)

@@ -207,11 +207,11 @@ class SubscribeStreamHandler:
         await self._pause(0)  # the client may still be throttled because of its earlier streams
         poll_s = POLL_S if self._options.until_end else IDLE_POLL_S
         while not (self._options.until_end and await self._is_at_end()):
-            room = self._options.max_records
+            max_records = self._options.max_records
             if self.acknowledgements is not None:
-                room = min(room, await self.acknowledgements.room())
-                await self._gather(self.acknowledgements, room)
-            records = await self._reading.polling.poll(room, poll_s)
+                max_records = min(max_records, await self.acknowledgements.room())
+                await self._gather(self.acknowledgements, max_records)
+            records = await self._reading.polling.poll(max_records, poll_s)
             self._client.check()
             await self._send(records)
 
@@ -227,10 +227,10 @@ class SubscribeStreamHandler:
                 fetcher.errors.append(error)
                 fetcher.wake()
 
-    async def _gather(self, acknowledgements: SubscriberAckHandler, room: int) -> None:
+    async def _gather(self, acknowledgements: SubscriberAckHandler, max_records: int) -> None:
         """Let records accumulate while the client is busy. They do not count as delivered until they are sent."""
         fetched = sum(cursor.fetch_offset - cursor.position for cursor in self._reading.fetcher.ready)
-        wait_s = gathering_s(acknowledgements.responses, fetched, room)
+        wait_s = gathering_s(acknowledgements.responses, fetched, max_records)
         if wait_s:
             await acknowledgements.wait_until_complete(wait_s)
 
