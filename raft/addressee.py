@@ -68,8 +68,10 @@ class AddresseeMismatch(NamedTuple):
 def metadata_for(addressee: NodeAddressee) -> Metadata:
     """Return the metadata of a call to this node."""
     cluster_id, cluster_uuid, node_id, journal_ids = addressee
-    shown = shown_journals(journal_ids) if cluster_uuid == UPGRADED else []
-    named = raft_pb2.Addressee(cluster_id=cluster_id, cluster_uuid=cluster_uuid, node_id=node_id, journal_ids=shown)
+    sent_journal_ids = shown_journals(journal_ids) if cluster_uuid == UPGRADED else []
+    named = raft_pb2.Addressee(
+        cluster_id=cluster_id, cluster_uuid=cluster_uuid, node_id=node_id, journal_ids=sent_journal_ids
+    )
     return ((HEADER, named.SerializeToString()),)
 
 
@@ -86,6 +88,7 @@ def method_of(path: str) -> str:
 def refusal(own: NodeAddressee, method: str, metadata: Iterable[tuple[str, str | bytes]]) -> AddresseeMismatch | None:
     """Return why the node `own` must refuse a call, or None if the call is for this node."""
     header = next((value for key, value in metadata if key == HEADER), None)
+    # The usual case: the header is, byte for byte, the one that this node would write for itself.
     if header == metadata_for(own)[0][1]:
         return None
     if not isinstance(header, bytes):
@@ -188,12 +191,12 @@ class IdentityCheckedPeerChannel:
         def call(*request: Any, metadata: Iterable[tuple[str, Any]] | None = None, **options: Any) -> Any:
             addressee = self._addressee()
             invoke = getattr(self._channel, kind)(path_for(addressee, method), *codec, **named_codec)
-            made = invoke(*request, metadata=(*metadata_for(addressee), *(metadata or ())), **options)
+            grpc_call = invoke(*request, metadata=(*metadata_for(addressee), *(metadata or ())), **options)
             if kind == "unary_unary":
-                return _ErrorReportingUnaryCall(made, partial(self._on_error, addressee))
-            self._streams[made] = None
-            made.add_done_callback(partial(self._on_stream_end, addressee))
-            return made
+                return _ErrorReportingUnaryCall(grpc_call, partial(self._on_error, addressee))
+            self._streams[grpc_call] = None
+            grpc_call.add_done_callback(partial(self._on_stream_end, addressee))
+            return grpc_call
 
         return call
 

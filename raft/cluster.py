@@ -9,6 +9,8 @@ unknown. The first error of journal, snapshot or apply stops the node for good (
 
 Safety must never depend on `is_leader`, which may be out of date by an election timeout. Commands contain a
 compare-and-set. A linearizable read calls `barrier` first.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 import asyncio
@@ -230,8 +232,8 @@ class RaftNode:
 
     def look_for(self, lost: Mapping[int, str]) -> None:
         """Name the nodes that have lost contact, with their addresses. A leader connects to them, even to observers."""
-        others = {peer: address for peer, address in lost.items() if peer != self.config.node_id}
-        self._transport.look_for(others if self.is_leader else {})
+        lost_peers = {peer: address for peer, address in lost.items() if peer != self.config.node_id}
+        self._transport.look_for(lost_peers if self.is_leader else {})
 
     def _newer_addresses(self, node_id: int) -> Iterable[str]:
         """Return a node's registered and configured addresses, which may be newer than the one in the journal.

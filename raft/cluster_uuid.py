@@ -41,8 +41,8 @@ def completed(cluster_uuid: str, random_bytes: bytes) -> str:
 
 def successor_of(cluster_uuid: str, random_bytes: bytes) -> str:
     """Return the UUID that a cluster gets by a forced recovery. The former cluster's nodes treat it as foreign."""
-    drawn, former = completed(UNKNOWN, random_bytes), _LINEAGE.match(cluster_uuid)
-    return f"recovered-{int(former[1] or 0) + 1}:{former[2]}{drawn[18:]}" if former else drawn
+    new_uuid, lineage = completed(UNKNOWN, random_bytes), _LINEAGE.match(cluster_uuid)
+    return f"recovered-{int(lineage[1] or 0) + 1}:{lineage[2]}{new_uuid[18:]}" if lineage else new_uuid
 
 
 def succeeds(later: str, earlier: str) -> bool:

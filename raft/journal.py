@@ -8,6 +8,8 @@ Invariants: changes are buffered. `sync` makes all of them durable in one transa
 sends a message that depends on them. A snapshot and the truncation that it allows are one transaction. The commit index
 always lies within the log. If `may_vote` is false (the journal was formatted to join), it stays false until `admit` is
 called (rule 27). A failed commit is never retried: the error is raised, and the node stops.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from pathlib import Path
@@ -29,10 +31,10 @@ from penstock.raft.journal_records import (
 )
 
 
-def _known_uuid(image: JournalContents) -> str:
-    if image.cluster_uuid is not None:
-        return image.cluster_uuid
-    return UPGRADED if image.entries and image.entries[-1].index > FIRST_INDEX else UNKNOWN
+def _known_uuid(contents: JournalContents) -> str:
+    if contents.cluster_uuid is not None:
+        return contents.cluster_uuid
+    return UPGRADED if contents.entries and contents.entries[-1].index > FIRST_INDEX else UNKNOWN
 
 
 class RaftJournal:
@@ -40,17 +42,18 @@ class RaftJournal:
 
     def __init__(self, disk: JournalDisk) -> None:
         self._disk = disk
-        image = disk.load()
-        self.identity = image.identity
-        self.membership = image.membership
-        self.snapshot = image.snapshot
-        self._entries = image.entries
-        self.cluster_uuid = _known_uuid(image)
+        contents = disk.load()
+        self.identity = contents.identity
+        self.membership = contents.membership
+        self.snapshot = contents.snapshot
+        self._entries = contents.entries
+        self.cluster_uuid = _known_uuid(contents)
         """The cluster's UUID. It is here as well as in the metadata, because the handshake with a peer needs it."""
-        self._state = self._clamped(image.state)
+        self._state = self._clamped(contents.state)
         self._check_continuity()
         self._clean_to = self.last_index  # entries up to here are the same on disk
         self._dirty = self._soft = self._urgent = False
+        # `_soft`: the commit index has changed, which alone needs no sync. See also `dirty` and `urgent`.
         self._new_snapshot: StoredSnapshot | None = None
         if not self._entries:
             self.add(NO_OP, FIRST_INDEX, 0)
@@ -236,10 +239,10 @@ class RaftJournal:
             return
         first = self._entries[0].index
         start = max(self._clean_to + 1, first)
-        fresh = self._entries[start - first :]
+        new_entries = self._entries[start - first :]
         state = self._clamped(self._state)
         self._disk.commit(
-            JournalWriteBatch(state, first, start, fresh, self._new_snapshot, self.membership, self.cluster_uuid)
+            JournalWriteBatch(state, first, start, new_entries, self._new_snapshot, self.membership, self.cluster_uuid)
         )
         self._clean_to = self.last_index
         self._dirty = self._soft = self._urgent = False

@@ -121,19 +121,19 @@ class RaftJournalFile:
             raise damaged(f"{self.file} cannot be opened: {error}") from error
         except (lmdb.Error, OSError) as error:
             raise _not_opened(self.file, error) from error
-        self._ahead = self._length()
+        self._ahead = self._length()  # the file's length, which is kept ahead of its last page
         return environment
 
     def _check(self) -> int:
         """Check the file and return its page size. Raises DamagedJournalError if it is too short or too old."""
         try:
-            head = read_meta_page(self.file)
-            if self._length() < head.needed_bytes:
-                raise damaged(f"{self.file} was cut short: it has {self._length()} of {head.needed_bytes} bytes")
-            check_commit_number(self.file, self._handle, head.commit)
+            meta_page = read_meta_page(self.file)
+            if self._length() < meta_page.needed_bytes:
+                raise damaged(f"{self.file} was cut short: it has {self._length()} of {meta_page.needed_bytes} bytes")
+            check_commit_number(self.file, self._handle, meta_page.commit)
         except DamagedMetaPagesError as error:
             raise damaged(str(error)) from error
-        return head.page_bytes
+        return meta_page.page_bytes
 
     @property
     def commit_number(self) -> int:
@@ -209,8 +209,8 @@ def create_data_file(path: Path, reserve: int, fill: Callable[[Any], None]) -> N
             raise JournalAlreadyFormattedError(
                 f"{path} is not empty; a journal can only be created in an empty directory"
             )
-        for left in (unfinished, its_lock):
-            left.unlink(missing_ok=True)
+        for leftover in (unfinished, its_lock):
+            leftover.unlink(missing_ok=True)
         _fill(unfinished, reserve, fill)
         its_lock.unlink()
         unfinished.rename(path / DATA_FILE)
@@ -331,6 +331,7 @@ def _crc(key: bytes, *parts: bytes) -> int:
     return crc
 
 
+# A record is "sealed" by putting the CRC of its key and content in front of it.
 def _sealed(key: bytes, content: bytes) -> bytes:
     return _CRC.pack(_crc(key, content)) + content
 
@@ -415,8 +416,8 @@ class LmdbJournalDisk:
         """Return the records, and how many there must be."""
         with self._environment.begin(db=self._meta) as transaction:
             values = {key: transaction.get(key) for key in _RECORDS}
-            found = {key: _unsealed(key, value) for key, value in values.items() if value is not None}
-            return found, int(transaction.stat(self._meta)["entries"])
+            records = {key: _unsealed(key, value) for key, value in values.items() if value is not None}
+            return records, int(transaction.stat(self._meta)["entries"])
 
     def _load_identity(self) -> tuple[JournalIdentity, str | None]:
         if b"identity" not in self._records:
@@ -446,15 +447,15 @@ class LmdbJournalDisk:
             index, at_term = _SNAPSHOT.unpack_from(stored)
             snapshot = StoredSnapshot(index, at_term, stored[_SNAPSHOT.size :])
         term, vote, commit_index, may_vote = _STATE.unpack(state)
-        image_state = RaftHardState(term, vote or None, commit_index, may_vote)
+        hard_state = RaftHardState(term, vote or None, commit_index, may_vote)
         membership, entries = records.get(b"membership"), self._load_entries()
-        return JournalContents(self._identity, image_state, membership, snapshot, entries, self._cluster_uuid)
+        return JournalContents(self._identity, hard_state, membership, snapshot, entries, self._cluster_uuid)
 
     def _check_commit(self, record: bytes | None) -> None:
         """Compare the commit numbers. Journals written by old versions do not have this record."""
-        found, opened = None if record is None else _KEY.unpack(record)[0], self._file.commit_number
-        if found not in {None, opened}:
-            raise damaged(f"its records are of commit {found}, but its file is of commit {opened}")
+        in_records, in_file = None if record is None else _KEY.unpack(record)[0], self._file.commit_number
+        if in_records not in {None, in_file}:
+            raise damaged(f"its records are of commit {in_records}, but its file is of commit {in_file}")
 
     def _load_entries(self) -> list[RaftLogEntry]:
         """Read each entry by a separate search.
@@ -538,12 +539,12 @@ class LmdbJournalDisk:
         The remaining ones must end where the batch continues; otherwise acknowledged entries are missing.
         """
         cursor = transaction.cursor(db=self._log)
-        found = cursor.last()
-        while found and _index(cursor) >= batch.delete_from:
-            found = cursor.delete() and cursor.last()
-        found = cursor.first()
-        while found and _index(cursor) < batch.delete_below:
-            found = cursor.delete() and cursor.first()
+        has_entry = cursor.last()
+        while has_entry and _index(cursor) >= batch.delete_from:
+            has_entry = cursor.delete() and cursor.last()
+        has_entry = cursor.first()
+        while has_entry and _index(cursor) < batch.delete_below:
+            has_entry = cursor.delete() and cursor.first()
         end = _index(cursor) + 1 if cursor.last() else batch.delete_below
         if end != batch.delete_from:
             raise damaged(f"its entries end before {end} instead of before {batch.delete_from}")

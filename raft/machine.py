@@ -27,6 +27,8 @@ in the node's own log, and one in the candidate's log. A log with such a configu
 node's former journal. So no leader that was elected with the former journal's votes is missed. The candidate's
 configuration must count for this reason: a second voter that is added to a cluster of one could otherwise never vote,
 if the power failed before it received the entry.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 import itertools
@@ -463,15 +465,15 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
     def _enter_configuration(self) -> None:
         addresses = self.membership.addresses
         addresses.pop(self._me, None)
-        others = {PeerNode(node_id) for node_id in sorted(addresses)}
-        for node in others - self.__otherNodes:
+        other_voters = {PeerNode(node_id) for node_id in sorted(addresses)}
+        for node in other_voters - self.__otherNodes:
             self.__readonlyNodes.discard(node)
             self.__raftNextIndex.setdefault(node, self.__raftLog[-1].index + 1)
             self.__raftMatchIndex.setdefault(node, 0)
             self.__lastResponseTime[node] = clock()
-        for node in self.__otherNodes - others:
+        for node in self.__otherNodes - other_voters:
             self._drop_voter(node)
-        self.__otherNodes = others
+        self.__otherNodes = other_voters
         self.__transport.set_voters(addresses)
 
     def _drop_voter(self, node: PeerNode) -> None:
@@ -526,12 +528,12 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         back. It must not vote then. So the candidate's information takes precedence over this node's log, which is an
         old one.
         """
-        ours = self.__raftLog.identity.journal_id
+        own_journal_id = self.__raftLog.identity.journal_id
         if named:
-            return named == ours
+            return named == own_journal_id
         voter = self.membership.voter(self._me)
-        known = voter.journal_id if voter is not None else b""
-        return known == ours or (self.__raftLog.may_vote and not known)
+        configured_id = voter.journal_id if voter is not None else b""
+        return configured_id == own_journal_id or (self.__raftLog.may_vote and not configured_id)
 
     # --- terms -----------------------------------------------------------------------------------------------------
 
@@ -627,8 +629,8 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
         self._pre_votes = frozenset({self._me})
         last = self.__raftLog[-1]
         for node in sorted(self.__otherNodes):
-            question = {"type": "request_pre_vote", "term": self.__raftCurrentTerm}
-            self.__transport.send(node, question | {"last_log_index": last.index, "last_log_term": last.term})
+            request = {"type": "request_pre_vote", "term": self.__raftCurrentTerm}
+            self.__transport.send(node, request | {"last_log_index": last.index, "last_log_term": last.term})
 
     def _on_request_pre_vote(self, node: PeerNode, message: Message) -> None:
         last = self.__raftLog[-1]
@@ -828,20 +830,20 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
             self.outdated_voters |= {node}
         elif node in self.outdated_voters:
             self.outdated_voters -= {node}
-        following = message["next_node_idx"]
+        next_index = message["next_node_idx"]
         match = self.__raftMatchIndex[node]
         if message["success"]:
-            if following > self.__raftLog[-1].index + 1:
-                text = f"node {node} acknowledges entries up to {following - 1}, which this leader does not have"
+            if next_index > self.__raftLog[-1].index + 1:
+                text = f"node {node} acknowledges entries up to {next_index - 1}, which this leader does not have"
                 raise InvariantViolation(text)
-            self.__raftMatchIndex[node] = match = max(match, following - 1)
+            self.__raftMatchIndex[node] = match = max(match, next_index - 1)
             self.__raftNextIndex[node] = max(self.__raftNextIndex[node], match + 1)
             self._resume(node, match)
         elif message["reset"]:
-            before = self._floors.get(node, self.__raftLog[-1].index + 2)
-            floor = min(before, max(following, match + 1))
+            previous_floor = self._floors.get(node, self.__raftLog[-1].index + 2)
+            floor = min(previous_floor, max(next_index, match + 1))
             self._floors[node] = self.__raftNextIndex[node] = floor
-            if floor < before:
+            if floor < previous_floor:
                 self._send_log(node)
 
     def _resume(self, node: PeerNode, match: int) -> None:
@@ -941,18 +943,18 @@ class SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]  # the library has no ty
     def _append_fresh(self, entries: list[RaftLogEntry]) -> None:
         log = self.__raftLog
         first, end = log[0].index, log[-1].index
-        known = 0
+        matching = 0
         while (
-            known < len(entries)
-            and entries[known].index <= end
-            and (log[entries[known].index - first].term == entries[known].term)
+            matching < len(entries)
+            and entries[matching].index <= end
+            and (log[entries[matching].index - first].term == entries[matching].term)
         ):
-            known += 1
-        fresh = entries[known:]
-        if fresh and fresh[0].index <= end:
-            self._truncate(fresh[0].index)
+            matching += 1
+        new_entries = entries[matching:]
+        if new_entries and new_entries[0].index <= end:
+            self._truncate(new_entries[0].index)
         changed = False
-        for entry in fresh:
+        for entry in new_entries:
             log.add(*entry)
             changed |= self._note_change(entry)
         if changed:

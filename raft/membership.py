@@ -49,9 +49,9 @@ class VoterSet:
 
     def after(self, change: "VoterSetChange") -> "VoterSet":
         """Return the changed configuration. Adding an existing voter or removing a missing one is not an error."""
-        others = [voter for voter in self.voters if voter.node_id != change.voter.node_id]
+        other_voters = [voter for voter in self.voters if voter.node_id != change.voter.node_id]
         added = [change.voter] if change.adding else []
-        return VoterSet(tuple(sorted(others + added)))
+        return VoterSet(tuple(sorted(other_voters + added)))
 
 
 class VoterSetChange(NamedTuple):

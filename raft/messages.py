@@ -34,6 +34,7 @@ def _encode_append(message: Message) -> dict[str, Any]:
         previous_index=message["prevLogIdx"],
         previous_term=message["prevLogTerm"],
         commit_index=message["commit_index"],
+        # An entry is (command, index, term).
         entries=[raft_pb2.RaftEntry(term=entry[2], command=entry[0]) for entry in message["entries"]],
         acknowledged_by=message.get("acknowledged_by"),
     )

@@ -101,12 +101,15 @@ class RaftOutbox(Transport):  # type: ignore[misc]  # the library has no types
         """End the round: send what may be sent, make the journal durable, and send the rest."""
         pending, self._pending = self._pending, []
         if pending and journal.dirty:
-            free = 0
+            early_count = 0
+            # `urgent`: the term or vote is not durable. Otherwise all before the first dependent message may go.
             if not journal.urgent:
-                free = next((at for at, item in enumerate(pending) if item[1]["type"] in _NEEDS_JOURNAL), len(pending))
-            if free:
-                self._wire.post(pending[:free])
-            pending = pending[free:]
+                early_count = next(
+                    (at for at, item in enumerate(pending) if item[1]["type"] in _NEEDS_JOURNAL), len(pending)
+                )
+            if early_count:
+                self._wire.post(pending[:early_count])
+            pending = pending[early_count:]
         journal.sync()
         if pending:
             self._wire.post(pending)

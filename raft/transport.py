@@ -166,7 +166,7 @@ class RaftInbox:
 
 @dataclass(eq=False)
 class PeerHandshake:
-    """The identities that were exchanged at the beginning of a stream."""
+    """The identities that were exchanged at the beginning of a stream. Variables call it `greeting`."""
 
     hello: raft_pb2.RaftHello  # the peer's greeting
     own_uuid: str  # as far as this node knew it when the stream was opened
@@ -192,7 +192,7 @@ class InboundPeerStream:
 
 
 class OutboundPeerStream:
-    """The stream that this node keeps open to one peer: it connects, greets, sends, receives, and connects again.
+    """The stream that this node keeps open to one peer (a link): it connects, greets, sends, receives, and reconnects.
 
     `address` is the peer's address as Raft knows it, or a configured override, which is then the only one tried.
     """
@@ -219,14 +219,14 @@ class OutboundPeerStream:
         await asyncio.wait([self._task])
 
     async def _keep(self) -> None:
-        wait = BACKOFF_S[0]
+        backoff_s = BACKOFF_S[0]
         while True:
             self._hint.clear()
             addresses = self._transport.addresses(self.peer, self.address)
             address = addresses[self._misses % len(addresses)]
             try:
                 await self._session(address)
-                wait, problem = BACKOFF_S[0], "the stream ended"
+                backoff_s, problem = BACKOFF_S[0], "the stream ended"
             except asyncio.CancelledError:
                 if self._closing:
                     raise
@@ -241,10 +241,10 @@ class OutboundPeerStream:
             if self._misses >= MISSES:
                 await self._transport.answer(self.peer)
             try:
-                async with asyncio.timeout(wait * self._transport.rng.uniform(0.5, 1.0)):
+                async with asyncio.timeout(backoff_s * self._transport.rng.uniform(0.5, 1.0)):
                     await self._hint.wait()
             except TimeoutError:
-                wait = min(2 * wait, BACKOFF_S[1])
+                backoff_s = min(2 * backoff_s, BACKOFF_S[1])
 
     async def _session(self, address: str) -> None:
         self._misses += 1
@@ -457,17 +457,19 @@ class RaftTransport:
         id in common, unless the other node has an empty disk. A version before 0.8 greets like a node with an empty
         disk, but only on a stream that was opened before the cluster got its UUID.
         """
-        hello, own, name = greeting.hello, self.cluster_uuid(), self.identity.cluster_id
-        if not may_be_same(hello.cluster_uuid, own):
-            raise HandshakeError(f"the peer belongs to another cluster with the name {name!r}")
-        must_show = is_late(own) or (greeting.own_uuid == UPGRADED and is_late(hello.cluster_uuid))
-        if greeting.is_member or not must_show:
+        hello, own_uuid, cluster_id = greeting.hello, self.cluster_uuid(), self.identity.cluster_id
+        if not may_be_same(hello.cluster_uuid, own_uuid):
+            raise HandshakeError(f"the peer belongs to another cluster with the name {cluster_id!r}")
+        must_prove_membership = is_late(own_uuid) or (greeting.own_uuid == UPGRADED and is_late(hello.cluster_uuid))
+        if greeting.is_member or not must_prove_membership:
             return
-        if hello.cluster_uuid == own or not self.journal_ids().isdisjoint((hello.journal_id, *hello.journal_ids)):
+        if hello.cluster_uuid == own_uuid or not self.journal_ids().isdisjoint((hello.journal_id, *hello.journal_ids)):
             greeting.is_member = True
         elif hello.cluster_uuid != UNKNOWN:
-            raise HandshakeError(f"the peer knows no node that this one knows: it is of another cluster named {name!r}")
-        elif greeting.own_uuid != own:
+            raise HandshakeError(
+                f"the peer knows no node that this one knows: it is of another cluster named {cluster_id!r}"
+            )
+        elif greeting.own_uuid != own_uuid:
             raise HandshakeError("the cluster has got its UUID, so the peer must greet again")
 
     def _check_right_to_lead(self, greeting: PeerHandshake, batch: Batch) -> None:
@@ -476,17 +478,17 @@ class RaftTransport:
         That entry is committed, so every later leader has it (Raft's election restriction). A log without it is
         outdated, or another cluster of the same name has written it.
         """
-        own = self.cluster_uuid()
-        if not is_late(own) or own in (greeting.hello.cluster_uuid, batch.logged_uuid):
+        own_uuid = self.cluster_uuid()
+        if not is_late(own_uuid) or own_uuid in (greeting.hello.cluster_uuid, batch.logged_uuid):
             return
         if any(record.WhichOneof("kind") in _OF_LEADERS_AND_CANDIDATES for record in batch.messages):
             raise HandshakeError("the peer wants to lead, but its log lacks the cluster's UUID")
 
     def batch_fields(self, greeting: PeerHandshake) -> dict[str, Any]:
         """Return what to send on a stream now, beside the messages."""
-        logged, question = self.logged_uuid(), greeting.claim and greeting.claim.question
-        shown = logged if logged != greeting.own_uuid and is_late(logged) else UNKNOWN
-        return {"logged_uuid": shown, "question": question, "answer": greeting.question}
+        logged_uuid, question = self.logged_uuid(), greeting.claim and greeting.claim.question
+        uuid_to_send = logged_uuid if logged_uuid != greeting.own_uuid and is_late(logged_uuid) else UNKNOWN
+        return {"logged_uuid": uuid_to_send, "question": question, "answer": greeting.question}
 
     def opened(self, peer: int, queue: PeerSendQueue) -> None:
         """Send messages to the peer through this queue from now on."""
@@ -553,11 +555,11 @@ class RaftTransport:
             await self._serve_admitted(InboundPeerStream(first.hello.from_node, greeting), context)
 
     async def _serve_admitted(self, inbound: InboundPeerStream, context: Any) -> None:
-        former = self._inbound.get(inbound.peer)
+        previous_stream = self._inbound.get(inbound.peer)
         self._inbound[inbound.peer] = inbound
         try:
-            if former is not None:
-                await former.end()
+            if previous_stream is not None:
+                await previous_stream.end()
             await context.write(raft_pb2.ExchangeResponse(hello=self.hello(inbound.peer)))
             if inbound.peer in self._links:
                 self._links[inbound.peer].redial()

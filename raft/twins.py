@@ -58,12 +58,12 @@ class NodeIdClaims:
         registered = self._registered(peer) if claim.answered >= claim.rivals[rival] else b""
         if registered and registered == rival:
             return True
-        first, second = (one.address or "an unknown address" for one in (claim.hello, hello))
+        holder_address, rival_address = (one.address or "an unknown address" for one in (claim.hello, hello))
         if not registered or registered != claim.hello.start_id:
-            raise NodeIdTakenError(f"another process of node {peer}, at {first}, is still connected")
-        if first == second and origin:  # the configuration was copied with its advertised address
-            second = origin
-        text = f"node {peer} runs at {first}, and a second process with its id was refused at {second}"
+            raise NodeIdTakenError(f"another process of node {peer}, at {holder_address}, is still connected")
+        if holder_address == rival_address and origin:  # the configuration was copied with its advertised address
+            rival_address = origin
+        text = f"node {peer} runs at {holder_address}, and a second process with its id was refused at {rival_address}"
         self.on_twin(peer, text)
         raise TwinError(text)
 

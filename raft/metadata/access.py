@@ -178,4 +178,4 @@ class AccessSnapshotEncoder:
         return _TAG + varint(len(content)) + content
 
 
-_TAG = varint(pb.MetadataSnapshot.ACCESS_FIELD_NUMBER << 3 | 2)
+_TAG = varint(pb.MetadataSnapshot.ACCESS_FIELD_NUMBER << 3 | 2)  # protobuf's wire type 2: length-delimited

@@ -51,7 +51,9 @@ def alter_users(draft: MetadataImageBuilder, command: pb.AlterUsers, index: int)
 def _changed(user: UserInfo, change: pb.UserChange) -> UserInfo:
     if any(not token.token_id or len(token.hash) != _HASH_BYTES for token in change.put_tokens):
         raise malformed(f"a token has no id, or a hash that does not have {_HASH_BYTES} bytes")
-    scram = {mechanism: present for mechanism, present in user.scram.items() if mechanism not in change.removed_scram}
+    scram = {
+        mechanism: credential for mechanism, credential in user.scram.items() if mechanism not in change.removed_scram
+    }
     scram |= {record.mechanism: scram_of(record) for record in change.put_scram}
     tokens = {token_id: token for token_id, token in user.tokens.items() if token_id not in change.removed_tokens}
     tokens |= {record.token_id: token_of(record) for record in change.put_tokens}

@@ -22,6 +22,8 @@ The invariants of groups are checked here, so that even a faulty coordinator can
    owner at most once in a generation. There is one exception: a member may take over the partitions of a member that is
    removed in the same change (static members).
 4. Member ids are unique, and so are instance ids.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -72,8 +74,8 @@ def alter_groups(draft: MetadataImageBuilder, command: pb.AlterGroups, index: in
 def _alter(draft: MetadataImageBuilder, change: pb.GroupChange, index: int) -> None:
     check_change(change)
     _check_coordinator(draft, change)
-    present = draft.groups.get(change.group_id)
-    group_epoch = 0 if present is None else present.group_epoch
+    existing = draft.groups.get(change.group_id)
+    group_epoch = 0 if existing is None else existing.group_epoch
     if change.group_epoch != group_epoch:
         raise stale(f"group {change.group_id!r} has group_epoch {group_epoch}, not {change.group_epoch}")
     if change.delete:
@@ -81,9 +83,9 @@ def _alter(draft: MetadataImageBuilder, change: pb.GroupChange, index: int) -> N
         return
     if change.group_id in draft.queues:
         raise CommandRefused(pb.REFUSAL_NAME_TAKEN, name_of_queue(change.group_id))
-    if present is None and len(draft.groups) >= MAX_GROUPS:
+    if existing is None and len(draft.groups) >= MAX_GROUPS:
         raise over_limit(CountLimit.GROUPS, f"there are already {MAX_GROUPS} groups")
-    before = present or ConsumerGroupMetadata(change.group_id, group_epoch=0)
+    before = existing or ConsumerGroupMetadata(change.group_id, group_epoch=0)
     after = _changed(before, change, index)
     check_group(before, after)
     draft.put_group(after)
@@ -219,11 +221,11 @@ def check_group(before: ConsumerGroupMetadata, after: ConsumerGroupMetadata) -> 
     _check_shared("target", {member_id: member.target for member_id, member in after.members.items()})
     inherited = _inherited(before, after)
     for member_id, member in after.members.items():
-        former = before.members.get(member_id)
-        if member is former:
+        member_before = before.members.get(member_id)
+        if member is member_before:
             continue
-        _check_target(former, member, new_generation=after.generation > before.generation)
-        _check_grants(former, member, after.generation, inherited)
+        _check_target(member_before, member, new_generation=after.generation > before.generation)
+        _check_grants(member_before, member, after.generation, inherited)
 
 
 def _check_limits(group: ConsumerGroupMetadata) -> None:
@@ -231,9 +233,9 @@ def _check_limits(group: ConsumerGroupMetadata) -> None:
         text = f"the group would have {len(group.members)} members, above the limit of {MAX_GROUP_MEMBERS}"
         raise over_limit(CountLimit.GROUP_MEMBERS, text)
     owned = _total(member.owned for member in group.members.values())
-    wanted = _total(member.target for member in group.members.values())
-    if max(owned, wanted) > MAX_GROUP_PARTITIONS:
-        text = f"the group would have {max(owned, wanted)} partitions, above the limit of {MAX_GROUP_PARTITIONS}"
+    targeted = _total(member.target for member in group.members.values())
+    if max(owned, targeted) > MAX_GROUP_PARTITIONS:
+        text = f"the group would have {max(owned, targeted)} partitions, above the limit of {MAX_GROUP_PARTITIONS}"
         raise over_limit(CountLimit.GROUP_PARTITIONS, text)
 
 
@@ -260,19 +262,22 @@ def _inherited(before: ConsumerGroupMetadata, after: ConsumerGroupMetadata) -> d
     return {partition: generation for member in gone for partition, generation in member.owned.items()}
 
 
-def _check_target(former: GroupMemberInfo | None, member: GroupMemberInfo, *, new_generation: bool) -> None:
-    gained = member.target if former is None else member.target - former.target
+def _check_target(member_before: GroupMemberInfo | None, member: GroupMemberInfo, *, new_generation: bool) -> None:
+    gained = member.target if member_before is None else member.target - member_before.target
     if gained and not new_generation:
         text = f"the target of member {member.member_id!r} gains {len(gained)} partitions without a new generation"
         raise _invalid(text)
 
 
 def _check_grants(
-    former: GroupMemberInfo | None, member: GroupMemberInfo, generation: int, inherited: Mapping[GroupPartition, int]
+    member_before: GroupMemberInfo | None,
+    member: GroupMemberInfo,
+    generation: int,
+    inherited: Mapping[GroupPartition, int],
 ) -> None:
-    kept = {} if former is None else former.owned
+    owned_before = {} if member_before is None else member_before.owned
     for partition, granted in member.owned.items():
-        if granted == kept.get(partition) or granted == inherited.get(partition):
+        if granted == owned_before.get(partition) or granted == inherited.get(partition):
             continue
         if granted != generation or granted == 0:
             text = f"member {member.member_id!r} is granted a partition in generation {granted} instead of {generation}"

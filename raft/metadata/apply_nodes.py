@@ -2,6 +2,8 @@
 
 They register (rules 9, 26, 27), fence, drain and remove nodes, and change the Raft voters. A node_epoch is Kafka's
 broker epoch, and the ELR are a partition's eligible leader replicas (KIP-966).
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from collections.abc import Iterable, Sequence
@@ -45,8 +47,8 @@ def register_node(draft: MetadataImageBuilder, command: pb.RegisterNode, index: 
     """
     registration = command.registration
     _check_registration(draft, registration)
-    known = draft.nodes.get(registration.node_id)
-    if command.previous_node_epoch != (known.node_epoch if known is not None else 0):
+    previous = draft.nodes.get(registration.node_id)
+    if command.previous_node_epoch != (previous.node_epoch if previous is not None else 0):
         raise stale(f"node {registration.node_id} has registered again since")
     node = replace(_node_of(command, index), kafka_address=_kafka_address(draft, registration))
     if draft.feature_level >= ACCESS_LEVEL:  # kept only from this level on: see `_kafka_address`
@@ -57,12 +59,12 @@ def register_node(draft: MetadataImageBuilder, command: pb.RegisterNode, index: 
         node = replace(node, machine=registration.machine)  # any is accepted: a refused node keeps data and vote
     if draft.feature_level >= LISTENERS_LEVEL:
         node = replace(node, listeners=_listeners(registration))
-    if known is not None:
+    if previous is not None:
         # A voter remains one while it is removed and added again. A journal other than the last known one counts as
         # new, even an older one that was put back: it lacks the last one's votes and entries (rule 27).
-        may_vote = node.may_vote and node.journal_id == known.journal_id
-        node = replace(node, voter=node.voter or known.voter, may_vote=may_vote)
-    keeps = known is not None and keeps_places(known, registration)
+        may_vote = node.may_vote and node.journal_id == previous.journal_id
+        node = replace(node, voter=node.voter or previous.voter, may_vote=may_vote)
+    keeps = previous is not None and keeps_places(previous, registration)
     draft.put_node(node)
     for topic, info in draft.each_partition():
         changed = _after_registration(topic, info, node, keeps=keeps)
@@ -143,7 +145,7 @@ def _check_registration(draft: MetadataImageBuilder, registration: pb.Registrati
     _check_addresses(listeners)
     if max(map(len, (registration.rack, registration.version, "".join(registration.open_listeners)))) > MAX_TEXT:
         raise malformed(f"rack, version or open listeners have more than {MAX_TEXT} characters")
-    if registration.durability not in common.Durability.values()[1:]:
+    if registration.durability not in common.Durability.values()[1:]:  # all but UNSPECIFIED
         raise malformed(f"durability {registration.durability} is unknown")
     if registration.supported_level < draft.feature_level:
         text = (
@@ -154,8 +156,8 @@ def _check_registration(draft: MetadataImageBuilder, registration: pb.Registrati
 
 def _voter_beside(draft: MetadataImageBuilder, node: NodeInfo) -> int | None:
     """Return a voter that runs on the same machine as `node`, or None. `node` itself is not a voter."""
-    found = [other.node_id for other in draft.nodes.values() if other.voter and other.machine == node.machine]
-    return min(found) if found and node.machine else None
+    voter_ids = [other.node_id for other in draft.nodes.values() if other.voter and other.machine == node.machine]
+    return min(voter_ids) if voter_ids and node.machine else None
 
 
 def _are_ids(ids: Sequence[bytes]) -> bool:
@@ -220,9 +222,11 @@ def remove_node(draft: MetadataImageBuilder, command: pb.RemoveNode, index: int)
         raise CommandRefused(
             pb.REFUSAL_INVALID, f"node {node.node_id} is about to become a voter: remove it from the voters first"
         )
-    placed = sum(node.node_id in info.replicas for _, info in draft.each_partition())
-    if placed:
-        raise CommandRefused(pb.REFUSAL_INVALID, f"node {node.node_id} still has {placed} partitions: move them first")
+    replica_count = sum(node.node_id in info.replicas for _, info in draft.each_partition())
+    if replica_count:
+        raise CommandRefused(
+            pb.REFUSAL_INVALID, f"node {node.node_id} still has {replica_count} partitions: move them first"
+        )
     draft.drop_node(node.node_id)
     return pb.MetadataResult()
 
@@ -237,7 +241,7 @@ def note_store_state(draft: MetadataImageBuilder, command: pb.NoteStoreState, in
     """
     del index
     node = _present(draft, command.node_id, command.node_epoch)
-    if command.state not in common.StoreState.values()[1:]:
+    if command.state not in common.StoreState.values()[1:]:  # all but UNSPECIFIED
         raise malformed(f"store state {command.state} is unknown")
     was_full = is_full(draft.nodes, node.node_id)
     draft.put_node(replace(node, store_state=command.state))
@@ -268,11 +272,11 @@ def change_voters(draft: MetadataImageBuilder, command: pb.ChangeVoters, index: 
     if node is None:
         text = f"no node {command.node_id} is registered, only {sorted(draft.nodes)}"
         raise CommandRefused(pb.REFUSAL_INVALID, text)
-    present = draft.voter_change
-    if present is not None and present.node_id != node.node_id:
-        text = f"the cluster still {'adds' if present.voter else 'removes'} voter {present.node_id}: wait, or turn back"
+    pending = draft.voter_change
+    if pending is not None and pending.node_id != node.node_id:
+        text = f"the cluster still {'adds' if pending.voter else 'removes'} voter {pending.node_id}: wait, or turn back"
         raise CommandRefused(pb.REFUSAL_INVALID, text)
-    if present is None and node.voter == command.voter:
+    if pending is None and node.voter == command.voter:
         return pb.MetadataResult()
     _check_voter_count(draft, command)
     if command.voter and node.fenced:
@@ -287,17 +291,17 @@ def change_voters(draft: MetadataImageBuilder, command: pb.ChangeVoters, index: 
 
 
 def _check_voter_count(draft: MetadataImageBuilder, command: pb.ChangeVoters) -> None:
-    others = [node for node in draft.nodes.values() if node.voter and node.node_id != command.node_id]
-    if command.voter and len(others) >= MAX_VOTERS:
+    other_voters = [node for node in draft.nodes.values() if node.voter and node.node_id != command.node_id]
+    if command.voter and len(other_voters) >= MAX_VOTERS:
         raise CommandRefused(
-            pb.REFUSAL_INVALID, f"there are {len(others)} voters, which is the limit: remove one first"
+            pb.REFUSAL_INVALID, f"there are {len(other_voters)} voters, which is the limit: remove one first"
         )
     if command.voter:
         return
-    down = sorted(node.node_id for node in others if node.fenced or not node.may_vote)
-    if 2 * (len(others) - len(down)) <= len(others):
-        text = f"without voter {command.node_id}, {len(others)} would be left, and {down} are down: no majority"
-        raise CommandRefused(pb.REFUSAL_INVALID, text if others else f"node {command.node_id} is the only voter")
+    down = sorted(node.node_id for node in other_voters if node.fenced or not node.may_vote)
+    if 2 * (len(other_voters) - len(down)) <= len(other_voters):
+        text = f"without voter {command.node_id}, {len(other_voters)} would be left, and {down} are down: no majority"
+        raise CommandRefused(pb.REFUSAL_INVALID, text if other_voters else f"node {command.node_id} is the only voter")
 
 
 def admit_voter(draft: MetadataImageBuilder, command: pb.AdmitVoter, index: int) -> pb.MetadataResult:

@@ -2,6 +2,8 @@
 
 This is a part of the metadata state machine. The ELR are a partition's eligible leader replicas (KIP-966). Each change
 in a command is compared with the current partition_epoch, and applied or refused separately.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from collections.abc import Callable, Iterable
@@ -70,9 +72,9 @@ def _alter_isr(draft: MetadataImageBuilder, change: pb.IsrChange) -> PartitionIn
         raise CommandRefused(pb.REFUSAL_INVALID, text)
     if not set(change.lost) <= set(info.isr) - isr:
         raise CommandRefused(pb.REFUSAL_INVALID, f"lost members {list(change.lost)} are not among the removed ones")
-    counted = {member.node_id: member.node_epoch for member in change.node_epochs}
+    node_epochs = {member.node_id: member.node_epoch for member in change.node_epochs}
     for node_id in sorted(isr.difference(info.isr)):
-        _check_member(draft, node_id, counted.get(node_id, 0))
+        _check_member(draft, node_id, node_epochs.get(node_id, 0))
     return with_isr(info, isr, topic.config.min_insync_replicas, change.lost)
 
 
@@ -83,8 +85,8 @@ def _check_member(draft: MetadataImageBuilder, node_id: int, node_epoch: int) ->
     """
     node = draft.nodes.get(node_id)
     if node is None or node.node_epoch != node_epoch or node.fenced:
-        present = "has left" if node is None else "was fenced" if node.fenced else "has registered again"
-        text = f"node {node_id} had caught up, but {present} meanwhile"
+        what_happened = "has left" if node is None else "was fenced" if node.fenced else "has registered again"
+        text = f"node {node_id} had caught up, but {what_happened} meanwhile"
         raise CommandRefused(pb.REFUSAL_INELIGIBLE_MEMBER, text)
     if is_full(draft.nodes, node_id):
         raise CommandRefused(pb.REFUSAL_INELIGIBLE_MEMBER, f"the store of node {node_id} is full")
@@ -108,18 +110,18 @@ def _elect(draft: MetadataImageBuilder, election: pb.Election) -> PartitionInfo:
     topic, info = known_partition(draft, election.topic_id, election.partition)
     compare_epoch(info, election.partition_epoch)
     isr = set(election.isr)
-    minimum = topic.config.min_insync_replicas
-    chosen = {election.leader} if election.HasField("leader") else set()
-    if len(isr) != len(election.isr) or not isr <= chosen.union(info.isr):
+    min_insync = topic.config.min_insync_replicas
+    new_leader_ids = {election.leader} if election.HasField("leader") else set()
+    if len(isr) != len(election.isr) or not isr <= new_leader_ids.union(info.isr):
         text = f"ISR {sorted(isr)} contains nodes other than the leader and the members of {info.isr}"
         raise CommandRefused(pb.REFUSAL_INVALID, text)
-    if not chosen:
-        resigned = with_isr(info, isr, minimum)
+    if not new_leader_ids:
+        resigned = with_isr(info, isr, min_insync)
         if resigned.leader == NO_LEADER:
             return resigned
         return replace(resigned, leader=NO_LEADER, leader_epoch=info.leader_epoch + 1, leader_node_epoch=0)
     leader = _candidate(draft, topic, info, election)
-    elected = with_isr(replace(info, leader=NO_LEADER), isr, minimum)
+    elected = with_isr(replace(info, leader=NO_LEADER), isr, min_insync)
     if leader.node_id not in {*info.isr, *info.elr}:
         elected = replace(elected, elr=())  # their records may differ from the new leader's
     return replace(led_by(elected, leader), partition_epoch=info.partition_epoch + 1)
@@ -200,9 +202,9 @@ def _reassign(draft: MetadataImageBuilder, change: pb.Reassignment) -> Partition
         _check_machines(draft, info, target)
     if target == info.settled:
         return info
-    placed = {*info.isr, *info.elr, *target}
+    must_stay = {*info.isr, *info.elr, *target}
     joining = tuple(node_id for node_id in target if node_id not in info.replicas)
-    adding = tuple(node_id for node_id in info.adding + joining if node_id in placed)
+    adding = tuple(node_id for node_id in info.adding + joining if node_id in must_stay)
     changed = replace(
         info,
         replicas=info.original + adding,

@@ -13,18 +13,18 @@ def alter_queue(draft: MetadataImageBuilder, command: pb.AlterQueue, index: int)
     name, settings = command.name, settings_of(command.settings)
     if problem := name_problem(name) or (None if command.delete else settings_problem(settings)):
         raise malformed(problem)
-    present = draft.queues.get(name)
-    queue_epoch = 0 if present is None else present.queue_epoch
+    existing = draft.queues.get(name)
+    queue_epoch = 0 if existing is None else existing.queue_epoch
     if command.queue_epoch != queue_epoch:
         raise stale(f"queue {name!r} has queue_epoch {queue_epoch}, not {command.queue_epoch}")
     if command.delete:
         draft.queues = {other: queue for other, queue in draft.queues.items() if other != name}
         return pb.MetadataResult()
-    if present is None:
+    if existing is None:
         _check_new(draft, name)
-    elif settings.ordered != present.settings.ordered:
+    elif settings.ordered != existing.settings.ordered:
         raise CommandRefused(pb.REFUSAL_INVALID, f"whether queue {name!r} is ordered cannot be changed")
-    queue_id = index if present is None else present.queue_id
+    queue_id = index if existing is None else existing.queue_id
     draft.queues = {**draft.queues, name: QueueInfo(name, queue_id, index, settings)}
     return pb.MetadataResult()
 

@@ -51,10 +51,10 @@ def register_schema(draft: MetadataImageBuilder, command: pb.RegisterSchema, ind
     registry = draft.schemas
     subject = registry.subjects.get(command.subject) or SubjectInfo(command.subject, subject_epoch=0)
     known_id = registry.schema_ids.get(command.schema.fingerprint, 0)
-    for present in subject.live:
-        same = present.schema_id == known_id and command.schema_id in {0, known_id}
-        if same and command.version in {0, present.version}:
-            return pb.MetadataResult(schema_id=known_id, schema_version=present.version)
+    for existing in subject.live:
+        is_same_schema = existing.schema_id == known_id and command.schema_id in {0, known_id}
+        if is_same_schema and command.version in {0, existing.version}:
+            return pb.MetadataResult(schema_id=known_id, schema_version=existing.version)
     _check_current(registry, subject, command)
     if command.replaced:
         registry, subject = _without_replaced(registry, subject, command, index)
@@ -99,18 +99,18 @@ def _check_current(registry: SchemaRegistryImage, subject: SubjectInfo, command:
 
 
 def _id_for(registry: SchemaRegistryImage, command: pb.RegisterSchema, known_id: int) -> int:
-    wanted = command.schema_id
-    if known_id or not wanted:
-        if wanted not in {0, known_id}:
+    requested_id = command.schema_id
+    if known_id or not requested_id:
+        if requested_id not in {0, known_id}:
             raise CommandRefused(
-                pb.REFUSAL_INVALID, f"the schema has id {known_id} already, so it cannot get id {wanted}"
+                pb.REFUSAL_INVALID, f"the schema has id {known_id} already, so it cannot get id {requested_id}"
             )
         if not known_id and registry.last_schema_id >= MAX_SCHEMA_ID:
             raise CommandRefused(pb.REFUSAL_LIMIT, "there are no ids left")
         return known_id or registry.last_schema_id + 1
-    if wanted in registry.schemas:
-        raise CommandRefused(pb.REFUSAL_INVALID, f"another schema has id {wanted}")
-    return wanted
+    if requested_id in registry.schemas:
+        raise CommandRefused(pb.REFUSAL_INVALID, f"another schema has id {requested_id}")
+    return requested_id
 
 
 def _check_limits(registry: SchemaRegistryImage, subject: SubjectInfo, schema: SchemaInfo) -> None:
@@ -161,11 +161,12 @@ def _without_replaced(
     if not registry.locked or not numbers <= subject.copied or is_used:
         raise CommandRefused(pb.REFUSAL_INVALID, f"these versions of subject {subject.name!r} cannot be replaced")
     for version in (one for one in subject.versions if one.version in numbers):
-        if version[:2] != (command.version, command.schema_id):  # else a deleted one comes back
+        # `version[:2]` is (number, schema id). If the command has the same pair, it only restores a deleted version.
+        if version[:2] != (command.version, command.schema_id):
             registry = _with_replaced(registry, subject.name, version, index)
     registry = _without(registry, registry.subjects[subject.name], numbers, index)
-    left = tuple(one for one in subject.versions if one.version not in numbers)
-    return registry, replace(subject, versions=left, copied=subject.copied - numbers)
+    remaining = tuple(one for one in subject.versions if one.version not in numbers)
+    return registry, replace(subject, versions=remaining, copied=subject.copied - numbers)
 
 
 def _with_replaced(
@@ -176,29 +177,33 @@ def _with_replaced(
     It is a deleted version whose number is the schema's id, so every copy of the registry chooses the same.
     """
     target = SubjectAndVersion(replaced_subject(name), version.schema_id)
-    keeper = registry.subjects.get(target.subject) or SubjectInfo(target.subject, subject_epoch=0)
-    present = keeper.version(target.version)
-    if target.subject == name or (present is not None and present.schema_id != version.schema_id):
+    archive_subject = registry.subjects.get(target.subject) or SubjectInfo(target.subject, subject_epoch=0)
+    existing = archive_subject.version(target.version)
+    if target.subject == name or (existing is not None and existing.schema_id != version.schema_id):
         raise CommandRefused(pb.REFUSAL_INVALID, f"subject {target.subject!r} cannot keep schema {version.schema_id}")
-    if present is None:
-        if len(keeper.versions) >= MAX_SUBJECT_VERSIONS:
-            registry = _without_oldest(registry, keeper, index)
-            keeper = registry.subjects[keeper.name]
+    if existing is None:
+        if len(archive_subject.versions) >= MAX_SUBJECT_VERSIONS:
+            registry = _without_oldest(registry, archive_subject, index)
+            archive_subject = registry.subjects[archive_subject.name]
         schema = registry.schemas[version.schema_id]
-        _check_limits(registry, keeper, schema)
-        registry = _with_version(registry, keeper, schema, target.version, index)
-        keeper = registry.subjects[keeper.name]
-        versions = tuple(one._replace(deleted=one.deleted or one.version == target.version) for one in keeper.versions)
-        keeper = replace(keeper, versions=versions, copied=keeper.copied | {target.version})
-        registry = replace(registry, subjects={**registry.subjects, keeper.name: keeper})
+        _check_limits(registry, archive_subject, schema)
+        registry = _with_version(registry, archive_subject, schema, target.version, index)
+        archive_subject = registry.subjects[archive_subject.name]
+        versions = tuple(
+            one._replace(deleted=one.deleted or one.version == target.version) for one in archive_subject.versions
+        )
+        archive_subject = replace(archive_subject, versions=versions, copied=archive_subject.copied | {target.version})
+        registry = replace(registry, subjects={**registry.subjects, archive_subject.name: archive_subject})
     return _with_moved_references(registry, SubjectAndVersion(name, version.version), target)
 
 
 def _without_oldest(registry: SchemaRegistryImage, subject: SubjectInfo, index: int) -> SchemaRegistryImage:
     """Remove the first version that is copied and deleted, and to which nothing refers, if there is one."""
-    users = registry.referring(subject.name, subject.copied)
-    free = subject.copied - {ref.version for user in users for ref in user.references if ref.subject == subject.name}
-    oldest = [one.version for one in subject.versions if one.deleted and one.version in free][:1]
+    referrers = registry.referring(subject.name, subject.copied)
+    unreferenced = subject.copied - {
+        ref.version for referrer in referrers for ref in referrer.references if ref.subject == subject.name
+    }
+    oldest = [one.version for one in subject.versions if one.deleted and one.version in unreferenced][:1]
     return _without(registry, subject, set(oldest), index)
 
 
@@ -207,16 +212,16 @@ def _with_moved_references(
 ) -> SchemaRegistryImage:
     """Repoint references. The schemas get new fingerprints: the same text and references now mean another schema."""
     schemas, schema_ids, stored_bytes = dict(registry.schemas), dict(registry.schema_ids), registry.stored_bytes
-    for user in registry.referring(old.subject, {old.version}):
-        stored = user.stored
+    for referrer in registry.referring(old.subject, {old.version}):
+        stored = referrer.stored
         for ref in stored.references:
             if (ref.subject, ref.version) == old:
                 ref.subject, ref.version = new
-        stored.fingerprint = sha256(user.fingerprint + user.schema_id.to_bytes(4, "big")).digest()
+        stored.fingerprint = sha256(referrer.fingerprint + referrer.schema_id.to_bytes(4, "big")).digest()
         stored.normalized = b""
-        schema_ids[stored.fingerprint] = schema_ids.pop(user.fingerprint)
-        schemas[user.schema_id] = schema_of(stored, user.places)
-        stored_bytes += len(schemas[user.schema_id].record) - len(user.record)
+        schema_ids[stored.fingerprint] = schema_ids.pop(referrer.fingerprint)
+        schemas[referrer.schema_id] = schema_of(stored, referrer.places)
+        stored_bytes += len(schemas[referrer.schema_id].record) - len(referrer.record)
     return replace(registry, schemas=schemas, schema_ids=schema_ids, stored_bytes=stored_bytes)
 
 
@@ -247,9 +252,9 @@ def _check_unused(registry: SchemaRegistryImage, subject: str, versions: set[int
     """Check that no other version refers to these. Deleted ones count if the deletion is for good."""
     for schema in registry.referring(subject, versions):
         for holder in schema.places:
-            user = registry.subjects[holder.subject].version(holder.version)
-            leaves = holder.subject == subject and holder.version in versions
-            if user is not None and not leaves and (permanent or not user.deleted):
+            referrer = registry.subjects[holder.subject].version(holder.version)
+            is_deleted_too = holder.subject == subject and holder.version in versions
+            if referrer is not None and not is_deleted_too and (permanent or not referrer.deleted):
                 text = f"version {holder.version} of subject {holder.subject!r} refers to subject {subject!r}"
                 raise CommandRefused(pb.REFUSAL_SCHEMA_IN_USE, text)
 
@@ -269,9 +274,11 @@ def _without(
         if len(schema.places) == 1:
             del schemas[schema.schema_id], schema_ids[schema.fingerprint]
             stored_bytes -= len(schema.record)
-    left = tuple(version for version in subject.versions if version.version not in versions)
-    if left:
-        subjects[subject.name] = replace(subject, subject_epoch=index, versions=left, copied=subject.copied - versions)
+    remaining = tuple(version for version in subject.versions if version.version not in versions)
+    if remaining:
+        subjects[subject.name] = replace(
+            subject, subject_epoch=index, versions=remaining, copied=subject.copied - versions
+        )
     else:
         del subjects[subject.name]
     return replace(

@@ -2,6 +2,8 @@
 
 A partition's tier is the part of its log that is kept in remote storage. The metadata has a `TierPointer` for each,
 with the tier's offsets and the name of its index. Topic settings that contradict a tier are refused here too.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from copy import copy
@@ -19,12 +21,12 @@ def set_tiers(draft: MetadataImageBuilder, command: pb.SetTiers, index: int) -> 
     changed: dict[bytes, dict[int, TierPointer]] = {}
     for change in command.changes:
         tier = copy(change.tier)
-        known = changed.get(tier.topic_id) or draft.tiers.get(tier.topic_id, {})
-        if problem := _stale_part(draft, change, known.get(tier.partition)):
+        pointers = changed.get(tier.topic_id) or draft.tiers.get(tier.topic_id, {})
+        if problem := _stale_part(draft, change, pointers.get(tier.partition)):
             result.changes.add(refusal=pb.REFUSAL_STALE, detail=f"the partition's {problem} changed")
             continue
         if tier.topic_id not in changed:
-            changed[tier.topic_id] = dict(known)
+            changed[tier.topic_id] = dict(pointers)
         tier.version = index
         changed[tier.topic_id][tier.partition] = tier
         result.changes.add()
@@ -32,14 +34,14 @@ def set_tiers(draft: MetadataImageBuilder, command: pb.SetTiers, index: int) -> 
     return result
 
 
-def _stale_part(draft: MetadataImageBuilder, change: pb.TierChange, former: TierPointer | None) -> str:
+def _stale_part(draft: MetadataImageBuilder, change: pb.TierChange, current: TierPointer | None) -> str:
     """Return, as words for the refusal, what has changed since `change` was made. Return "" if nothing has."""
     info = draft.partition(change.tier.topic_id, change.tier.partition)
     if info is None or info.leader_epoch != change.leader_epoch:
         return "leader has"
     if draft.topics[change.tier.topic_id].config_epoch != change.config_epoch:
         return "settings have"
-    return "" if change.tier.version == (0 if former is None else former.version) else "tier has"
+    return "" if change.tier.version == (0 if current is None else current.version) else "tier has"
 
 
 def adapt_tiers(draft: MetadataImageBuilder, topic: TopicInfo, config: TopicConfig) -> None:

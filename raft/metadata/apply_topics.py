@@ -1,6 +1,8 @@
 """The part of the metadata state machine that creates, alters and deletes topics, and adds partitions. Pure.
 
 Checks only what the state's invariants need. The controller checks what users may request before it proposes a command.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from collections.abc import Iterable
@@ -68,10 +70,10 @@ def _config(record: pb.StoredTopicConfig) -> TopicConfig:
 
 
 def _placed(
-    draft: MetadataImageBuilder, placements: Iterable[pb.PartitionPlacement], first: int
+    draft: MetadataImageBuilder, placements: Iterable[pb.PartitionPlacement], first_index: int
 ) -> tuple[PartitionInfo, ...]:
-    partitions = tuple(_partition(draft, placement, first + i) for i, placement in enumerate(placements))
-    if not partitions or first + len(partitions) > MAX_PARTITIONS_PER_TOPIC:
+    partitions = tuple(_partition(draft, placement, first_index + i) for i, placement in enumerate(placements))
+    if not partitions or first_index + len(partitions) > MAX_PARTITIONS_PER_TOPIC:
         raise malformed(f"no partitions, or more than {MAX_PARTITIONS_PER_TOPIC}")
     topology = ClusterTopology.of(draft.nodes.values())
     for info in partitions:
@@ -138,12 +140,12 @@ def add_partitions(draft: MetadataImageBuilder, command: pb.AddPartitions, index
     """Add partitions after the existing ones."""
     del index
     topic = _known(draft, command.topic_id)
-    present = len(topic.partitions)
-    if command.present_partitions != present:
-        raise stale(f"topic {topic.name!r} now has {present} partitions")
+    partition_count = len(topic.partitions)
+    if command.present_partitions != partition_count:
+        raise stale(f"topic {topic.name!r} now has {partition_count} partitions")
     if command.config_epoch and command.config_epoch != topic.config_epoch:  # another mirror may own it (rule 63)
         raise stale(f"the settings of topic {topic.name!r} have changed since")
-    added = _placed(draft, command.partitions, present)
+    added = _placed(draft, command.partitions, partition_count)
     draft.put_topic(replace(topic, partitions=topic.partitions + added))
     return pb.MetadataResult(topic_id=topic.topic_id)
 

@@ -147,14 +147,14 @@ def uuid_given_by(data: bytes) -> str:
 def level_of(command: pb.MetadataCommand) -> int:
     """Return the lowest feature level at which a cluster may apply the command."""
     kind = command.WhichOneof("kind")
-    known = _LEVELS.get(kind, 1) if kind else 0
+    needed_level = _LEVELS.get(kind, 1) if kind else 0
     if kind in _WITH_CONFIG:
-        known = _level_of_config(getattr(command, kind).config)
+        needed_level = _level_of_config(getattr(command, kind).config)
     if kind == "configure_schemas" and command.configure_schemas.HasField("mirror"):
-        known = MIRROR_LEVEL
+        needed_level = MIRROR_LEVEL
     if kind == "register_schema" and (command.register_schema.copied or command.register_schema.replaced):
-        known = MIRROR_LEVEL
-    return max(known, command.feature_level)
+        needed_level = MIRROR_LEVEL
+    return max(needed_level, command.feature_level)
 
 
 def _level_of_config(config: pb.StoredTopicConfig) -> int:
@@ -227,22 +227,22 @@ FRAME_BYTES = 1024
 
 def oversize_refusal(change: pb.GroupChange, command_bytes: int) -> pb.ChangeResult | None:
     """Return the refusal of a change that does not fit into a command of `command_bytes`, or None."""
-    size, most = change.ByteSize(), command_bytes - FRAME_BYTES
-    if size <= most:
+    size, max_bytes = change.ByteSize(), command_bytes - FRAME_BYTES
+    if size <= max_bytes:
         return None
-    detail = f"a change of group {change.group_id[:100]!r} has {size} bytes, the limit is {most}"
+    detail = f"a change of group {change.group_id[:100]!r} has {size} bytes, the limit is {max_bytes}"
     return pb.ChangeResult(refusal=pb.REFUSAL_LIMIT, detail=detail)
 
 
 def group_commands(changes: Iterable[pb.GroupChange], command_bytes: int) -> Iterator[pb.AlterGroups]:
     """Yield the commands, in order. All changes must fit. Commands are filled up to half of `command_bytes`."""
-    command, gathered = pb.AlterGroups(), 0
+    command, packed_bytes = pb.AlterGroups(), 0
     for change in changes:
         size = change.ByteSize()
-        if command.changes and gathered + size > command_bytes // 2:
+        if command.changes and packed_bytes + size > command_bytes // 2:
             yield command
-            command, gathered = pb.AlterGroups(), 0
+            command, packed_bytes = pb.AlterGroups(), 0
         command.changes.append(change)
-        gathered += size
+        packed_bytes += size
     if command.changes:
         yield command

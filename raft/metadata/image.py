@@ -5,6 +5,8 @@ Invariants (kept by `raft.metadata.state`, checked by its tests): the leader is 
 reassignment is a subset of the replicas, and empty if nothing is being reassigned. The partition_epoch rises with every
 change of a partition, and the leader_epoch with every change of its leadership. An image never changes;
 `raft.metadata.draft` builds the next one.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from collections.abc import Callable, Collection, Mapping

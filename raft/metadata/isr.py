@@ -5,6 +5,8 @@ below min_insync_replicas  enter the ELR             do not enter the ELR    sta
 at or above it             do not enter the ELR      do not enter the ELR    leave it: the ELR is emptied
 
 The size of an ISR is `PartitionInfo.copies`.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from collections.abc import Collection, Mapping
@@ -37,8 +39,8 @@ def _elr_after(
 ) -> tuple[int, ...]:
     if info.copies(isr) >= min_insync_replicas:
         return ()
-    kept = set(info.elr) | set(info.isr)
-    return tuple(sorted(kept.difference(isr, lost)))
+    candidates = set(info.elr) | set(info.isr)
+    return tuple(sorted(candidates.difference(isr, lost)))
 
 
 def led_by(info: PartitionInfo, leader: NodeInfo) -> PartitionInfo:

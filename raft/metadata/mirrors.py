@@ -1,6 +1,8 @@
 """Checks writes to mirrored topics, which are copies of topics in another cluster, and changes of their settings.
 
 The topic setting `mirror` names the source, and has the token of the one process that may write (rule 63). Pure.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from functools import lru_cache

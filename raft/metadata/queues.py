@@ -12,7 +12,7 @@ from penstock.protocol import limits
 from penstock.protocol.record_set import varint
 from penstock.v1 import queue_service_pb2 as v1
 
-_QUEUES_TAG = varint(pb.MetadataSnapshot.QUEUES_FIELD_NUMBER << 3 | 2)
+_QUEUES_TAG = varint(pb.MetadataSnapshot.QUEUES_FIELD_NUMBER << 3 | 2)  # protobuf's wire type 2: length-delimited
 _STARTS = frozenset(v1.QueueStart.values()) - {v1.QUEUE_START_UNSPECIFIED}
 
 

@@ -55,11 +55,11 @@ class GroupSnapshotEncoder:
 
     def encode(self, groups: Mapping[str, ConsumerGroupMetadata]) -> bytes:
         """Return the serialized field `groups` of MetadataSnapshot."""
-        known, self._known = self._known, {}
+        old_cache, self._known = self._known, {}
         for group_id in sorted(groups):
-            group, former = groups[group_id], known.get(group_id)
-            same = former is not None and former[0] is group
-            self._known[group_id] = former if former is not None and same else (group, _group_field(group))
+            group, cached = groups[group_id], old_cache.get(group_id)
+            is_unchanged = cached is not None and cached[0] is group
+            self._known[group_id] = cached if cached is not None and is_unchanged else (group, _group_field(group))
         return b"".join(field for _, field in self._known.values())
 
 
@@ -75,8 +75,8 @@ class TopicSnapshotEncoder:
     def prepare(self, topics: Mapping[bytes, TopicInfo], partitions: int) -> bool:
         """Encode changed topics with about this many partitions in total. Return whether none is left."""
         for topic in topics.values():
-            former = self._known.get(topic.topic_id)
-            if former is None or former[0] is not topic:
+            cached = self._known.get(topic.topic_id)
+            if cached is None or cached[0] is not topic:
                 if partitions <= 0:
                     return False
                 self._known[topic.topic_id] = (topic, _topic_field(topic))
@@ -113,7 +113,9 @@ def encode_image(
             for request_id, request in image.requests.items()
         ],
     )
-    last = pb.MetadataSnapshot(voter_change=_change_record(image.voter_change), cluster_uuid=image.cluster_uuid)
+    voters_and_uuid = pb.MetadataSnapshot(
+        voter_change=_change_record(image.voter_change), cluster_uuid=image.cluster_uuid
+    )
     operations = pb.MetadataSnapshot(
         restart=_restart_record(image.restart),
         copy_bytes_per_second=image.copy_bytes_per_second,
@@ -129,7 +131,7 @@ def encode_image(
             (schemas or SchemaSnapshotEncoder()).encode(image.schemas),
             (access or AccessSnapshotEncoder()).encode(image.access),
             (quotas or QuotaSnapshotEncoder()).encode(image.quotas),
-            last.SerializeToString(deterministic=True),
+            voters_and_uuid.SerializeToString(deterministic=True),
             *(image.queues[name].snapshot_field for name in sorted(image.queues)),
             operations.SerializeToString(deterministic=True),
         )
@@ -284,7 +286,7 @@ def _address_of(record: pb.NodeAddress) -> Address:
     return Address(record.host, record.port)
 
 
-_TOPICS_TAG = varint(pb.MetadataSnapshot.TOPICS_FIELD_NUMBER << 3 | 2)
+_TOPICS_TAG = varint(pb.MetadataSnapshot.TOPICS_FIELD_NUMBER << 3 | 2)  # protobuf's wire type 2: length-delimited
 
 
 def _topic_record(topic: TopicInfo) -> pb.TopicRecord:

@@ -71,20 +71,20 @@ def _user_change(user: UserInfo) -> pb.UserChange:
 def _schema_commands(registry: SchemaRegistryImage) -> Iterator[pb.MetadataCommand]:
     """Yield the registry's commands. Compatibility and mode come first: they restrict users, not these commands."""
     subjects = [registry.subjects[name] for name in sorted(registry.subjects)]
-    ruling: list[tuple[str, SchemaRegistryImage | SubjectInfo]] = [
+    rule_holders: list[tuple[str, SchemaRegistryImage | SubjectInfo]] = [
         ("", registry),
         *((one.name, one) for one in subjects),
     ]
-    for name, rules in ruling:
+    for name, rules in rule_holders:
         if rules.compatibility or rules.mode:
             rule = pb.ConfigureSchemas(subject=name, compatibility=rules.compatibility, mode=rules.mode)
             yield pb.MetadataCommand(configure_schemas=rule)
     yield from _version_commands(registry, subjects)
-    last = registry.last_schema_id
-    if last not in registry.schemas and last:
-        yield _registration(RESERVED, _placeholder(last), 1)
+    last_id = registry.last_schema_id
+    if last_id not in registry.schemas and last_id:
+        yield _registration(RESERVED, _placeholder(last_id), 1)
         for permanent in (False, True):
-            yield _deletion(RESERVED, [SubjectVersionInfo(1, last)], permanent=permanent)
+            yield _deletion(RESERVED, [SubjectVersionInfo(1, last_id)], permanent=permanent)
 
 
 def _version_commands(registry: SchemaRegistryImage, subjects: Sequence[SubjectInfo]) -> Iterator[pb.MetadataCommand]:
@@ -99,14 +99,14 @@ def _version_commands(registry: SchemaRegistryImage, subjects: Sequence[SubjectI
         for version in subject.live
         for reference in registry.schemas[version.schema_id].references
     }
-    later = []
+    deferred_deletions = []
     for subject, version in _ordered(registry, subjects):
         yield _registration(subject.name, registry.schemas[version.schema_id].stored, version.version)
         if version.deleted and (subject.name, version.version) in in_use:
             yield _deletion(subject.name, [version])
         elif version.deleted:
-            later.append(_deletion(subject.name, [version]))
-    yield from reversed(later)
+            deferred_deletions.append(_deletion(subject.name, [version]))
+    yield from reversed(deferred_deletions)
 
 
 def _registration(subject: str, schema: pb.StoredSchema, version: int) -> pb.MetadataCommand:
@@ -138,18 +138,18 @@ def _ordered(
     waiting = [(subject, version) for subject in subjects for version in subject.versions]
     done: set[tuple[str, int]] = set()
     while waiting:
-        left = []
+        blocked = []
         for subject, version in waiting:
             references = registry.schemas[version.schema_id].references
             if all((reference.subject, reference.version) in done for reference in references):
                 done.add((subject.name, version.version))
                 yield subject, version
             else:
-                left.append((subject, version))
-        if len(left) == len(waiting):  # cannot happen: references are older than their schema
-            yield from left
+                blocked.append((subject, version))
+        if len(blocked) == len(waiting):  # cannot happen: references are older than their schema
+            yield from blocked
             return
-        waiting = left
+        waiting = blocked
 
 
 # ---- the other cluster
@@ -171,32 +171,32 @@ def _fit_users(command: pb.MetadataCommand, body: pb.AlterUsers, image: Metadata
     del command
     users = image.access.users
     new = [change for change in body.changes if change.name not in users]
-    kept = [one.name for one in body.changes if one.name in users and _user_change(users[one.name]) != one]
-    left = pb.MetadataCommand(alter_users=pb.AlterUsers(changes=new)) if new else None
-    return FilteredRestoreCommand(left, tuple(f"user {name}" for name in kept))
+    conflicts = [one.name for one in body.changes if one.name in users and _user_change(users[one.name]) != one]
+    filtered = pb.MetadataCommand(alter_users=pb.AlterUsers(changes=new)) if new else None
+    return FilteredRestoreCommand(filtered, tuple(f"user {name}" for name in conflicts))
 
 
 def _fit_quotas(command: pb.MetadataCommand, body: pb.AlterQuotas, image: MetadataImage) -> FilteredRestoreCommand:
     del command
-    new, kept = [], []
+    new, conflicts = [], []
     for change in body.changes:
         entity = entity_of(change.entity)
-        known = image.quotas.get(entity)
-        if known is None:
+        existing = image.quotas.get(entity)
+        if existing is None:
             new.append(change)
-        elif dict(known) != {value.key: value.value for value in change.put}:
-            kept.append("limits of " + " ".join(name or "(default)" for name in entity if name is not None))
+        elif dict(existing) != {value.key: value.value for value in change.put}:
+            conflicts.append("limits of " + " ".join(name or "(default)" for name in entity if name is not None))
     return FilteredRestoreCommand(
-        pb.MetadataCommand(alter_quotas=pb.AlterQuotas(changes=new)) if new else None, tuple(kept)
+        pb.MetadataCommand(alter_quotas=pb.AlterQuotas(changes=new)) if new else None, tuple(conflicts)
     )
 
 
 def _fit_rules(command: pb.MetadataCommand, body: pb.ConfigureSchemas, image: MetadataImage) -> FilteredRestoreCommand:
     registry = image.schemas
-    known = registry.subjects.get(body.subject) if body.subject else registry
-    if known is None or not (known.compatibility or known.mode):
+    existing = registry.subjects.get(body.subject) if body.subject else registry
+    if existing is None or not (existing.compatibility or existing.mode):
         return FilteredRestoreCommand(command)
-    same = (known.compatibility, known.mode) == (body.compatibility, body.mode)
+    same = (existing.compatibility, existing.mode) == (body.compatibility, body.mode)
     return FilteredRestoreCommand(None, () if same else (f"rules for schemas of {body.subject or 'all subjects'}",))
 
 
@@ -207,8 +207,8 @@ def _fit_schema(command: pb.MetadataCommand, body: pb.RegisterSchema, image: Met
     if body.subject == RESERVED and registry.last_schema_id >= body.schema_id:
         return FilteredRestoreCommand(None)
     subject = registry.subjects.get(body.subject)
-    known = subject.version(body.version) if subject is not None else None
-    if known is not None and registry.schemas[known.schema_id].fingerprint == body.schema.fingerprint:
+    existing = subject.version(body.version) if subject is not None else None
+    if existing is not None and registry.schemas[existing.schema_id].fingerprint == body.schema.fingerprint:
         return FilteredRestoreCommand(None)
     current = pb.RegisterSchema()
     current.CopyFrom(body)

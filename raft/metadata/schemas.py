@@ -5,6 +5,8 @@ is never used for another schema, and neither is a version of a subject as long 
 while a version has it, deleted or not. What a schema refers to exists. Mirrors make two exceptions, to match their
 source. A mirror may add a second id for a schema, which gets its own fingerprint (`fingerprint_for_id`). It may also
 give a version another schema; the former one then moves to another subject (`replaced_subject`).
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -253,20 +255,20 @@ class SchemaSnapshotEncoder:
             locked=registry.locked,
             release_epoch=registry.release_epoch,
         )
-        first = rules.SerializeToString(deterministic=True)
+        encoded_rules = rules.SerializeToString(deterministic=True)
         schemas = [registry.schemas[schema_id].record for schema_id in sorted(registry.schemas)]
-        content = b"".join((first, *schemas, *self._subjects(registry)))
+        content = b"".join((encoded_rules, *schemas, *self._subjects(registry)))
         return _TAG + varint(len(content)) + content
 
     def _subjects(self, registry: SchemaRegistryImage) -> Iterator[bytes]:
-        known, self._known = self._known, {}
+        old_cache, self._known = self._known, {}
         for name in sorted(registry.subjects):
-            subject, former = registry.subjects[name], known.get(name)
-            if former is None or former[0] is not subject:
+            subject, cached = registry.subjects[name], old_cache.get(name)
+            if cached is None or cached[0] is not subject:
                 record = pb.SchemaRegistryRecord(subjects=[_subject_record(subject)])
-                former = subject, record.SerializeToString(deterministic=True)
-            self._known[name] = former
-            yield former[1]
+                cached = subject, record.SerializeToString(deterministic=True)
+            self._known[name] = cached
+            yield cached[1]
 
 
-_TAG = varint(pb.MetadataSnapshot.SCHEMAS_FIELD_NUMBER << 3 | 2)
+_TAG = varint(pb.MetadataSnapshot.SCHEMAS_FIELD_NUMBER << 3 | 2)  # protobuf's wire type 2: length-delimited

@@ -111,7 +111,7 @@ def defaults(replication_factor: int) -> TopicConfig:
 
 
 def initial(asked: pb.TopicConfig, replication_factor: int) -> TopicConfig:
-    """Return the settings of a new topic. Raises InvalidConfigError."""
+    """Return the settings of a new topic, for which a request has `asked`. Raises InvalidConfigError."""
     return _changed(defaults(replication_factor), asked, replication_factor)
 
 
@@ -126,7 +126,7 @@ def altered(present: TopicConfig, asked: pb.TopicConfig, reset: Iterable[str], r
     In `reset`, `name=` removes a Kafka setting that has no effect here. Raises InvalidConfigError, also for a name that
     is both reset and set.
     """
-    back = defaults(replication_factor)
+    default_config = defaults(replication_factor)
     for name in reset:
         if name.endswith("="):
             present = replace(present, explicit=_without(present.explicit, {name[:-1]}))
@@ -137,8 +137,8 @@ def altered(present: TopicConfig, asked: pb.TopicConfig, reset: Iterable[str], r
             raise InvalidConfigError(name[:100], f"topics have no setting named {name[:100]!r}; {hint}")
         if _is_set(asked, name):
             raise InvalidConfigError(name, f"{name} is both set and reset")
-        former = {_SETTINGS[name].attribute: getattr(back, _SETTINGS[name].attribute)}
-        present = replace(present, **former, explicit=present.explicit - {name})
+        reset_value = {_SETTINGS[name].attribute: getattr(default_config, _SETTINGS[name].attribute)}
+        present = replace(present, **reset_value, explicit=present.explicit - {name})
     return _changed(present, asked, replication_factor)
 
 
@@ -230,10 +230,10 @@ def _problem(setting: TopicSetting, value: Any, replication_factor: int) -> str 
 
 def _check_together(config: TopicConfig, asked: pb.TopicConfig) -> None:
     """Refuse settings that contradict each other. The error names the one to change."""
-    longest, least = config.max_compaction_lag_ms, config.min_compaction_lag_ms
-    if longest is not None and longest < least:
+    max_lag_ms, min_lag_ms = config.max_compaction_lag_ms, config.min_compaction_lag_ms
+    if max_lag_ms is not None and max_lag_ms < min_lag_ms:
         at_fault = "max_compaction_lag" if _is_set(asked, "max_compaction_lag") else "min_compaction_lag"
-        text = f"max_compaction_lag {longest} ms is below min_compaction_lag {least} ms"
+        text = f"max_compaction_lag {max_lag_ms} ms is below min_compaction_lag {min_lag_ms} ms"
         raise InvalidConfigError(at_fault, text)
     _check_tier(config, asked)
     if (

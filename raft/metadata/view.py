@@ -27,6 +27,7 @@ class MetadataCache:
         self._image = image
         self._lock = threading.Lock()
         self._hop_due = False
+        # `_hop_due` is set while a call of `_show` is scheduled on the event loop.
         self._gone: dict[bytes, str] = {}
         """Topics that were deleted since the present image."""
         self._deleted: dict[bytes, str] = {}
@@ -52,8 +53,10 @@ class MetadataCache:
             if image.version < self._published.version:
                 raise ValueError(f"metadata version {image.version} was published after {self._published.version}")
             if image.topic_ids is not self._published.topic_ids:  # some topic is new or gone
-                former = self._published.topics
-                self._gone |= {topic_id: former[topic_id].name for topic_id in former.keys() - image.topics.keys()}
+                old_topics = self._published.topics
+                self._gone |= {
+                    topic_id: old_topics[topic_id].name for topic_id in old_topics.keys() - image.topics.keys()
+                }
             self._published = image
             if self._hop_due:
                 return
