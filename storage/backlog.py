@@ -43,46 +43,46 @@ class WriteBacklog:
     """The queue of writes that wait for a commit. Add writes, then take groups until it is empty."""
 
     def __init__(self) -> None:
-        self._lanes: dict[PartitionKey | None, _LogWriteQueue] = {}
+        self._queues: dict[PartitionKey | None, _LogWriteQueue] = {}
         """The queue of each log, in the order of their turns. The key None has writes that concern no log."""
         self._gave_way = False
         """The last commit had only logs with little to write, so the others come next."""
 
     def __bool__(self) -> bool:
-        return bool(self._lanes)
+        return bool(self._queues)
 
     def next_group(self, arrived: list[Write]) -> list[Write]:
         """Add the writes that have just arrived to the backlog, and return those to commit now."""
-        if not self._lanes and appended_bytes(arrived) <= SHORT_BYTES:
+        if not self._queues and appended_bytes(arrived) <= SHORT_BYTES:
             return arrived
         self._add(arrived)
         small = self._take_small()
-        self._gave_way = bool(small and self._lanes) and not self._gave_way
+        self._gave_way = bool(small and self._queues) and not self._gave_way
         return small if self._gave_way else small + self._take_turns()
 
     def _add(self, writes: Iterable[Write]) -> None:
         for write in writes:
             size = appended_bytes((write,))
-            lane = self._lanes.setdefault(_key(write), _LogWriteQueue())
-            lane.writes.append((write, size))
-            lane.bytes += size
+            queue = self._queues.setdefault(_key(write), _LogWriteQueue())
+            queue.writes.append((write, size))
+            queue.bytes += size
 
     def _take_small(self) -> list[Write]:
-        few = [key for key, lane in self._lanes.items() if lane.bytes <= SMALL_BYTES]
-        return [write for key in few for write, _ in self._lanes.pop(key).writes]
+        small_logs = [key for key, queue in self._queues.items() if queue.bytes <= SMALL_BYTES]
+        return [write for key in small_logs for write, _ in self._queues.pop(key).writes]
 
     def _take_turns(self) -> list[Write]:
         taken: list[Write] = []
         size = 0
-        while self._lanes and size < COMMIT_BYTES:
-            key = next(iter(self._lanes))
-            lane = self._lanes.pop(key)
-            write, its_size = lane.writes.popleft()
+        while self._queues and size < COMMIT_BYTES:
+            key = next(iter(self._queues))
+            queue = self._queues.pop(key)
+            write, write_size = queue.writes.popleft()
             taken.append(write)
-            size += its_size
-            lane.bytes -= its_size
-            if lane.writes:
-                self._lanes[key] = lane  # it goes to the back
+            size += write_size
+            queue.bytes -= write_size
+            if queue.writes:
+                self._queues[key] = queue  # it goes to the back
         return taken
 
 

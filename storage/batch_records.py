@@ -59,8 +59,10 @@ class BatchRecords:
         """Return all records with their offsets and timestamps."""
         if self._survivors is None:
             records = self._records
-            found = self._of_kafka(records) if isinstance(records, KafkaRecords) else self._of_record_set(records)
-            self._survivors = list(found)
+            records_iterator = (
+                self._of_kafka(records) if isinstance(records, KafkaRecords) else self._of_record_set(records)
+            )
+            self._survivors = list(records_iterator)
         return self._survivors
 
     def _of_record_set(self, data: bytes) -> Iterable[RetainedRecord]:
@@ -148,6 +150,7 @@ def sealed(batch: LogBatch, base: int, survivors: list[RetainedRecord], header: 
         max_timestamp_ms=max(times),
         compression=header.compression if survivors else record_pb2.COMPRESSION_NONE,
     )
+    # The new batch has the format of its records, or that of the old batch if it has no records.
     if is_kafka(batch.payload) if not survivors else isinstance(survivors[0].record, KafkaRecordContent):
         payload = _kafka_payload(batch.last_offset - base, base, survivors, header)
         header = header_of_kafka(payload)

@@ -92,8 +92,8 @@ def read_segment_rows(rows: ChecksummedRows) -> dict[SegmentKey, SegmentRow]:
 
 def block_before(rows: ChecksummedRows, data: int, offset: int) -> BlockIndexEntry | None:
     """Return the last block that begins before an offset. Raises DamagedStoreError."""
-    found = rows.last("blocks", data, layout.offset_key(data, offset))
-    return None if found is None else unpack_block(found[0], layout.unseal(*found))
+    key_and_row = rows.last("blocks", data, layout.offset_key(data, offset))
+    return None if key_and_row is None else unpack_block(key_and_row[0], layout.unseal(*key_and_row))
 
 
 def scan_blocks(rows: ChecksummedRows, data: int, start: int) -> Iterator[BlockIndexEntry]:
@@ -120,12 +120,12 @@ def blocks_in(rows: ChecksummedRows, data: int, source: int) -> Iterator[BlockIn
     segment = read_segment_row(rows, data, source)
     if segment is None:
         return
-    left = segment.live
+    remaining_weight = segment.live
     for block in inline_blocks(rows, data) if source == INLINE else scan_blocks(rows, data, segment.start):
         if block.segment == source:
             yield block
-            left -= block.weight
-            if left <= 0:
+            remaining_weight -= block.weight
+            if remaining_weight <= 0:
                 return
     raise layout.damaged(f"blocks of segment {source} of local partition {data} are missing in the index")
 
@@ -272,10 +272,10 @@ class SegmentTable:
     def update(self, changed: Mapping[SegmentKey, SegmentRow]) -> None:
         """Apply the rows that a commit has changed. A segment without live blocks is removed."""
         for key, row in changed.items():
-            (data, segment), former = key, self.rows.pop(key, None)
+            (data, segment), old_row = key, self.rows.pop(key, None)
             if row.live:
                 self.rows[key] = row
-            self.counts[data] += bool(row.live) - (former is not None)
+            self.counts[data] += bool(row.live) - (old_row is not None)
             if not self.counts[data]:
                 del self.counts[data]
             if segment == INLINE:
@@ -284,8 +284,8 @@ class SegmentTable:
                 _list(self.legacy, data, is_listed=row.live > 0)
                 self.legacy_changed.add(data)
             else:
-                self.file_bytes += (row.file_bytes if row.live else 0) - (former.file_bytes if former else 0)
-                self.deleted_bytes += (row.deleted if row.live else 0) - (former.deleted if former else 0)
+                self.file_bytes += (row.file_bytes if row.live else 0) - (old_row.file_bytes if old_row else 0)
+                self.deleted_bytes += (row.deleted if row.live else 0) - (old_row.deleted if old_row else 0)
                 if row.live and row.due_ms != NEVER:
                     self.due[key] = row.due_ms
                 else:

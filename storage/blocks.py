@@ -74,6 +74,7 @@ class EncodedBlock(NamedTuple):
 
 def pack_block(block: BlockIndexEntry) -> bytes:
     """Return the content of a row of `blocks`."""
+    # The first field, `base`, is in the row's key.
     return _BLOCK.pack(*block[1:])
 
 
@@ -149,6 +150,7 @@ class DecodedBlock:
         self._bases = numbers[:count]
         self._head_bounds = (0, *numbers[count : 2 * count])
         self._payload_bounds = (0, *numbers[2 * count :])
+        # Each batch has 16 bytes in the table before the heads: its base offset and two ends.
         self._heads = plain[_COUNT.size + 16 * count :]
         self._payloads = payloads
 

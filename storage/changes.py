@@ -8,6 +8,8 @@ Invariants: the batches cover [log start, log end) without gaps. Epochs never fa
 batch (or the log end), so that a replica that is filled from there can append what it gets; the log start lies in that
 batch. Sizes and record counts are exact. Below `rewritten_end` they are found by adding up blocks. Above it, where
 compaction has not rewritten anything, they are calculated from positions and offsets.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -116,8 +118,8 @@ def truncate(stored: StateStoreTransaction, producers: ProducerStateTable, row: 
     if end == state.log_end_offset:
         return row
     batches = stored.batches(row)
-    cut = list(batches.heads(end, state.log_end_offset))
-    base, head = cut[0]
+    removed = list(batches.heads(end, state.log_end_offset))
+    base, head = removed[0]
     if base != end and base >= row.rewritten_end:
         raise between_batches(row.key, end)
     end = base
@@ -126,13 +128,13 @@ def truncate(stored: StateStoreTransaction, producers: ProducerStateTable, row: 
         return (staying for _, staying in batches.heads(max(start, state.first_offset), end))
 
     transactions = row.open
-    for base_offset, gone in reversed(cut):
-        if gone.header.producer_id != NO_PRODUCER:
-            _undo(producers, row, base_offset, gone)
-            if gone.header.transactional:
-                transactions = unfollow(transactions, base_offset, gone, heads_from)
-            if is_marker_of_abort(gone.header):
-                forget_aborted(stored.rows, data, gone.header.producer_id, base_offset)
+    for base_offset, removed_head in reversed(removed):
+        if removed_head.header.producer_id != NO_PRODUCER:
+            _undo(producers, row, base_offset, removed_head)
+            if removed_head.header.transactional:
+                transactions = unfollow(transactions, base_offset, removed_head, heads_from)
+            if is_marker_of_abort(removed_head.header):
+                forget_aborted(stored.rows, data, removed_head.header.producer_id, base_offset)
     stored.replace(row, [(end, state.log_end_offset)], [])
     if end < state.high_watermark:  # happens only after an unclean election, or at a weak durability level
         producers.trim(data, end)
@@ -141,8 +143,8 @@ def truncate(stored: StateStoreTransaction, producers: ProducerStateTable, row: 
         log_end_offset=end,
         high_watermark=min(state.high_watermark, end),
         last_epoch=_cut_epochs(stored.rows, data, end),
-        size_bytes=state.size_bytes - sum(gone.row_bytes for _, gone in cut),
-        record_count=state.record_count - sum(gone.header.record_count for _, gone in cut),
+        size_bytes=state.size_bytes - sum(removed_head.row_bytes for _, removed_head in removed),
+        record_count=state.record_count - sum(removed_head.header.record_count for _, removed_head in removed),
         cleaned_offset=min(state.cleaned_offset, end),
         tombstones_below=min(state.tombstones_below, end),
     )
@@ -163,44 +165,44 @@ def _undo(producers: ProducerStateTable, row: LogRow, base_offset: int, head: Ba
 
 def _cut_epochs(rows: ChecksummedRows, data: int, end: int) -> int:
     """Drop the epochs that begin at or after `end`. Return the last one that remains."""
-    last = NO_EPOCH
-    found = [(key, layout.unseal(key, row)) for key, row in rows.scan("epochs", layout.LOCAL.pack(data))]
-    for key, body in found:
+    last_epoch = NO_EPOCH
+    epoch_rows = [(key, layout.unseal(key, row)) for key, row in rows.scan("epochs", layout.LOCAL.pack(data))]
+    for key, body in epoch_rows:
         if layout.unpack_epoch(body)[0] >= end:
             rows.delete("epochs", key)
         else:
-            last = layout.EPOCH_KEY.unpack(key)[1]
-    return last
+            last_epoch = layout.EPOCH_KEY.unpack(key)[1]
+    return last_epoch
 
 
 def check_seed(write: ResetLog) -> None:
     """Check that epochs and their start offsets rise, and lie below the seed's start."""
-    seed, former, lowest = write.seed, NO_EPOCH, 0
+    seed, previous_epoch, lowest = write.seed, NO_EPOCH, 0
     for epoch in seed.epochs:
-        if epoch.leader_epoch <= former or not lowest <= epoch.start_offset < seed.start_offset:
-            text = f"epoch {epoch.leader_epoch} follows epoch {former}"
+        if epoch.leader_epoch <= previous_epoch or not lowest <= epoch.start_offset < seed.start_offset:
+            text = f"epoch {epoch.leader_epoch} follows epoch {previous_epoch}"
             raise AppendFailedError(f"partition {write.log.key}: the leader sent an invalid seed: {text}")
-        former, lowest = epoch.leader_epoch, epoch.start_offset + 1
-    if seed.start_offset < 0 or former > write.leader_epoch:
-        text = f"offset {seed.start_offset}, epoch {former}, in leader epoch {write.leader_epoch}"
+        previous_epoch, lowest = epoch.leader_epoch, epoch.start_offset + 1
+    if seed.start_offset < 0 or previous_epoch > write.leader_epoch:
+        text = f"offset {seed.start_offset}, epoch {previous_epoch}, in leader epoch {write.leader_epoch}"
         raise AppendFailedError(f"partition {write.log.key}: the leader sent an invalid seed: {text}")
 
 
 def reset(rows: ChecksummedRows, producers: ProducerStateTable, row: LogRow, data: int, seed: ReplicaSeed) -> LogRow:
     """Start the log again under a new data id, with what the seed says about earlier records (rule 14)."""
-    former = NO_EPOCH
+    previous_epoch = NO_EPOCH
     for epoch in seed.epochs:
-        body = layout.pack_epoch(epoch.start_offset, former)
+        body = layout.pack_epoch(epoch.start_offset, previous_epoch)
         rows.put("epochs", layout.EPOCH_KEY.pack(data, epoch.leader_epoch), body)
-        former = epoch.leader_epoch
-    for producer_id, known in seed.producers:
-        producers.set(data, producer_id, known)
+        previous_epoch = epoch.leader_epoch
+    for producer_id, producer_state in seed.producers:
+        producers.set(data, producer_id, producer_state)
     start = seed.start_offset
     state = LogState(
         log_start_offset=start,
         log_end_offset=start,
         high_watermark=start,
-        last_epoch=former,
+        last_epoch=previous_epoch,
         acted_epoch=row.state.acted_epoch,
         first_offset=start,
         cleaned_offset=start,
@@ -215,29 +217,29 @@ def move_start(batches: LogBatchReader, row: LogRow, asked: int) -> LogRow:
     start = min(asked, state.log_end_offset)
     if start <= state.log_start_offset:
         return row
-    first, position = state.log_end_offset, row.end_position
-    if start < first:
-        first, head = batches.holding(start)
+    first_offset, position = state.log_end_offset, row.end_position
+    if start < first_offset:
+        first_offset, head = batches.holding(start)
         position = head.position
-    if first >= row.rewritten_end:
-        size, count = row.end_position - position, state.log_end_offset - first
+    if first_offset >= row.rewritten_end:
+        size, count = row.end_position - position, state.log_end_offset - first_offset
     else:
         size, count = state.size_bytes, state.record_count
-        for gone in batches.summaries(state.first_offset, first, merged_below=first):
-            size, count = size - gone.size_bytes, count - gone.record_count
+        for summary in batches.summaries(state.first_offset, first_offset, merged_below=first_offset):
+            size, count = size - summary.size_bytes, count - summary.record_count
     state = state._replace(
         log_start_offset=start,
         high_watermark=max(state.high_watermark, start),
         size_bytes=size,
-        first_offset=first,
+        first_offset=first_offset,
         record_count=count,
-        cleaned_offset=max(state.cleaned_offset, first),
+        cleaned_offset=max(state.cleaned_offset, first_offset),
     )
     return row._replace(state=state)
 
 
 def checkpoint(row: LogRow, asked: int) -> LogRow:
-    """Store the high watermark."""
+    """Raise the stored high watermark to `asked`, but at most to the log end."""
     high_watermark = min(asked, row.state.log_end_offset)
     if high_watermark <= row.state.high_watermark:
         return row
@@ -255,7 +257,10 @@ _TOOLS = (LogRow, LogState, ProducerState, ProducerBatch, google_crc32c.extend)
 
 
 def decline(row: object, leader_epoch: int, batches: object, changed: object, cache: object, tools: object, /) -> Any:
-    """Return the log's new row, the keys and rows of the batches, and the producers that change; or None."""
+    """Stand in for the compiled `prepare_append`, and decline every append by returning None.
+
+    Otherwise that function returns the log's new row, the keys and rows of the batches, and the producers that change.
+    """
     del row, leader_epoch, batches, changed, cache, tools
 
 
@@ -285,7 +290,7 @@ def perform_usual(row: LogRow, write: Append, producers: ProducerStateTable) -> 
 
 
 def check_staged(found: StagedReplicaSeed | None, write: StageSeed | ResetLog) -> None:
-    """Raise AppendFailedError unless exactly the seed's earlier portions have been staged."""
+    """Raise AppendFailedError unless what is staged, `found`, is exactly the seed's earlier portions."""
     if write.portions and (found is None or (found.seed_id, found.portions) != (write.seed_id, write.portions)):
         raise AppendFailedError(f"partition {write.log.key}: an earlier portion of the seed is missing")
 
@@ -340,22 +345,22 @@ def rewrite(stored: StateStoreTransaction, row: LogRow, write: Compact) -> LogRo
     """Apply a compaction to a log whose memtable is flushed. Raises StaleCompactionError before any change."""
     state, steps = row.state, write.steps
     check_order(write)
-    found: Heads = []
-    new: Heads = []
+    old_heads: Heads = []
+    new_heads: Heads = []
     for step in steps:
         replaced, replacing = _checked(stored, row, step)
-        found += replaced
-        new += replacing
-    staying = dict(new)
-    for base, head in found:
+        old_heads += replaced
+        new_heads += replacing
+    staying = dict(new_heads)
+    for base, head in old_heads:
         if is_marker_of_abort(head.header) and (base not in staying or not staying[base].header.control):
             forget_aborted(stored.rows, row.data, head.header.producer_id, base)
     rows = [layout.split_row(layout.offset_key(row.data, base), packed) for base, packed in write.rows]
     stored.replace(row, [(step.start, step.end) for step in steps if step.rows], rows)
     return row._replace(
         state=state._replace(
-            size_bytes=state.size_bytes + _sizes(new) - _sizes(found),
-            record_count=state.record_count + _counts(new) - _counts(found),
+            size_bytes=state.size_bytes + _sizes(new_heads) - _sizes(old_heads),
+            record_count=state.record_count + _counts(new_heads) - _counts(old_heads),
             cleaned_offset=max(state.cleaned_offset, write.cleaned_offset),
             tombstones_below=max(state.tombstones_below, write.tombstones_below),
         ),
@@ -369,8 +374,8 @@ def from_offset(steps: Sequence[Compact], first_offset: int) -> list[Compact]:
     From there on, the log gets the records that it would have if the steps had come before the move of its start. So no
     value stays whose tombstone a later step removes. May parse one batch.
     """
-    left = (step for step in steps if step.end > first_offset or not step.rows)
-    return [_rest_of(step, first_offset) if step.rows and step.start < first_offset else step for step in left]
+    remaining = (step for step in steps if step.end > first_offset or not step.rows)
+    return [_rest_of(step, first_offset) if step.rows and step.start < first_offset else step for step in remaining]
 
 
 def _rest_of(step: Compact, start: int) -> Compact:
@@ -394,11 +399,13 @@ def _rest_of(step: Compact, start: int) -> Compact:
 def _checked(stored: StateStoreTransaction, row: LogRow, step: Compact) -> tuple[Heads, Heads]:
     """Return the batches that a step replaces, and the new ones."""
     check_content(row, step)
-    found = [each for each in stored.batches(row).heads(step.start, step.end) if each[0] >= step.start]
-    check_replaced(step, tuple((base, head.payload_crc) for base, head in found))
-    new = [(base, _head_of(row, base, packed)) for base, packed in step.rows]
-    check_tiling(step, [_extent(base, head) for base, head in found], [_extent(base, head) for base, head in new])
-    return found, new
+    old_heads = [each for each in stored.batches(row).heads(step.start, step.end) if each[0] >= step.start]
+    check_replaced(step, tuple((base, head.payload_crc) for base, head in old_heads))
+    new_heads = [(base, _head_of(row, base, packed)) for base, packed in step.rows]
+    check_tiling(
+        step, [_extent(base, head) for base, head in old_heads], [_extent(base, head) for base, head in new_heads]
+    )
+    return old_heads, new_heads
 
 
 def check_order(write: Compact) -> None:
@@ -434,7 +441,7 @@ BatchExtent = tuple[int, int, int]
 
 
 def check_tiling(write: Compact, found: list[BatchExtent], new: list[BatchExtent]) -> None:
-    """Check that each new batch begins and ends where old ones do, and that the leader epochs are the same."""
+    """Check that each new batch begins and ends where old ones (`found`) do, and has the same leader epoch."""
     epochs = {base: epoch for base, _, epoch in found}
     ends = {last + 1 for _, last, _ in found}
     expected = write.start

@@ -20,22 +20,27 @@ Portion = tuple[str, int, DamagedBlockError | None]
 
 def portions(store: Store, logs: Iterable[Log], position: str = "") -> Iterator[Portion]:
     """Read the logs from `position` on, and report damage. Any thread may advance this. Raises StorageError."""
-    first, *offsets = position.split(" ")
-    for name, log in sorted({str(log.key): log for log in logs if str(log.key) >= first}.items()):
+    resume_key, *offsets = position.split(" ")
+    for name, log in sorted({str(log.key): log for log in logs if str(log.key) >= resume_key}.items()):
         with suppress(LogDroppedError):
-            yield from _of_log(store, log, *(map(int, offsets) if name == first else (0, log.state.log_end_offset)))
+            yield from _of_log(
+                store, log, *(map(int, offsets) if name == resume_key else (0, log.state.log_end_offset))
+            )
 
 
-def _of_log(store: Store, log: Log, at: int, end: int) -> Iterator[Portion]:
+def _of_log(store: Store, log: Log, offset: int, end: int) -> Iterator[Portion]:
     segment = 0
-    while block := log.look(lambda it: next(it.batches.blocks(max(at, it.state.first_offset), end), None)):  # noqa: B023  called at once
+    while block := log.look(lambda it: next(it.batches.blocks(max(offset, it.state.first_offset), end), None)):  # noqa: B023  called at once
         if block.segment != segment:
+            # Drop both the segment that is finished and the next one from the page cache.
             _uncache(store, log, segment, segment := block.segment)
-        count = (block.size_bytes - block.payload_bytes) // BATCH_ROW_BYTES  # 0 in the legacy file
-        found = read_range(log, at, block.end, (block.payload_bytes // max(1, count) + ROW_WEIGHT) * BATCHES)
-        at = max(at + 1, found.damage.end if found.damage else found.end)
-        size = sum(BATCH_ROW_BYTES + len(each.batch.payload) for each in found.batches)
-        yield f"{log.key} {at} {end}", size, found.damage
+        batch_count = (block.size_bytes - block.payload_bytes) // BATCH_ROW_BYTES  # 0 in the legacy file
+        log_range = read_range(
+            log, offset, block.end, (block.payload_bytes // max(1, batch_count) + ROW_WEIGHT) * BATCHES
+        )
+        offset = max(offset + 1, log_range.damage.end if log_range.damage else log_range.end)
+        size = sum(BATCH_ROW_BYTES + len(each.batch.payload) for each in log_range.batches)
+        yield f"{log.key} {offset} {end}", size, log_range.damage
     _uncache(store, log, segment)
 
 

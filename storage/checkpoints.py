@@ -158,9 +158,9 @@ def _append(
 def _read(move: SegmentWrite, snapshots: LogSnapshotSource) -> tuple[list[BlockIndexEntry], list[BatchRow]]:
     """Return the next blocks of the source, and those of their batches that are not trimmed."""
     replaced: list[BlockIndexEntry] = []
-    found: list[BatchRow] = []
+    batch_rows: list[BatchRow] = []
     if move.source is None:
-        return replaced, found
+        return replaced, batch_rows
     environment, size = snapshots.environment, 0
     try:
         with environment.reading(), environment.begin() as txn:
@@ -169,7 +169,7 @@ def _read(move: SegmentWrite, snapshots: LogSnapshotSource) -> tuple[list[BlockI
             for block in blocks_in(rows, move.row.data, move.source):
                 replaced.append(block)
                 for each in batches.rows_of(block, move.row.state.first_offset, block.end):
-                    found.append(each)
+                    batch_rows.append(each)
                     size += len(each[2]) + ROW_WEIGHT
                     if size >= MOVE_BYTES and block.segment == LEGACY:
                         break
@@ -178,7 +178,7 @@ def _read(move: SegmentWrite, snapshots: LogSnapshotSource) -> tuple[list[BlockI
     except SegmentGoneError as error:
         snapshots.check_gone(move.row.data, error)
         raise
-    return replaced, found
+    return replaced, batch_rows
 
 
 # ---- the legacy file
@@ -262,8 +262,8 @@ class LegacyMigrationScheduler:
             return
         now_ms = self._environment.now_ms()
         if self._began is not None:
-            (began_ms, former), self._began = self._began, None
-            pause_ms = 0 if group == former else PAUSE_FACTOR * (now_ms - began_ms)
+            (began_ms, group_at_start), self._began = self._began, None
+            pause_ms = 0 if group == group_at_start else PAUSE_FACTOR * (now_ms - began_ms)
             self._pause = (now_ms, now_ms + min(pause_ms, LONGEST_PAUSE_MS))
         if is_paced and self._pause[0] <= now_ms < self._pause[1]:
             return
@@ -275,13 +275,15 @@ class LegacyMigrationScheduler:
 
     def _fits(self, space: LegacySpaceReclaimer) -> bool:
         """Return whether a move fits. It must not fill the store, even if a disk snapshot keeps the freed space."""
-        room = self._room
-        room.update()
-        rest, portions = self._table.legacy_bytes(), 2 * MOVE_BYTES
-        if rest <= portions and rest + portions <= room.figures.free:  # the reserve takes it, and then the file goes
+        disk_space = self._room
+        disk_space.update()
+        remaining_bytes, two_portions_bytes = self._table.legacy_bytes(), 2 * MOVE_BYTES
+        if (
+            remaining_bytes <= two_portions_bytes and remaining_bytes + two_portions_bytes <= disk_space.figures.free
+        ):  # the reserve takes it, and then the file goes
             return True
-        needed = portions if space.can_punch else rest + portions
-        return room.figures.used + needed <= RESUME_SHARE * room.figures.capacity
+        needed = two_portions_bytes if space.can_punch else remaining_bytes + two_portions_bytes
+        return disk_space.figures.used + needed <= RESUME_SHARE * disk_space.figures.capacity
 
 
 # ---- scheduling
@@ -449,8 +451,10 @@ class Checkpointer:
         store, moves = self._store, dict[int, SegmentWrite]()
         fullness = max(2 * store.journal.used / store.journal.capacity, store.pending_batches / MAX_BATCHES)
         is_paced = self._executor is not None and not is_urgent and fullness < UNPACED_FROM
-        left = min(1, (UNPACED_FROM - fullness) / (UNPACED_FROM - 1))
-        limit = min(self._pacing.limit(store.appended, left), CHECKPOINT_BYTES) if is_paced else CHECKPOINT_BYTES
+        pacing_share = min(1, (UNPACED_FROM - fullness) / (UNPACED_FROM - 1))
+        limit = (
+            min(self._pacing.limit(store.appended, pacing_share), CHECKPOINT_BYTES) if is_paced else CHECKPOINT_BYTES
+        )
         weight = self._add(moves, self._oldest(), limit) if is_urgent or fullness >= 1 else 0
         if not is_urgent:
             weight += self._add(moves, _drain(store.large), limit - weight)
@@ -481,8 +485,8 @@ class Checkpointer:
         `wanted` has data ids, each with its source. INLINE includes the memtable.
         """
         weight = 0
-        while weight < limit and len(moves) < CHECKPOINT_LOGS and (found := next(wanted, None)) is not None:
-            data, source = found
+        while weight < limit and len(moves) < CHECKPOINT_LOGS and (candidate := next(wanted, None)) is not None:
+            data, source = candidate
             move = None if data in moves else self._move(data, source)
             if move is not None:
                 log = self._store.log(move.row.key)
@@ -519,7 +523,7 @@ class Checkpointer:
         return is_short or 2 * abs(now_ms - self._released_ms) >= self.release_ms
 
     def _to_rewrite(self) -> Iterator[tuple[int, int]]:
-        table, room = self._store.segments, self._store.room
+        table, disk_space = self._store.segments, self._store.room
         if not table.due:
             return
         now_ms = self._store.environment.now_ms()
@@ -528,7 +532,9 @@ class Checkpointer:
         if self._looked_ms is None or abs(now_ms - self._looked_ms) >= self.release_ms:
             self._looked_ms = now_ms
             self._due = self._due or self._due_at(now_ms)
-        count = CHECKPOINT_LOGS if room.growth > 2 * CHECKPOINT_BYTES else 1  # each must find the room that it saw
+        count = (
+            CHECKPOINT_LOGS if disk_space.growth > 2 * CHECKPOINT_BYTES else 1
+        )  # each must find the room that it saw
         yield from (key for key in reversed(self._due[-count:]) if key in table.due)
 
     def _due_at(self, now_ms: int) -> list[tuple[int, int]]:
@@ -634,8 +640,8 @@ class Checkpointer:
         is_appended = moved.target is not None and move.target is not None and move.target.file_bytes
         if is_appended and moved.target is not None and (data, moved.target.segment) not in store.segments.rows:
             return False
-        found = (state.rows.get("blocks", layout.offset_key(data, block.base)) for block in moved.replaced)
-        return all(body == pack_block(block) for body, block in zip(found, moved.replaced, strict=True))
+        index_rows = (state.rows.get("blocks", layout.offset_key(data, block.base)) for block in moved.replaced)
+        return all(body == pack_block(block) for body, block in zip(index_rows, moved.replaced, strict=True))
 
     def _apply(self, state: StateStoreTransaction, running: _SegmentWriteInFlight, moved: SegmentWriteResult) -> None:
         move, data = running.move, running.move.row.data

@@ -93,7 +93,7 @@ class Committer:
         try:
             return self._attempt(writes, refused)
         except StoreFullError as error:
-            full = error
+            full_error = error
             if refused is not None or (len(writes) > 1 and self._store.room.state is not DiskSpaceState.FULL):
                 return self._halved(writes, error)  # a smaller group may fit
         except DamagedBlockError as error:
@@ -105,7 +105,7 @@ class Committer:
             if len(writes) == 1:
                 _log.exception("a write failed unexpectedly, the node goes on: %s", type(writes[0]).__name__)
             return self._halved(writes, AppendFailedError(f"the write failed unexpectedly: {error!r}"))
-        return self._commit(writes, full)
+        return self._commit(writes, full_error)
 
     def _attempt(self, writes: Sequence[Write], refused: StoreFullError | None = None) -> list[Outcome]:
         """Try to commit a group once. `refused` is the error with which appends fail, if any."""

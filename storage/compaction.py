@@ -22,6 +22,8 @@ So a replica that is filled from this log ends with the producer's latest epoch.
 Batches of different leader epochs are never merged, so epochs keep their bounds. Nor are Kafka batches merged with
 others. A batch that the log remembers for an idempotent producer keeps its offsets and its producer fields. So a
 replica that is filled from this log knows the producer too.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from array import array
@@ -78,8 +80,8 @@ class OffsetMap:
 
     def put_all(self, keys: list[bytes], offsets: Iterable[int]) -> bool:
         """Store each key's offset, in order. Return False, and store nothing, if there is no room for the new keys."""
-        digests, room = self._digests_of(keys), self.capacity - self._size
-        if len(digests) > room and sum(self._offsets[self._slot(each)] < 0 for each in set(digests)) > room:
+        digests, free_slots = self._digests_of(keys), self.capacity - self._size
+        if len(digests) > free_slots and sum(self._offsets[self._slot(each)] < 0 for each in set(digests)) > free_slots:
             return False
         stored, slot_of = self._offsets, self._slot
         for digest, offset in zip(digests, offsets, strict=True):
@@ -295,12 +297,12 @@ class BatchRewriter:
         A step may fail to be written. So the marker stays even if this pass rewrites its transaction's batches.
         """
         producer_id, end = row.batch.header.producer_id, row.batch.last_offset + 1
-        stays = self._transactional.get(producer_id)
-        if stays is None and self._is_aged(row) and end <= self._policy.passed_offset:
+        has_unchanged_batch = self._transactional.get(producer_id)
+        if has_unchanged_batch is None and self._is_aged(row) and end <= self._policy.passed_offset:
             yield from self._join(row._replace(tombstones_since_ms=NO_TIME), [], end)
             return
         yield from self.finish()
-        if stays:
+        if has_unchanged_batch:
             return
         self._transactional[producer_id] = False
         since = self._wait(row)
@@ -415,17 +417,17 @@ class BatchRewriter:
             yield from self.finish()
 
     def _step(self, merge: _BatchMerge) -> CompactionStep:
-        made = _merged(merge.rows, merge.survivors)
-        return self._replacement(merge.rows, made, merge.tombstones_since_ms, merge.tombstones_below)
+        merged_batch = _merged(merge.rows, merge.survivors)
+        return self._replacement(merge.rows, merged_batch, merge.tombstones_since_ms, merge.tombstones_below)
 
     def _replacement(
-        self, rows: list[StoredBatchRow], made: LogBatch, since_ms: int, tombstones_below: int
+        self, rows: list[StoredBatchRow], new_batch: LogBatch, since_ms: int, tombstones_below: int
     ) -> CompactionStep:
-        base, end = made.base_offset, made.last_offset + 1
-        undo = rows[0].undo if made.header.control else b""
-        head = layout.pack_batch(layout.offset_key(self._data, base), made, rows[0].position, undo, since_ms)
+        base, end = new_batch.base_offset, new_batch.last_offset + 1
+        undo = rows[0].undo if new_batch.header.control else b""
+        head = layout.pack_batch(layout.offset_key(self._data, base), new_batch, rows[0].position, undo, since_ms)
         replaced = tuple((row.batch.base_offset, google_crc32c.value(row.batch.payload)) for row in rows)
-        return CompactionStep(base, end, replaced, ((base, head + made.payload),), tombstones_below)
+        return CompactionStep(base, end, replaced, ((base, head + new_batch.payload),), tombstones_below)
 
 
 def begin_at(batch: LogBatch, offset: int) -> LogBatch:
@@ -456,8 +458,8 @@ def _merged(rows: list[StoredBatchRow], survivors: list[RetainedRecord]) -> LogB
     """Merge several batches into one. A single batch that is pinned keeps its producer fields."""
     first, last = rows[0].batch, rows[-1].batch
     headers = [row.batch.header for row in rows]
-    filled = next((header for header in headers if header.record_count and not header.control), headers[0])
-    header = filled._replace(transactional=False, control=False)
+    data_header = next((header for header in headers if header.record_count and not header.control), headers[0])
+    header = data_header._replace(transactional=False, control=False)
     if not rows[0].pinned:
         header = header._replace(**NOT_STAMPED._asdict())
     appended = max(row.batch.append_time_ms for row in rows)
@@ -466,12 +468,12 @@ def _merged(rows: list[StoredBatchRow], survivors: list[RetainedRecord]) -> LogB
     )
 
 
-def _are_alike(some: list[RetainedRecord], others: list[RetainedRecord]) -> bool:
+def _are_alike(records: list[RetainedRecord], other_records: list[RetainedRecord]) -> bool:
     """Whether the records are all in Kafka's format or all in Penstock's, as those of one batch must be."""
     return (
-        not some
-        or not others
-        or isinstance(some[0].record, KafkaRecordContent) is isinstance(others[0].record, KafkaRecordContent)
+        not records
+        or not other_records
+        or isinstance(records[0].record, KafkaRecordContent) is isinstance(other_records[0].record, KafkaRecordContent)
     )
 
 
@@ -551,10 +553,10 @@ class CompactionRun:
     def __init__(self, source: CompactionSource, task: CompactionParameters) -> None:
         self._source = source
         self._task = task
-        begin = source.stored_rows(0, 0, 0)
-        self.content = begin.content
-        self._state = begin.state
-        self._committed = min(begin.state.high_watermark, source.stable_offset())
+        empty_chunk = source.stored_rows(0, 0, 0)
+        self.content = empty_chunk.content
+        self._state = empty_chunk.state
+        self._committed = min(empty_chunk.state.high_watermark, source.stable_offset())
         """Only what is below this offset is compacted."""
 
     def steps(self) -> Iterator[CompactionStep | CompactionSummary]:

@@ -115,14 +115,16 @@ def frames(request: pb.CompactionRequest) -> Iterator[pb.CompactionFrame]:
 
 
 def _joined(items: Iterable[CompactionStep | CompactionSummary]) -> Iterator[CompactionStep | CompactionSummary]:
-    held: CompactionStep | CompactionSummary | None = None
+    pending: CompactionStep | CompactionSummary | None = None
     for item in items:
-        both = held.joined(item) if isinstance(held, CompactionStep) and isinstance(item, CompactionStep) else None
-        if held is not None and both is None:
-            yield held
-        held = both or item
-    if held is not None:
-        yield held
+        joined_step = (
+            pending.joined(item) if isinstance(pending, CompactionStep) and isinstance(item, CompactionStep) else None
+        )
+        if pending is not None and joined_step is None:
+            yield pending
+        pending = joined_step or item
+    if pending is not None:
+        yield pending
 
 
 def task_of(request: pb.CompactionRequest) -> CompactionParameters:

@@ -56,13 +56,17 @@ class Figures(NamedTuple):
 def figures(environment: StoreEnvironment, segments: SegmentTable | None = None) -> Figures:
     """Measure an open store. Any thread may do it. With the store's table of `segments`, it does not take long."""
     with environment.reading(), environment.begin() as txn:
-        state = environment.used_bytes(txn)
+        state_bytes = environment.used_bytes(txn)
         if segments is None:
             segments = SegmentTable()
             segments.update(read_segment_rows(ChecksummedRows(txn, environment.db)))
-    others = segments.file_bytes + environment.legacy_bytes + (environment.path / JOURNAL_FILE).stat().st_size
-    disk = min(environment.disk_bytes(), environment.paged_bytes()) + others + environment.legacy_spare_bytes
-    return Figures(state + max(0, others - segments.deleted_bytes), disk, environment.free_bytes(), state)
+    other_files_bytes = (
+        segments.file_bytes + environment.legacy_bytes + (environment.path / JOURNAL_FILE).stat().st_size
+    )
+    disk = min(environment.disk_bytes(), environment.paged_bytes()) + other_files_bytes + environment.legacy_spare_bytes
+    return Figures(
+        state_bytes + max(0, other_files_bytes - segments.deleted_bytes), disk, environment.free_bytes(), state_bytes
+    )
 
 
 def check_room(found: Figures, path: Path) -> None:
@@ -109,8 +113,8 @@ def _tidy(store: Store) -> None:
     committer = Committer(store)
     store.checkpoints.rewrites_all = True
     _sweep(store, committer)
-    found = figures(store.environment, store.segments)
-    if found.free_bytes < found.needed_bytes + 2 * store.pending_bytes:  # for the journal's batches, twice
+    sizes = figures(store.environment, store.segments)
+    if sizes.free_bytes < sizes.needed_bytes + 2 * store.pending_bytes:  # for the journal's batches, twice
         _log.warning("there is no room to empty the journal, so it may still have deleted records")
         return
     store.checkpoints.empty_journal()

@@ -92,11 +92,11 @@ def format_directory(path: Path, cluster_id: str, node_id: int) -> StoreIdentity
     if not cluster_id or not 1 <= node_id < 2**32:
         raise StorageError("a store needs a cluster id and a node id of 1 or more")
     path.mkdir(parents=True, exist_ok=True)
-    found = sorted(entry.name for entry in path.iterdir() if not _is_unused(entry))
-    if DATA_FILE in found or LEGACY_FILE in found:
+    file_names = sorted(entry.name for entry in path.iterdir() if not _is_unused(entry))
+    if DATA_FILE in file_names or LEGACY_FILE in file_names:
         raise StorageError(f"{path} is formatted already; to give up its data, move the directory away first")
-    if found:
-        raise StorageError(f"{path} is not empty: it holds {', '.join(found[:5])}")
+    if file_names:
+        raise StorageError(f"{path} is not empty: it holds {', '.join(file_names[:5])}")
     identity = StoreIdentity(cluster_id, node_id, secrets.token_bytes(16))
 
     def fill(rows: ChecksummedRows) -> None:
@@ -134,8 +134,8 @@ def migrate(path: Path, old: OldFormatStore, commit: int) -> None:
 
     Raises DamagedStoreError, StorageError. The old store is then as good as before.
     """
-    found = (path / name for name in (JOURNAL_FILE, SEGMENTS, LEGACY_FILE))
-    if not all(_is_unused(entry) for entry in found if entry.exists()):
+    new_format_files = (path / name for name in (JOURNAL_FILE, SEGMENTS, LEGACY_FILE))
+    if not all(_is_unused(entry) for entry in new_format_files if entry.exists()):
         raise damaged(f"{path / DATA_FILE} is older than the files beside it")
     text = "migrating the store at %s from format %s to %d; older versions cannot open it afterwards"
     _log.info(text, path, old.format, FORMAT_VERSION)
@@ -164,10 +164,10 @@ def _prepare_migration(path: Path, old: OldFormatStore) -> None:
     except StorageError:
         _finish_writing(old)  # the commit before the last one may need the free pages
         with contextlib.suppress(OSError, DamagedStoreError):
-            runs, wanted = old.pages.free_runs(), _FIRST_MAP_BYTES + _STATE_GROWTH * old.state_bytes()
-            while wanted > 0 and (found := [(0, run) for run in islice(runs, STEP_RUNS)]):
-                punch_runs(old.pages, found)
-                wanted -= sum(count for _, (_, count) in found) * old.pages.page_bytes
+            runs, bytes_to_free = old.pages.free_runs(), _FIRST_MAP_BYTES + _STATE_GROWTH * old.state_bytes()
+            while bytes_to_free > 0 and (free_runs := [(0, run) for run in islice(runs, STEP_RUNS)]):
+                punch_runs(old.pages, free_runs)
+                bytes_to_free -= sum(count for _, (_, count) in free_runs) * old.pages.page_bytes
         _copy_state(path, old)
 
 

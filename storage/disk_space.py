@@ -116,8 +116,8 @@ class DiskSpaceGuard:
         taken = disk - environment.ballast.size_bytes
         available = self._free - environment.reserve_bytes - max(0, environment.journal_bytes - self._journal)
         self._is_cramped = available <= 0
-        fits = taken + max(0, available)  # not less if others used up the reserve
-        capacity = min([max(0, fits), *filter(None, (options.map_bytes, options.limit_bytes))])
+        disk_capacity = taken + max(0, available)  # not less if others used up the reserve
+        capacity = min([max(0, disk_capacity), *filter(None, (options.map_bytes, options.limit_bytes))])
         self.growth = 0 if self._is_cramped else capacity - taken
         return capacity
 
@@ -202,8 +202,8 @@ class DiskSpaceGuard:
     def _state_at(self, share: float, *, fits: bool) -> DiskSpaceState:
         if self._ran_out or share > 1.0 or (share >= RESUME_SHARE and (not fits or self.state is DiskSpaceState.FULL)):
             return DiskSpaceState.FULL
-        above = self._watermark if self.state is DiskSpaceState.OK else self._watermark - CALM_BELOW
-        return DiskSpaceState.NEARLY_FULL if share >= above else DiskSpaceState.OK
+        threshold = self._watermark if self.state is DiskSpaceState.OK else self._watermark - CALM_BELOW
+        return DiskSpaceState.NEARLY_FULL if share >= threshold else DiskSpaceState.OK
 
     def share_used(self) -> float:
         """Return the share of the capacity in use. It can be above 1."""
@@ -215,14 +215,14 @@ class DiskSpaceGuard:
 
     def _become(self, state: DiskSpaceState) -> None:
         """Change the state, and log the change once."""
-        former, self.state = self.state, state
-        if former is state:
+        old_state, self.state = self.state, state
+        if old_state is state:
             return
         path, percent = self._environment.path, round(100 * self.share_used())
         if state is DiskSpaceState.OK:
             _log.info("the store at %s has enough space again: it uses %d %% of its capacity", path, percent)
         elif state is DiskSpaceState.NEARLY_FULL:
-            again = " again" if former is DiskSpaceState.FULL else ""
+            again = " again" if old_state is DiskSpaceState.FULL else ""
             text = "the store at %s accepts appends%s, but uses %d %% of its capacity; make room before it is full"
             _log.warning(text, path, again, percent)
         else:

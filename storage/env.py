@@ -222,8 +222,10 @@ class StoreEnvironment:
         self.journal_file = StoreJournalFile(self.path / JOURNAL_FILE, direct=self.options.durability == "commit")
         closing.callback(self.journal_file.close)
         self.reserve_bytes = small_share(self.path, self.options.reserve_bytes)
-        grown = (self.path / JOURNAL_FILE).stat().st_size  # under other settings; it never shrinks
-        self.journal_bytes = max(self._share(2 * self.options.journal_bytes) // 2, SMALLEST_JOURNAL_BYTES, grown)
+        journal_file_bytes = (self.path / JOURNAL_FILE).stat().st_size  # under other settings; it never shrinks
+        self.journal_bytes = max(
+            self._share(2 * self.options.journal_bytes) // 2, SMALLEST_JOURNAL_BYTES, journal_file_bytes
+        )
         self.ballast = DiskBallast(self.path / DATA_FILE, self._share(self.options.ballast_bytes), self.journal_bytes)
         self.has_ballast = self.ballast.maintain(self.paged_bytes())
 

@@ -28,11 +28,13 @@ class GarbageSweep:
 
     def run(self, store: InMemoryStoreState) -> None:
         """Delete part of `store.garbage`. Logs that still have segments come first, as that frees the most space."""
-        garbage, holding = store.garbage, store.segments.counts
-        for data in chain(filter(holding.__contains__, garbage), filterfalse(holding.__contains__, garbage)):
+        garbage, segment_counts = store.garbage, store.segments.counts
+        for data in chain(
+            filter(segment_counts.__contains__, garbage), filterfalse(segment_counts.__contains__, garbage)
+        ):
             if garbage[data] != GARBAGE_ALL:
                 is_done = self._delete_below(store.rows()[store.locals[data]], garbage[data])
-            elif data in holding:
+            elif data in segment_counts:
                 self._drop_segments(data)
                 is_done = False
             else:

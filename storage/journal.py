@@ -111,7 +111,7 @@ class WriteAheadJournal:
         self._end, self._previous = cursor.position, cursor.previous
         bodies = list(self._follow(content))
         strays = [position for position in range(0, self._length, ALIGN) if self._is_stray(content, position)]
-        witnesses = [found[2] for position in strays if (found := self._read(content, position)) is not None]
+        witnesses = [intact[2] for position in strays if (intact := self._read(content, position)) is not None]
         if max(noted, cursor.synced, *witnesses) > self._previous:
             raise damaged(f"the group after number {self._previous} is missing in the journal")
         for position in strays:  # erased, so that none is mistaken for a later group with the same number
@@ -123,11 +123,11 @@ class WriteAheadJournal:
     def _follow(self, content: bytes) -> Iterator[tuple[int, memoryview]]:
         while True:
             candidates = (self._read(content, position) for position in (self._end, 0))
-            found = next((each for each in candidates if each and each[0].previous == self._previous), None)
-            if found is None:
+            next_group = next((each for each in candidates if each and each[0].previous == self._previous), None)
+            if next_group is None:
                 return
-            self._add(found[0])
-            yield found[0].number, found[1]
+            self._add(next_group[0])
+            yield next_group[0].number, next_group[1]
 
     def _read(self, content: bytes, position: int) -> tuple[_JournalGroup, memoryview, int] | None:
         """Return the intact group at a position, its body, and which group was synced before it."""

@@ -101,8 +101,8 @@ class StoreJournalFile:
                 if not self._is_direct or error.errno != errno.EINVAL:
                     raise
                 self._is_direct = False  # the device has larger blocks than ALIGN
-                former, self._descriptor = self._descriptor, self._open()
-                os.close(former)
+                old_descriptor, self._descriptor = self._descriptor, self._open()
+                os.close(old_descriptor)
 
     def sync(self) -> None:
         """See JournalDevice."""

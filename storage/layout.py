@@ -147,6 +147,7 @@ NO_TIME = -1
 NO_MAXIMUM = -(2**63)
 
 
+# In the functions for keys, the argument `local` is the log's data id, not its local id.
 def offset_key(local: int, offset: int) -> bytes:
     """Return the key of a batch, of a block or of a segment."""
     return OFFSET_KEY.pack(local, offset)
@@ -214,6 +215,7 @@ def pack_batch(key: bytes, batch: LogBatch, position: int, undo: bytes, tombston
 
 def split_row(key: bytes, row: bytes) -> BatchRow:
     """Return the parts of a batch's row that is known to be intact."""
+    # The last byte of the fixed part is the length of the undo data.
     at = BATCH_ROW_BYTES + row[BATCH_ROW_BYTES - 1]
     return key, row[:at], row[at:]
 
@@ -268,15 +270,16 @@ def _damaged_batch(key: bytes) -> DamagedStoreError:
 
 def pack_log(row: LogRow, group: int) -> bytes:
     """Return the content of a row of `partitions`. It includes the journal's groups up to the number `group`."""
+    # `row[3:6]` is end_position, rewritten_end and cuts.
     fixed = U64.pack(group) + _LOG.pack(*row.key, row.data, *row.state, *row[3:6])
-    return fixed + b"".join([_OPEN.pack(*found) for found in row.open.values()]) if row.open else fixed
+    return fixed + b"".join([_OPEN.pack(*transaction) for transaction in row.open.values()]) if row.open else fixed
 
 
 def unpack_log(body: bytes) -> tuple[LogRow, int]:
     """Return what was given to `pack_log`."""
     fields = _LOG.unpack_from(body, U64.size)
-    found = unpack_open(body[U64.size + _LOG.size :])
-    row = LogRow._make((PartitionKey(*fields[:2]), fields[2], LogState(*fields[3:13]), *fields[13:], found))
+    open_transactions = unpack_open(body[U64.size + _LOG.size :])
+    row = LogRow._make((PartitionKey(*fields[:2]), fields[2], LogState(*fields[3:13]), *fields[13:], open_transactions))
     return row, U64.unpack_from(body)[0]
 
 
@@ -348,8 +351,8 @@ def pack_marker_undo(replaced: ProducerState | None, first_offset: int) -> bytes
 
 def unpack_marker_undo(undo: bytes) -> tuple[ProducerState | None, int]:
     """Return what was given to `pack_marker_undo`."""
-    former = undo[_UNDO_MARKER.size :]
-    return unpack_producer(former) if former else None, _UNDO_MARKER.unpack_from(undo)[1]
+    packed_producer = undo[_UNDO_MARKER.size :]
+    return unpack_producer(packed_producer) if packed_producer else None, _UNDO_MARKER.unpack_from(undo)[1]
 
 
 def damaged(what: str) -> DamagedStoreError:

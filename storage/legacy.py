@@ -95,10 +95,10 @@ class LegacyStoreFile:
             if first is not None and first.key.startswith(layout.LOCAL.pack(data)):
                 key = first.key[: OFFSET_KEY.size].ljust(OFFSET_KEY.size)
                 for node in self.pages.nodes(tree, key):
-                    if node.key != key or (found := read(node))[1].last_offset < expected:
+                    if node.key != key or (item := read(node))[1].last_offset < expected:
                         break
-                    yield found
-                    expected = found[1].last_offset + 1
+                    yield item
+                    expected = item[1].last_offset + 1
                     if expected >= end:
                         return
                     key = offset_key(data, expected)
@@ -122,13 +122,13 @@ class LegacyStoreFile:
         if timestamp_ms <= -_SIGN:
             return 0
         last = _TIME_KEY.pack(data, timestamp_ms - 1 + _SIGN, 2 * _SIGN - 1)
-        found = self.pages.floor(self.pages.trees[TIMES], last)
-        if found is None:
+        node = self.pages.floor(self.pages.trees[TIMES], last)
+        if node is None:
             return 0
-        layout.unseal(found.key, self.pages.value(found, layout.MAX_SMALL_ROW))
-        if len(found.key) != _TIME_KEY.size:
-            raise damaged(f"key {found.key.hex()} of {self.pages.path} is not in its key space")
-        found_data, _, base_offset = _TIME_KEY.unpack(found.key)
+        layout.unseal(node.key, self.pages.value(node, layout.MAX_SMALL_ROW))
+        if len(node.key) != _TIME_KEY.size:
+            raise damaged(f"key {node.key.hex()} of {self.pages.path} is not in its key space")
+        found_data, _, base_offset = _TIME_KEY.unpack(node.key)
         return int(base_offset) if found_data == data else 0
 
 
@@ -205,7 +205,7 @@ class OldFormatStore:
                 new.put("store", name, self._store[name])
         blocks = BlockIndexWriter(new, {})
         logs = chain.from_iterable(self._leaves("partitions"))
-        datas = {_copy_log(key, row[CRC_BYTES:], new, blocks) for key, row in logs}
+        data_prefixes = {_copy_log(key, row[CRC_BYTES:], new, blocks) for key, row in logs}
         blocks.flush()
         if blocks.changed:
             new.put("store", b"legacy", layout.U64.pack(self.pages.length))
@@ -213,7 +213,7 @@ class OldFormatStore:
         aborts: list[bytes] = []
         for space in _COPIED:
             for leaf in self._leaves(space):
-                live = [row for row in leaf if row[0][: LOCAL.size] in datas]
+                live = [row for row in leaf if row[0][: LOCAL.size] in data_prefixes]
                 _put_all(new, space, live)
                 if space == "producers":
                     expiry += [layout.U64.pack(_PRODUCER_TIME.unpack_from(row)[0] + _SIGN) + key for key, row in live]
@@ -384,8 +384,8 @@ class LegacySpaceReclaimer:
 
     def _rename(self, data: int, new: list[Keys]) -> None:
         first, beyond = (bisect_left(self._named, layout.LOCAL.pack(at), key=itemgetter(0)) for at in (data, data + 1))
-        former, self._named[first:beyond] = self._named[first:beyond], new
-        for start, end in former:
+        old_ranges, self._named[first:beyond] = self._named[first:beyond], new
+        for start, end in old_ranges:
             within = [key for keys in new if start <= keys[0] < end for key in keys]
             bounds = [start, *within, end]
             gone = zip(bounds[::2], bounds[1::2], strict=True)

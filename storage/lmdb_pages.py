@@ -84,16 +84,16 @@ class LmdbPageReader:
         if descriptor is None:
             weakref.finalize(self, os.close, self._descriptor)
         self._branches: dict[int, LmdbBranchPage] = {}
-        first = self._meta(0)
-        second = self._meta(_META.unpack(first)[2])
-        meta = second if _META.unpack(second)[-1] > _META.unpack(first)[-1] else first
+        first_meta = self._meta(0)
+        second_meta = self._meta(_META.unpack(first_meta)[2])
+        meta = second_meta if _META.unpack(second_meta)[-1] > _META.unpack(first_meta)[-1] else first_meta
         _, _, page_bytes, last_page, commit = _META.unpack(meta)
         self.commit: int = commit
         self.page_bytes: int = page_bytes
         self.length: int = (last_page + 1) * page_bytes
         """The length of the file up to its last page."""
-        if descriptor is None and (found := os.fstat(self._descriptor).st_size) < self.length:
-            raise damaged(f"{path} was cut short: it has {found} of {self.length} bytes")
+        if descriptor is None and (file_bytes := os.fstat(self._descriptor).st_size) < self.length:
+            raise damaged(f"{path} was cut short: it has {file_bytes} of {self.length} bytes")
         self._free, self.main = (self._tree(meta[at : at + _TREE.size]) for at in _TREES_AT)
         self._flags = tuple(_FLAGS.unpack_from(meta, at)[0] & 0xFF for at in _TREES_AT)
 
@@ -201,10 +201,10 @@ class LmdbPageReader:
 
     def branch(self, number: int) -> LmdbBranchPage:
         """Return a page above the leaves."""
-        found = self._unordered_branch(number)
-        if found.keys != sorted(set(found.keys)):
+        page = self._unordered_branch(number)
+        if page.keys != sorted(set(page.keys)):
             raise self._bad(number)
-        return found
+        return page
 
     def _unordered_branch(self, number: int) -> LmdbBranchPage:
         page, positions = self._page(number, _BRANCH)
@@ -217,21 +217,21 @@ class LmdbPageReader:
         return LmdbBranchPage(keys, children)
 
     def _cached_branch(self, number: int) -> LmdbBranchPage:
-        found = self._branches.get(number)
-        if found is None:
+        page = self._branches.get(number)
+        if page is None:
             if len(self._branches) >= CACHED_BRANCHES:
                 self._branches = {}
-            found = self._branches[number] = self.branch(number)
-        return found
+            page = self._branches[number] = self.branch(number)
+        return page
 
     def _page(self, number: int, kind: int) -> tuple[bytes, list[int]]:
         """Return a page of a tree, and where its nodes are."""
         self._check_run(number, 1)
         page = self._read(number * self.page_bytes, self.page_bytes)
-        own, flags, lower, upper = _PAGE.unpack_from(page)
+        stored_number, flags, lower, upper = _PAGE.unpack_from(page)
         if not any(page):
             raise ZeroedPageError(*self._bad(number).args)
-        if (own, flags) != (number, kind) or lower % 2 or not _PAGE.size < lower <= upper <= len(page):
+        if (stored_number, flags) != (number, kind) or lower % 2 or not _PAGE.size < lower <= upper <= len(page):
             raise self._bad(number)
         positions = memoryview(page)[_PAGE.size : lower].cast("H").tolist()
         if min(positions) < upper or max(positions) + _NODE.size > len(page):
@@ -282,12 +282,12 @@ class LmdbPageReader:
 
     def _read(self, position: int, size: int) -> bytes:
         try:
-            found = os.pread(self._descriptor, size, position)
+            content = os.pread(self._descriptor, size, position)
         except (OSError, OverflowError) as error:
             raise damaged(f"{self.path} cannot be read: {error}") from error
-        if len(found) != size:
+        if len(content) != size:
             raise damaged(f"{self.path} was cut short: it ends before byte {position + size}")
-        return found
+        return content
 
     def _bad(self, number: int) -> DamagedStoreError:
         return damaged(f"page {number} of {self.path} is not what LMDB wrote")

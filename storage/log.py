@@ -5,6 +5,8 @@ A batch's head is its metadata, a block is a run of batches that are stored toge
 Everything that is read is checked: row checksums, and that each batch begins where the one before ended. If something
 is wrong, the caller gets a DamagedStoreError, never wrong data. If it is only a batch or a block, that is a
 DamagedBlockError.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 import math
@@ -92,24 +94,24 @@ class Log:
         Both come from one snapshot: when compaction has removed an aborted batch, the log no longer knows of the abort.
         """
         with self._snapshot() as snapshot:
-            found = self._read(snapshot, start, end, max_bytes)
+            batches = self._read(snapshot, start, end, max_bytes)
             batch_keys = [
-                (batch.header.producer_id, batch.base_offset) for batch in found if batch.header.transactional
+                (batch.header.producer_id, batch.base_offset) for batch in batches if batch.header.transactional
             ]
-            return found, _aborted(snapshot, batch_keys)
+            return batches, _aborted(snapshot, batch_keys)
 
     def _read(self, snapshot: LogSnapshot, start: int, end: int, max_bytes: int) -> list[LogBatch]:
-        found: list[LogBatch] = []
-        room = max_bytes
+        batches: list[LogBatch] = []
+        bytes_left = max_bytes
         check_read(start, snapshot.state)
         for batch, _ in snapshot.batches.whole(start, end):
-            room -= len(batch.payload)
-            if found and room < 0:
+            bytes_left -= len(batch.payload)
+            if batches and bytes_left < 0:
                 break
-            found.append(batch)
-            if room <= 0:
+            batches.append(batch)
+            if bytes_left <= 0:
                 break
-        return found
+        return batches
 
     @_repeated
     def look(self, read: Callable[[LogSnapshot], T]) -> T:
@@ -163,8 +165,8 @@ class Log:
     @_repeated
     def stored_rows(self, start: int, end: int, max_bytes: int) -> LogChunk:
         """Return a portion of the log for compaction. See CompactionSource. Raises DamagedStoreError."""
-        found: list[StoredBatchRow] = []
-        room = max_bytes
+        batch_rows: list[StoredBatchRow] = []
+        bytes_left = max_bytes
         with self._snapshot() as snapshot:
             row = snapshot.row
             start = max(start, row.state.first_offset)
@@ -173,11 +175,11 @@ class Log:
                 pinned = self._is_remembered(snapshot, batch, committed)
                 aborted = batch.header.transactional and self._is_aborted(snapshot, batch)
                 undo = head.undo if head.header.control else b""
-                found.append(StoredBatchRow(batch, head.position, head.tombstones_since_ms, pinned, aborted, undo))
-                room -= len(batch.payload)
-                if room <= 0:
+                batch_rows.append(StoredBatchRow(batch, head.position, head.tombstones_since_ms, pinned, aborted, undo))
+                bytes_left -= len(batch.payload)
+                if bytes_left <= 0:
                     break
-            return LogChunk((row.data, row.cuts), row.state, found)
+            return LogChunk((row.data, row.cuts), row.state, batch_rows)
 
     @_repeated
     def stable_offset(self) -> int:
@@ -187,7 +189,9 @@ class Log:
         """
         with self._snapshot() as snapshot:
             state = snapshot.state
-            stable = min([state.high_watermark, *(found.first_offset for found in snapshot.row.open.values())])
+            stable = min(
+                [state.high_watermark, *(transaction.first_offset for transaction in snapshot.row.open.values())]
+            )
             for _, head in snapshot.batches.heads(state.high_watermark, state.log_end_offset):
                 if head.header.control:
                     stable = min(stable, unpack_marker_undo(head.undo)[1])
@@ -276,8 +280,8 @@ class Log:
         while end > (log_start := self.state.log_start_offset):
             start = lowest = max(log_start, end - width)
             while start < end:
-                found, start = self.look(SearchStep(start, end, latest + 1, committed).latest)
-                yield (latest := max(latest, found))
+                step_latest, start = self.look(SearchStep(start, end, latest + 1, committed).latest)
+                yield (latest := max(latest, step_latest))
             end, width = lowest, 2 * width
 
     def replica_seed(self) -> ReplicaSeed:
@@ -294,8 +298,8 @@ class Log:
         with self._snapshot() as snapshot:
             start, end = snapshot.state.first_offset, snapshot.state.log_end_offset
             epochs = tuple(epoch for epoch in self._epochs(snapshot) if epoch.start_offset < start)
-            found, next_id = _producers(snapshot, first_id, limit)
-            for producer_id, state in found:
+            states, next_id = _producers(snapshot, first_id, limit)
+            for producer_id, state in states:
                 before = tuple(batch for batch in state.batches if batch.last_offset < start)
                 # A state that is newer than the row may have a transaction that the row does not show yet.
                 is_fence = not state.batches or producer_id in snapshot.row.open or state.batches[-1].last_offset >= end
@@ -344,16 +348,16 @@ class Log:
         stored = snapshot.rows.scan("epochs", LOCAL.pack(snapshot.data))
         chain = [(EPOCH_KEY.unpack(key)[1], *unpack_epoch(unseal(key, row))) for key, row in stored]
         chain += [epoch for epoch in (memtable.epochs if memtable else ()) if epoch[1] < state.log_end_offset]
-        found: list[EpochStart] = []
+        epochs: list[EpochStart] = []
         last = NO_EPOCH
-        for epoch, start_offset, former in chain:
-            if former != last and (found or start_offset >= state.first_offset):
+        for epoch, start_offset, previous_epoch in chain:
+            if previous_epoch != last and (epochs or start_offset >= state.first_offset):
                 raise damaged(f"partition {self.key}: the epoch before offset {start_offset} is missing")
             last = epoch
-            found.append(EpochStart(epoch, start_offset))
+            epochs.append(EpochStart(epoch, start_offset))
         if last != state.last_epoch:
             raise damaged(f"partition {self.key}: its last epoch is {last}, but its row says {state.last_epoch}")
-        return [epoch for epoch, later in pairwise(found) if later.start_offset >= state.first_offset] + found[-1:]
+        return [epoch for epoch, later in pairwise(epochs) if later.start_offset >= state.first_offset] + epochs[-1:]
 
     def _size_from(self, snapshot: LogSnapshot, start: int) -> int:
         """Return the size of the batches from the one that contains `start` on."""
@@ -366,15 +370,15 @@ class Log:
 
     def _committed_producers(self, snapshot: LogSnapshot) -> dict[int, ProducerState | None]:
         """Return the state at the high watermark of producers with later batches. A truncation would restore it."""
-        mark, found = snapshot.state.high_watermark, dict[int, ProducerState | None]()
-        for base, head in reversed(list(snapshot.batches.heads(mark, snapshot.state.log_end_offset))):
+        high_watermark, states = snapshot.state.high_watermark, dict[int, ProducerState | None]()
+        for base, head in reversed(list(snapshot.batches.heads(high_watermark, snapshot.state.log_end_offset))):
             producer_id = head.header.producer_id
-            if producer_id == NO_PRODUCER or base < mark:
+            if producer_id == NO_PRODUCER or base < high_watermark:
                 continue
-            if producer_id not in found:
-                found[producer_id] = snapshot.producer(producer_id)
-            found[producer_id] = state_before(self.key, found[producer_id], base, head)
-        return found
+            if producer_id not in states:
+                states[producer_id] = snapshot.producer(producer_id)
+            states[producer_id] = state_before(self.key, states[producer_id], base, head)
+        return states
 
     def _is_remembered(
         self, snapshot: LogSnapshot, batch: LogBatch, committed: Mapping[int, ProducerState | None]
@@ -403,10 +407,10 @@ def _producers(
     """Return up to `limit` producers of a log from an id on, by rising id, and the id with which the rest begins."""
     wanted = None if limit is None else limit + 1
     stored = islice(scan_producers(snapshot.rows, snapshot.data, first_id), wanted)
-    known: dict[int, ProducerState | None] = dict(stored)
-    last_id = max(known) if len(known) == wanted else math.inf
+    states: dict[int, ProducerState | None] = dict(stored)
+    last_id = max(states) if len(states) == wanted else math.inf
     pending = snapshot.memtable.producers if snapshot.memtable else {}
-    known.update({each: pending[each] for each in list(pending) if first_id <= each <= last_id})  # the writer adds
-    ids = sorted(known)
-    found = [(producer_id, state) for producer_id in ids[:limit] if (state := known[producer_id]) is not None]
-    return found, ids[limit] if limit is not None and len(ids) > limit else None
+    states.update({each: pending[each] for each in list(pending) if first_id <= each <= last_id})  # the writer adds
+    ids = sorted(states)
+    portion = [(producer_id, state) for producer_id in ids[:limit] if (state := states[producer_id]) is not None]
+    return portion, ids[limit] if limit is not None and len(ids) > limit else None

@@ -56,8 +56,10 @@ class Memtable:
         rest.size = self.size - copy.size
         rest.rows = self.rows[len(copy.rows) :]
         rest.epochs = self.epochs[len(copy.epochs) :]
-        known = copy.producers
-        rest.producers = {key: state for key, state in self.producers.items() if known.get(key, ()) is not state}
+        copied_producers = copy.producers
+        rest.producers = {
+            key: state for key, state in self.producers.items() if copied_producers.get(key, ()) is not state
+        }
         for producer_id, aborts in self.aborts.items():
             if aborts[-1][0] >= end:
                 rest.aborts[producer_id] = [abort for abort in aborts if abort[0] >= end]

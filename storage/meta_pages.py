@@ -124,8 +124,8 @@ def note_commit(handle: int, number: int, slot: int = 0) -> None:
 
 def noted_commit(handle: int, slot: int = 0) -> int:
     """Return the number that `note_commit` has recorded, or 0 if there is no record."""
-    mark = os.pread(handle, _NOTE_BYTES, slot * _NOTE_BYTES)
-    packed, crc = mark[: _NUMBER.size], mark[_NUMBER.size :]
+    note = os.pread(handle, _NOTE_BYTES, slot * _NOTE_BYTES)
+    packed, crc = note[: _NUMBER.size], note[_NUMBER.size :]
     return int(_NUMBER.unpack(packed)[0]) if crc == _CRC.pack(zlib.crc32(packed)) else 0
 
 

@@ -55,9 +55,11 @@ def scan_producers(
     """Yield the stored producers of a log from an id on, by rising id. Raises DamagedStoreError."""
     first = layout.producer_key(data, first_id)
     none: tuple[bytes, memoryview] = (b"", memoryview(b""))
-    for (key, row), (known, _) in zip_longest(rows.scan("producers", first), rows.scan("known", first), fillvalue=none):
-        if key != known:
-            raise layout.damaged(f"the row of key {max(key, known).hex()} or the one before it is missing")
+    for (key, row), (known_key, _) in zip_longest(
+        rows.scan("producers", first), rows.scan("known", first), fillvalue=none
+    ):
+        if key != known_key:
+            raise layout.damaged(f"the row of key {max(key, known_key).hex()} or the one before it is missing")
         yield layout.read_producer_key(key)[1], layout.unpack_producer(layout.unseal(key, row))
 
 
@@ -68,10 +70,10 @@ def write_producer(rows: ChecksummedRows, data: int, producer_id: int, state: Pr
         rows.delete("producers", key)
         rows.delete("known", key)
         return
-    former = rows.txn.replace(key, layout.seal(key, layout.pack_producer(state)), db=rows.databases["producers"])
-    if former is None:
+    old_row = rows.txn.replace(key, layout.seal(key, layout.pack_producer(state)), db=rows.databases["producers"])
+    if old_row is None:
         rows.put("known", key, b"")
-    if former is None or layout.unpack_producer(layout.unseal(key, former)).timestamp_ms > state.timestamp_ms:
+    if old_row is None or layout.unpack_producer(layout.unseal(key, old_row)).timestamp_ms > state.timestamp_ms:
         rows.put("expiry", layout.expiry_key(state.timestamp_ms, data, producer_id), b"")
 
 
@@ -125,9 +127,9 @@ class ProducerStateTable:
 
         Used if there is no undo data that restores the earlier state.
         """
-        known = {producer_id for producer_id, _ in scan_producers(self._stored.rows, data)}
-        known.update(producer_id for changed, producer_id in self.changed if changed == data)
-        for producer_id in known:
+        producer_ids = {producer_id for producer_id, _ in scan_producers(self._stored.rows, data)}
+        producer_ids.update(producer_id for changed, producer_id in self.changed if changed == data)
+        for producer_id in producer_ids:
             state = self.get(data, producer_id)
             if state is not None and state.batches and state.batches[-1].last_offset >= end:
                 kept = tuple(batch for batch in state.batches if batch.last_offset < end)

@@ -2,6 +2,8 @@
 
 The leader checks a batch before it appends it. Every replica's writer then advances the state in the append's
 transaction (rule 13). This is Kafka's idempotent producer (KIP-98), which remembers the last five batches.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from enum import Enum

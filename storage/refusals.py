@@ -1,6 +1,8 @@
 """The errors with which the store refuses a write or a read because of the log's state. Pure.
 
 Simulated stores refuse with the same errors.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from penstock.storage.errors import (

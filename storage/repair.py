@@ -4,6 +4,8 @@ A repair replaces damaged batches with copies from other replicas. INLINE and LE
 the LMDB database or in an older format's file, not in a segment.
 
 Any thread may call the functions that take a log. They report the damage that they meet, as every read does.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from bisect import bisect_right
@@ -62,12 +64,12 @@ def read_range(log: Log, start: int, end: int, max_bytes: int = RANGE_BYTES) -> 
     read: list[LogRange] = []
 
     def look(snapshot: LogSnapshot) -> None:
-        state, room = snapshot.state, max_bytes
+        state, bytes_left = snapshot.state, max_bytes
         read[:] = [LogRange([], state, _content(snapshot.row))]
         for batch, head in snapshot.batches.whole(max(start, state.first_offset), end):
             read[0].batches.append(CopiedBatch(batch, head.undo, head.tombstones_since_ms))
-            room -= len(batch.payload) + ROW_WEIGHT
-            if room <= 0:
+            bytes_left -= len(batch.payload) + ROW_WEIGHT
+            if bytes_left <= 0:
                 break
 
     try:
@@ -115,11 +117,11 @@ def replace_batches(stored: StateStoreTransaction, row: LogRow, write: Repair) -
     _check(stored.rows, batches, row, write)
     size, count = _sums_after(batches, row, write)
     _list_aborts(stored.rows, batches, row, write)
-    new = []
+    new_rows = []
     for batch, undo, since_ms in write.batches:
         key = layout.offset_key(data, batch.base_offset)
-        new.append((key, layout.pack_batch(key, batch, row.end_position, undo, since_ms), batch.payload))
-    stored.replace(row, [(write.start, write.end)], new)
+        new_rows.append((key, layout.pack_batch(key, batch, row.end_position, undo, since_ms), batch.payload))
+    stored.replace(row, [(write.start, write.end)], new_rows)
     state = state._replace(
         size_bytes=size,
         record_count=count,
@@ -155,28 +157,30 @@ def _sums_after(batches: LogBatchReader, row: LogRow, write: Repair) -> tuple[in
     count = sum(each.batch.header.record_count for each in write.batches)
 
     def sums(*ranges: tuple[int, int]) -> tuple[int, int]:
-        found = [each[2:4] for start, end in ranges for each in batches.summaries(start, end, merged_below=end)]
-        return sum(each[0] for each in found), sum(each[1] for each in found)
+        sizes_and_counts = [
+            each[2:4] for start, end in ranges for each in batches.summaries(start, end, merged_below=end)
+        ]
+        return sum(each[0] for each in sizes_and_counts), sum(each[1] for each in sizes_and_counts)
 
     with suppress(DamagedBlockError, SegmentGoneError):
-        gone = sums((write.start, write.end))
-        return state.size_bytes + size - gone[0], state.record_count + count - gone[1]
+        replaced_sums = sums((write.start, write.end))
+        return state.size_bytes + size - replaced_sums[0], state.record_count + count - replaced_sums[1]
     is_dense = (count, state.record_count) == (write.end - write.start, state.log_end_offset - state.first_offset)
     if not is_dense or state.cleaned_offset > state.first_offset:
         with suppress(DamagedBlockError, SegmentGoneError):  # the repair of that block counts again
-            rest = sums((state.first_offset, write.start), (write.end, state.log_end_offset))
-            return size + rest[0], count + rest[1]
+            remaining_sums = sums((state.first_offset, write.start), (write.end, state.log_end_offset))
+            return size + remaining_sums[0], count + remaining_sums[1]
     return state.size_bytes, state.record_count
 
 
 def _list_aborts(rows: ChecksummedRows, batches: LogBatchReader, row: LogRow, write: Repair) -> None:
     """Record the aborts whose markers are added. Forget those whose markers are removed, unless batches remain."""
-    listed = {found[:2]: found[2] for found in aborts_in(rows, row.data, write.start, write.end)}
+    stored_aborts = {entry[:2]: entry[2] for entry in aborts_in(rows, row.data, write.start, write.end)}
     for batch, undo, _ in write.batches:
         abort = (batch.header.producer_id, batch.base_offset)
-        if is_marker_of_abort(batch.header) and listed.pop(abort, None) is None:
+        if is_marker_of_abort(batch.header) and stored_aborts.pop(abort, None) is None:
             put_aborted(rows, row.data, *abort, layout.unpack_marker_undo(undo)[1] if undo else batch.base_offset)
-    for (producer_id, marker), first in listed.items():
+    for (producer_id, marker), first in stored_aborts.items():
         before = (head.header for _, head in batches.heads(max(first, row.state.first_offset), write.start))
         new = (each.batch.header for each in write.batches if first <= each.batch.base_offset < marker)
         with suppress(DamagedBlockError, SegmentGoneError):  # a superfluous row does no harm

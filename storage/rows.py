@@ -64,15 +64,15 @@ class ChecksummedRows:
         """
         prefix, before, strict = first[: LOCAL.size], first, False
         with self.txn.cursor(self.databases[space]) as cursor:
-            found = self._seek(space, cursor, first)
-            while found:
+            has_row = self._seek(space, cursor, first)
+            while has_row:
                 key = key_of(cursor)
                 _check_order(before, key, strict=strict)
                 if key[: LOCAL.size] != prefix:
                     return
                 yield key, cursor.value()
                 before, strict = key, True
-                found = self._following(space, cursor, key)
+                has_row = self._following(space, cursor, key)
 
     def all(self, space: str) -> Iterator[tuple[bytes, bytes]]:
         """Yield keys and contents of all rows of a space. Checks that none is missing."""
@@ -83,13 +83,13 @@ class ChecksummedRows:
         """Yield keys and unchecked rows of a whole space, in order. Checks that none is missing."""
         count, before = 0, b""
         with self.txn.cursor(self.databases[space]) as cursor:
-            found = cursor.first()
-            while found:
+            has_row = cursor.first()
+            while has_row:
                 key = key_of(cursor)
                 _check_order(before, key, strict=True)
                 yield key, cursor.value()
                 count, before = count + 1, key
-                found = self._following(space, cursor, key)
+                has_row = self._following(space, cursor, key)
         expected = self.txn.stat(self.databases[space])["entries"]
         if count != expected:
             raise damaged(f"{space} has {count} rows instead of {expected}")
@@ -97,11 +97,11 @@ class ChecksummedRows:
     def keys_from(self, space: str, first: bytes) -> Iterator[bytes]:
         """Yield all keys of a space from `first` on."""
         with self.txn.cursor(self.databases[space]) as cursor:
-            found = cursor.set_range(first) if first else cursor.first()
-            while found:
+            has_row = cursor.set_range(first) if first else cursor.first()
+            while has_row:
                 key = key_of(cursor)
                 yield key
-                found = self._following(space, cursor, key)
+                has_row = self._following(space, cursor, key)
 
     def last(self, space: str, local: int, before: bytes | None = None) -> tuple[bytes, memoryview] | None:
         """Return the last row under an id. With `before`: the last one whose key is lower than that."""
@@ -109,10 +109,10 @@ class ChecksummedRows:
         with self.txn.cursor(self.databases[space]) as cursor:
             if self._seek(space, cursor, limit):
                 _check_order(limit, key_of(cursor), strict=False)
-                found = cursor.prev()
+                has_row = cursor.prev()
             else:
-                found = cursor.last()
-            if not found:
+                has_row = cursor.last()
+            if not has_row:
                 return None
             key = key_of(cursor)
             _check_order(key, limit, strict=True)
@@ -122,15 +122,15 @@ class ChecksummedRows:
         """Yield the rows from `first` to below `until`, in order. Each is deleted when the next one is requested."""
         before, strict = first, False
         with self.txn.cursor(self.databases[space]) as cursor:
-            found = self._seek(space, cursor, first)
-            while found:
+            has_row = self._seek(space, cursor, first)
+            while has_row:
                 key = key_of(cursor)
                 _check_order(before, key, strict=strict)
                 if key >= until:
                     return
                 yield key, cursor.value()
                 before, strict = key, True
-                found = cursor.delete() and len(cursor.key()) > 0  # delete() moves to the next row, if there is one
+                has_row = cursor.delete() and len(cursor.key()) > 0  # delete() moves to the next row, if there is one
 
     def _seek(self, space: str, cursor: Any, key: bytes) -> bool:
         """Move the cursor to the first row at or after `key`. Raises DamagedStoreError if the result cannot be trusted.

@@ -62,8 +62,8 @@ class SearchStep(NamedTuple):
             return {}, self.end
         start, end = self._next_range(snapshot.batches, start, end)
         heads = list(islice(snapshot.batches.heads(start, end), BLOCK_BATCHES))
-        found = {base: head for base, head in heads if self._may_have(snapshot, base, head)}
-        return found, heads[-1][1].last_offset + 1 if heads else max(start, end)
+        candidates = {base: head for base, head in heads if self._may_have(snapshot, base, head)}
+        return candidates, heads[-1][1].last_offset + 1 if heads else max(start, end)
 
     def _may_have(self, snapshot: LogSnapshot, base: int, head: BatchHead) -> bool:
         header = head.header

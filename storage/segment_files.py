@@ -170,19 +170,19 @@ class SegmentFiles:
                 raise SegmentGoneError(segment) from error
             raise
 
-    def _check(self, segment: int, found: int, length: int) -> None:
+    def _check(self, segment: int, file_bytes: int, length: int) -> None:
         """Check what LMDB relies on. It would read beyond the end, or call a damaged size a lack of memory.
 
         After a crash, the last commit may be one that does not count, and the file may lack its last free pages.
         """
         file = self.file(segment)
-        if found < length:
-            raise damaged(f"{file} was cut short: it has {found} of {length} bytes")
+        if file_bytes < length:
+            raise damaged(f"{file} was cut short: it has {file_bytes} of {length} bytes")
         try:
             needed = read_meta_page(file).needed_bytes
         except FileNotFoundError as error:
             raise SegmentGoneError(segment) from error
-        if needed > found + SLACK_BYTES:
+        if needed > file_bytes + SLACK_BYTES:
             raise damaged(f"{file} is shorter than its pages")
 
     def _free_bytes(self) -> int:

@@ -132,13 +132,13 @@ class LogBatchReader:
 
     def tombstones_since_ms(self, start: int, end: int) -> int | None:
         """Return the earliest time since which a batch waits to be removed by compaction, or None if none does."""
-        found: set[int] = set()
+        times_ms: set[int] = set()
         for block in self.blocks(start, end):
             if _is_within(block, start, end):
-                found.add(block.tombstones_since_ms)
+                times_ms.add(block.tombstones_since_ms)
             else:
-                found.update(head.tombstones_since_ms for _, head in self._heads_of(block, start, end))
-        return min(found - {NO_TIME}, default=None)
+                times_ms.update(head.tombstones_since_ms for _, head in self._heads_of(block, start, end))
+        return min(times_ms - {NO_TIME}, default=None)
 
     def skip_before(self, timestamp_ms: int) -> int:
         """Return an offset before which all timestamps are lower than `timestamp_ms`. Reads no segment."""
@@ -247,8 +247,8 @@ def _is_within(block: BlockIndexEntry, start: int, end: int) -> bool:
     return block.segment != LEGACY and start <= block.base and block.end <= end
 
 
-def _summary(found: tuple[int, BatchHead]) -> BatchSummary:
-    base, head = found
+def _summary(base_and_head: tuple[int, BatchHead]) -> BatchSummary:
+    base, head = base_and_head
     return BatchSummary(base, head.last_offset, head.row_bytes, head.header.record_count, head.max_time_ms)
 
 

@@ -105,8 +105,8 @@ class StateStoreTransaction:
         """Store a memtable, after which the log's row is `row`. `blocks`: its batches; by default they go inline."""
         rows, data = self.rows, row.data
         self.blocks.insert(data, encode(untrimmed(memtable.rows, row)) if blocks is None else blocks)
-        for epoch, start_offset, former in memtable.epochs:
-            rows.put("epochs", layout.EPOCH_KEY.pack(data, epoch), layout.pack_epoch(start_offset, former))
+        for epoch, start_offset, previous_epoch in memtable.epochs:
+            rows.put("epochs", layout.EPOCH_KEY.pack(data, epoch), layout.pack_epoch(start_offset, previous_epoch))
         for producer_id, state in memtable.producers.items():
             write_producer(rows, data, producer_id, state)
         for producer_id, aborts in memtable.aborts.items():
@@ -123,8 +123,8 @@ class StateStoreTransaction:
 
     def _forget_epochs(self, data: int, start: int) -> None:
         """Drop the epochs that ended before the last record below the start."""
-        found = self.rows.scan("epochs", layout.LOCAL.pack(data))
-        epochs = [(key, layout.unpack_epoch(layout.unseal(key, row))[0]) for key, row in found]
+        epoch_rows = self.rows.scan("epochs", layout.LOCAL.pack(data))
+        epochs = [(key, layout.unpack_epoch(layout.unseal(key, row))[0]) for key, row in epoch_rows]
         for (key, _), (_, ended_at) in pairwise(epochs):
             if ended_at < start:
                 self.rows.delete("epochs", key)

@@ -2,6 +2,8 @@
 
 A log's row is its state, and its memtable has the batches that are only in the write-ahead journal so far. Its local id
 never changes. Its data id prefixes the keys of its data, and changes when the log is reset (see `layout`).
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from collections import OrderedDict
@@ -138,9 +140,9 @@ class InMemoryStoreState:
     ) -> None:
         """Apply in memory what a commit of the state store has changed. See StateStoreTransaction."""
         for data, memtable in memtables.items():
-            if (former := self.memtables.pop(data, None)) is not None:
-                self.pending_bytes -= former.size
-                self.pending_batches -= len(former.rows)
+            if (old_memtable := self.memtables.pop(data, None)) is not None:
+                self.pending_bytes -= old_memtable.size
+                self.pending_batches -= len(old_memtable.rows)
             if memtable is not None:
                 self.memtables[data] = memtable
                 self.pending_bytes += memtable.size

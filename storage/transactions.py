@@ -7,6 +7,8 @@ producer's first abort marker after a batch tells whether the batch was aborted.
 Invariants: `aborted` has one row for each abort marker that has been checkpointed; later ones are in the memtable.
 `aborted` and `aborted_known` have the same keys. A transaction counts as committed only if both say so. Otherwise a
 damaged page that hides a row would show its records.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -29,20 +31,25 @@ _PREFIX = layout.MARKER_KEY.size - layout.U64.size
 def follow(added: Memtable, known: Open, batch: LogBatch) -> tuple[Open, int]:
     """Return the open transactions after a transactional batch or a marker, and where its transaction began.
 
-    A marker ends exactly its epoch's transaction. If that one is not open, the marker ends nothing.
+    `known` has those that were open before. A marker ends exactly its epoch's transaction. If that one is not open,
+    the marker ends nothing.
     """
     header, base = batch.header, batch.base_offset
-    found = known.get(header.producer_id)
-    first = found.first_offset if found is not None and found.producer_epoch == header.producer_epoch else base
+    transaction = known.get(header.producer_id)
+    first_offset = (
+        transaction.first_offset
+        if transaction is not None and transaction.producer_epoch == header.producer_epoch
+        else base
+    )
     if header.control:
         if not is_commit(header):
-            added.aborts.setdefault(header.producer_id, []).append((base, first))
-        return (_without(known, header.producer_id), first) if first < base else (known, first)
-    if found is not None:
-        return known, first
+            added.aborts.setdefault(header.producer_id, []).append((base, first_offset))
+        return (_without(known, header.producer_id), first_offset) if first_offset < base else (known, first_offset)
+    if transaction is not None:
+        return known, first_offset
     if len(known) >= MAX_OPEN_TRANSACTIONS:
         raise OverflowError(f"more than {MAX_OPEN_TRANSACTIONS} transactions are open in one partition")
-    return {**known, header.producer_id: OpenTransaction(header.producer_id, header.producer_epoch, base)}, first
+    return {**known, header.producer_id: OpenTransaction(header.producer_id, header.producer_epoch, base)}, first_offset
 
 
 def unfollow(known: Open, base: int, head: BatchHead, heads_from: Callable[[int], Iterator[BatchHead]]) -> Open:
@@ -54,16 +61,16 @@ def unfollow(known: Open, base: int, head: BatchHead, heads_from: Callable[[int]
     their step may have been refused. Then the transaction is open again.
     """
     header = head.header
-    found = known.get(header.producer_id)
+    transaction = known.get(header.producer_id)
     if not header.control:
-        return known if found is None or found.first_offset < base else _without(known, header.producer_id)
-    first = layout.unpack_marker_undo(head.undo)[1] if head.undo else base
-    if first == base or found is not None:
+        return known if transaction is None or transaction.first_offset < base else _without(known, header.producer_id)
+    first_offset = layout.unpack_marker_undo(head.undo)[1] if head.undo else base
+    if first_offset == base or transaction is not None:
         return known
     is_rewritten = head.tombstones_since_ms != layout.NO_TIME
-    if is_rewritten and not any(is_of_transaction(other.header, header) for other in heads_from(first)):
+    if is_rewritten and not any(is_of_transaction(other.header, header) for other in heads_from(first_offset)):
         return known
-    return {**known, header.producer_id: OpenTransaction(header.producer_id, header.producer_epoch, first)}
+    return {**known, header.producer_id: OpenTransaction(header.producer_id, header.producer_epoch, first_offset)}
 
 
 def is_of_transaction(header: BatchHeader, marker: BatchHeader) -> bool:

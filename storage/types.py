@@ -1,4 +1,7 @@
-"""The values that storage takes and returns. Offsets count records. Timestamps are in ms since the Unix epoch."""
+"""The values that storage takes and returns. Offsets count records. Timestamps are in ms since the Unix epoch.
+
+The numbered rules are those of docs/replication-rules.md.
+"""
 
 from collections.abc import Hashable, Mapping
 from typing import NamedTuple

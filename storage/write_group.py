@@ -8,6 +8,8 @@ Appends, and writes that change only a log's row, become records for the journal
 state store, and its whole log is stored with it: the memtable, the row, and the group's other writes to that log. The
 row names the journal's last group, so that a recovery skips what it includes. So a replay neither brings back nor
 overwrites anything.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -108,11 +110,11 @@ class WriteGroup:
     def perform_all(self, writes: Sequence[Write]) -> list[Outcome]:
         """Perform writes in order. While no write has failed, ordinary appends take a fast path."""
         outcomes: list[Outcome] = []
-        logs, former, producers = self._logs, self._former, self._producers
+        logs, committed_rows, producers = self._logs, self._former, self._producers
         for write in writes:
             if type(write) is Append and not (self.failed or self._dropped or self._refused):
                 log = write.log
-                row = logs.get(log.local) or former.get(log.local)
+                row = logs.get(log.local) or committed_rows.get(log.local)
                 if row is not None and (usual := perform_usual(row, write, producers)) is not None:
                     self._appended(write, *usual)
                     outcomes.append(new(Outcome, (write, log, None)))
@@ -127,10 +129,10 @@ class WriteGroup:
         except StaleCompactionError as error:  # no write that is submitted relies on it
             return Outcome(write, log_of(write), error)
         except (StaleEpochError, AppendFailedError, LogDroppedError, StoreFullError) as error:
-            refused = log_of(write)
-            if refused is not None:
-                self.failed.add(refused.local)
-            return Outcome(write, refused, error)
+            failed_log = log_of(write)
+            if failed_log is not None:
+                self.failed.add(failed_log.local)
+            return Outcome(write, failed_log, error)
         return Outcome(write, log, None)
 
     def bypass_journal(self) -> None:
@@ -157,9 +159,9 @@ class WriteGroup:
         for local, row in rows.items():
             self._to_state_store(local)
             state.put_log(local, row, self._stored[local], store.journal.last)
-        datas = {row.data for row in rows.values()}
+        data_ids = {row.data for row in rows.values()}
         for (data, producer_id), producer in self._producers.changed.items():
-            if data in datas:
+            if data in data_ids:
                 write_producer(state.rows, data, producer_id, producer)
         if self._next_id != store.next_id:
             state.rows.put("store", b"next_id", layout.LOCAL.pack(self._next_id))
@@ -180,7 +182,7 @@ class WriteGroup:
 
     def publish(self, group: int) -> None:
         """Update the store in memory with what is in the journal, under the number `group`."""
-        store, former, memtables, batches = self._store, self._former, self._store.memtables, self._batches
+        store, committed_rows, memtables, batches = self._store, self._former, self._store.memtables, self._batches
         rows = self._logs
         if self._stored:
             rows = {local: row for local, row in rows.items() if local not in self._stored}
@@ -188,12 +190,12 @@ class WriteGroup:
         for local, row in rows.items():
             memtable = memtables.get(row.data)
             if memtable is None:
-                memtable = memtables[row.data] = Memtable(local, former[local], group)
+                memtable = memtables[row.data] = Memtable(local, committed_rows[local], group)
             journaled[row.data] = memtable
             if local in self._added:
                 memtable.extend(self._added[local])
             if local in batches:
-                size = row.end_position - former[local].end_position
+                size = row.end_position - committed_rows[local].end_position
                 memtable.rows += batches[local]
                 memtable.size += size
                 store.pending_bytes += size
@@ -390,16 +392,16 @@ class WriteGroup:
 
     def _expire_producers(self, write: ExpireProducers) -> None:
         before_ms, rows = write.before_ms, self._state.rows
-        listed = take_expired(rows, before_ms, EXPIRE_ROWS)
-        self._expiring_ms = before_ms if len(listed) == EXPIRE_ROWS else None
-        self._has_expired |= bool(listed)
-        changed = {row.data: local for local, row in self._logs.items()}
+        expired_entries = take_expired(rows, before_ms, EXPIRE_ROWS)
+        self._expiring_ms = before_ms if len(expired_entries) == EXPIRE_ROWS else None
+        self._has_expired |= bool(expired_entries)
+        local_by_data = {row.data: local for local, row in self._logs.items()}
         staged = {seed.data for seed in self._staged.values()}
-        for data, producer_id in dict.fromkeys([*listed, *self._pending_producers(before_ms)]):
+        for data, producer_id in dict.fromkeys([*expired_entries, *self._pending_producers(before_ms)]):
             if data in staged:  # it is listed with its last time
                 write_producer(rows, data, producer_id, None)
                 continue
-            local = changed.get(data) or self._store.locals.get(data)
+            local = local_by_data.get(data) or self._store.locals.get(data)
             row = None if local is None else self._logs.get(local) or self._former.get(local)
             state = self._producers.get(data, producer_id) if row is not None and row.data == data else None
             if local is None or row is None or state is None or self._state.garbage.get(data) == GARBAGE_ALL:

@@ -115,7 +115,7 @@ class Writer:
             self._committer.use_threads(None)
 
     def _write(self) -> None:
-        synced = updated = sweep_at = time.monotonic()
+        synced_at = measured_at = sweep_at = time.monotonic()
         self._committer.update_room()
         while (writes := self._next(sweep_at - time.monotonic())) is not None:
             if writes:
@@ -126,13 +126,13 @@ class Writer:
                 sweep_at = min(sweep_at, began + SWEEP_DELAY_S)
             if not writes or time.monotonic() >= sweep_at:
                 sweep_at = self._sweep()
-            if time.monotonic() - updated >= ROOM_INTERVAL_S:
+            if time.monotonic() - measured_at >= ROOM_INTERVAL_S:
                 self._committer.update_room()
-                updated = time.monotonic()
-            if self._sync_interval_s and time.monotonic() - synced >= self._sync_interval_s:
+                measured_at = time.monotonic()
+            if self._sync_interval_s and time.monotonic() - synced_at >= self._sync_interval_s:
                 began = self._begin()
                 self._committer.sync()
-                synced = began + self._ended(began)
+                synced_at = began + self._ended(began)
 
     def _sweep(self) -> float:
         """Do a step of the work between commits. Return when the next one is due, unless something happens before."""

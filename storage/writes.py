@@ -2,6 +2,8 @@
 
 The journal is the store's write-ahead log. A seed is a leader's epochs and producers at its log start, from which a
 replica starts anew. A cut is a truncation, and a start id is the random id of one start of the node.
+
+The numbered rules are those of docs/replication-rules.md.
 """
 
 import struct
